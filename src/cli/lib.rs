@@ -3,20 +3,25 @@
 //! They call a node through [`gossip_cdn_client`]. Results go to standard output; notes and
 //! progress bars go to standard error.
 //!
-//! | module | contents |
-//! |---|---|
-//! | `credentials` | which node is called, which key is sent, and saved keys |
-//! | `put`, `get`, `files` | uploads and downloads; listing, copying, moving, deleting and measuring files |
-//! | `bucket`, `site` | buckets, sites with their caches, DNS and traffic |
-//! | `network`, `doctor`, `placement`, `disks` | members, diagnosis, replication settings, the disks of a node |
-//! | `health` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
-//! | `backup` | copying a running node into a folder or to another S3 server, and downloading it again |
-//! | `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
-//! | `setup`, `webhooks` | setup files; the receivers of bucket events |
-//! | `import`, `remote` | copying from another S3 server; the client for it |
-//! | `messages` | the message history |
-//! | `usage` | the overview in `--help`, short forms, manual pages and the reference |
-//! | `screen`, `error` | output, and exit codes |
+//! The modules:
+//!
+//! - `credentials`: which node is called, which key is sent, and saved keys
+//! - `put`, `get`, `files`: uploads and downloads; listing, copying, moving, deleting and measuring
+//!   files
+//! - `bucket`, `site`: buckets, and sites with their caches, DNS and traffic
+//! - `network`, `doctor`, `placement`, `disks`: members, diagnosis, replication settings, and the
+//!   disks of a node
+//! - `health`: files that lack copies, their older versions, and scrubbing; recovery from a lost
+//!   majority
+//! - `backup`: copying a running node into a folder or to another S3 server, and downloading it
+//!   again
+//! - `owners`, `access_keys`, `shares`: the network secret, invitations, expulsions, access keys
+//!   and shared links
+//! - `setup`, `webhooks`: setup files; the receivers of bucket events
+//! - `import`, `remote`: copying from another S3 server; the client for that server
+//! - `messages`: the message history
+//! - `usage`: the overview in `--help`, short forms, manual pages and the reference
+//! - `screen`, `error`: output, and exit codes
 
 mod access_keys;
 mod backup;
@@ -72,9 +77,12 @@ pub enum ClientCommand {
     /// Download and verify blobs or folders; a partial download is resumed
     #[command(
         alias = "download",
-        after_help = "Example: gossip-cdn get http://127.0.0.1:7701/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8 -o photo.jpg\n         \
-                            gossip-cdn get photos/2026/ -o holidays/\n         \
-                            gossip-cdn get 67e55044-10b1-426f-9247-bb680e5fe0c8 -o big.iso --from http://127.0.0.1:7701,http://127.0.0.1:7702"
+        after_help = "Example: gossip-cdn get \
+                      http://127.0.0.1:7701/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8 \
+                      -o photo.jpg\n         \
+                      gossip-cdn get photos/2026/ -o holidays/\n         \
+                      gossip-cdn get 67e55044-10b1-426f-9247-bb680e5fe0c8 -o big.iso \
+                      --from http://127.0.0.1:7701,http://127.0.0.1:7702"
     )]
     Get(get::GetArgs),
     /// List a bucket or a folder; without a path, the buckets and the blobs outside them
@@ -152,7 +160,9 @@ pub enum ClientCommand {
     Key(access_keys::KeyArgs),
     /// Create, list and revoke links that open a file or a folder without a key, or take uploads
     #[command(
-        after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 24h\n         gossip-cdn share photos/2026 --upload 10GB --read"
+        after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 \
+                      --for 24h\n         \
+                      gossip-cdn share photos/2026 --upload 10GB --read"
     )]
     Share(shares::ShareArgs),
     /// Diagnose a node, and suggest a fix for each problem
@@ -162,7 +172,8 @@ pub enum ClientCommand {
     /// of sites
     #[command(
         subcommand,
-        after_help = "Example: gossip-cdn site create shop --domain shop.example.org --origin http://10.0.0.5:8080"
+        after_help = "Example: gossip-cdn site create shop --domain shop.example.org \
+                      --origin http://10.0.0.5:8080"
     )]
     Site(site::SiteCommand),
     /// Show the requests, the hit rate, the reasons for misses and the top paths of all nodes
@@ -316,7 +327,8 @@ pub enum DataCommand {
     ConfirmTime(health::time::ConfirmTimeArgs),
 }
 
-/// Runs a client's command and returns the exit code. Call it in an actix system.
+/// Runs a client command, prints its error if it fails, and returns the exit code. Must be called
+/// inside an actix system.
 pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
     let screen = Screen::new(is_json);
     let outcome = match command {
@@ -333,76 +345,23 @@ pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Publish(arguments) => site::releases::publish(&screen, arguments).await,
         ClientCommand::Site(command) => site::run(&screen, command).await,
         ClientCommand::Traffic(arguments) => site::traffic::run(&screen, arguments).await,
-        ClientCommand::Data(DataCommand::Versions(arguments)) => {
-            files::inspect::versions(&screen, arguments).await
-        }
-        ClientCommand::Data(DataCommand::Holders(arguments)) => {
-            files::inspect::holders(&screen, arguments).await
-        }
-        ClientCommand::Message(MessageCommand::Say(arguments)) => {
-            messages::say(&screen, arguments).await
-        }
-        ClientCommand::Message(MessageCommand::History(arguments)) => {
-            messages::history(&screen, arguments).await
-        }
-        ClientCommand::Message(MessageCommand::Adopt(arguments)) => {
-            messages::adopt(&screen, arguments).await
-        }
-        ClientCommand::Data(DataCommand::ConfirmTime(arguments)) => {
-            health::time::confirm(&screen, arguments).await
-        }
-        ClientCommand::Data(DataCommand::Recover(arguments)) => {
-            recover::run(&screen, arguments).await
-        }
-        ClientCommand::Data(DataCommand::Salvage(arguments)) => {
-            salvage::run(&screen, arguments).await
-        }
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
-        ClientCommand::Setup(SetupCommand::Apply(arguments)) => {
-            setup::apply(&screen, arguments).await
-        }
-        ClientCommand::Setup(SetupCommand::Export(arguments)) => {
-            setup::export(&screen, arguments).await
-        }
-        ClientCommand::Setup(SetupCommand::Host(command)) => {
-            site::hosts::run(&screen, command).await
-        }
         ClientCommand::Import(arguments) => Box::pin(import::run(&screen, arguments)).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
-        ClientCommand::Member(MemberCommand::Ready(arguments)) => network::ready(arguments).await,
-        ClientCommand::Member(MemberCommand::Ls(arguments)) => {
-            network::members(&screen, arguments).await
-        }
-        ClientCommand::Member(MemberCommand::Introduce(arguments)) => {
-            network::introduce(&screen, arguments).await
-        }
-        ClientCommand::Member(MemberCommand::Forget(arguments)) => {
-            network::forget(&screen, arguments).await
-        }
-        ClientCommand::Member(MemberCommand::Secret(arguments)) => {
-            secret::run(&screen, arguments).await
-        }
-        ClientCommand::Member(MemberCommand::Invite(arguments)) => {
-            owners::invite(&screen, arguments).await
-        }
-        ClientCommand::Member(MemberCommand::Expel(arguments)) => {
-            owners::expel(&screen, arguments).await
-        }
         ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,
-        ClientCommand::Data(DataCommand::Settings(arguments)) => {
-            placement::settings(&screen, arguments).await
-        }
-        ClientCommand::Member(MemberCommand::Drain(arguments)) => {
-            placement::drain(&screen, arguments).await
-        }
-        ClientCommand::Data(DataCommand::Scrub(arguments)) => scrub::run(&screen, arguments).await,
-        ClientCommand::Disk(command) => disks::run(&screen, command).await,
         ClientCommand::Share(arguments) => shares::run(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
+        ClientCommand::Disk(command) => disks::run(&screen, command).await,
+        ClientCommand::Setup(command) => run_setup(&screen, command).await,
+        ClientCommand::Message(command) => run_message(&screen, command).await,
+        ClientCommand::Member(command) => run_member(&screen, command).await,
+        ClientCommand::Data(command) => run_data(&screen, command).await,
     };
+
     match outcome {
         Ok(tally) => tally.exit_code(),
         Err(error) => {
+            // A reader that closes the pipe early, such as `head`, is not worth a message.
             if error != CommandError::ReaderGone {
                 screen.note(&error.to_string());
             }
@@ -411,5 +370,50 @@ pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
     }
 }
 
-/// The result of a command: the faults that it has already reported, or the one that stopped it.
+/// Runs a subcommand of `setup`.
+async fn run_setup(screen: &Screen, command: SetupCommand) -> Outcome {
+    match command {
+        SetupCommand::Apply(arguments) => setup::apply(screen, arguments).await,
+        SetupCommand::Export(arguments) => setup::export(screen, arguments).await,
+        SetupCommand::Host(command) => site::hosts::run(screen, command).await,
+    }
+}
+
+/// Runs a subcommand of `message`.
+async fn run_message(screen: &Screen, command: MessageCommand) -> Outcome {
+    match command {
+        MessageCommand::Say(arguments) => messages::say(screen, arguments).await,
+        MessageCommand::History(arguments) => messages::history(screen, arguments).await,
+        MessageCommand::Adopt(arguments) => messages::adopt(arguments).await,
+    }
+}
+
+/// Runs a subcommand of `member`.
+async fn run_member(screen: &Screen, command: MemberCommand) -> Outcome {
+    match command {
+        MemberCommand::Ls(arguments) => network::members(screen, arguments).await,
+        MemberCommand::Ready(arguments) => network::ready(arguments).await,
+        MemberCommand::Secret(arguments) => secret::run(screen, arguments).await,
+        MemberCommand::Invite(arguments) => owners::invite(screen, arguments).await,
+        MemberCommand::Introduce(arguments) => network::introduce(screen, arguments).await,
+        MemberCommand::Drain(arguments) => placement::drain(screen, arguments).await,
+        MemberCommand::Forget(arguments) => network::forget(screen, arguments).await,
+        MemberCommand::Expel(arguments) => owners::expel(screen, arguments).await,
+    }
+}
+
+/// Runs a subcommand of `data`.
+async fn run_data(screen: &Screen, command: DataCommand) -> Outcome {
+    match command {
+        DataCommand::Settings(arguments) => placement::settings(screen, arguments).await,
+        DataCommand::Versions(arguments) => files::inspect::versions(screen, arguments).await,
+        DataCommand::Holders(arguments) => files::inspect::holders(screen, arguments).await,
+        DataCommand::Scrub(arguments) => scrub::run(screen, arguments).await,
+        DataCommand::Salvage(arguments) => salvage::run(screen, arguments).await,
+        DataCommand::Recover(arguments) => recover::run(screen, arguments).await,
+        DataCommand::ConfirmTime(arguments) => health::time::confirm(screen, arguments).await,
+    }
+}
+
+/// The result of a command: the errors that it has already reported, or the error that stopped it.
 type Outcome = Result<Tally, CommandError>;

@@ -18,16 +18,15 @@ use super::{Connection, Outcome};
 
 /// One byte more than a node accepts, so that it refuses a message that is too long.
 const MAX_READ: u64 = (64 << 10) + 1;
-/// Messages requested at a time: the most that a node gives.
-const PAGE: usize = 1000;
+/// How many messages to request at a time, which is the most that a node returns.
+const PAGE_SIZE: usize = 1000;
 /// How long to wait for an ordered message, in seconds.
-const WAIT: f64 = 10.0;
-/// How long to wait before a broken stream is opened again.
-const AGAIN: Duration = Duration::from_secs(1);
-
-/// Further attempts, one in a second, if a node has not met any of the history that it is to adopt:
-/// perhaps it was introduced to one just now.
-const MEETING: u32 = 5;
+const ORDERED_WAIT: f64 = 10.0;
+/// How long to wait before a request is repeated, or a broken stream is opened again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How often `adopt` retries if the node knows no member of the history. The node may have been
+/// introduced to one just now.
+const ADOPT_RETRIES: u32 = 5;
 
 /// Arguments of `say`.
 #[derive(Debug, Args)]
@@ -40,7 +39,13 @@ pub struct SayArgs {
     #[arg(long)]
     ordered: bool,
     /// Wait up to this many seconds for the message to be delivered; --ordered always waits
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "10")]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "10"
+    )]
     wait: Option<f64>,
     /// Media type of the message
     #[arg(
@@ -86,38 +91,41 @@ struct MessagePage {
     next: Option<String>,
 }
 
+/// Runs `message say`: sends a message, and prints its id. Fails if the command waits for the
+/// delivery, and that does not happen in time.
 pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
-    let SayArgs {
-        text,
-        ordered,
-        wait,
-        media_type,
-        connection,
-    } = arguments;
-    let wait = wait.or(ordered.then_some(WAIT));
-    let mut client = connection.client().await?;
-    client.time_limit += Duration::try_from_secs_f64(wait.unwrap_or_default()).unwrap_or_default();
-    let body = if text == "-" {
-        standard_input()?
+    let mut wait_seconds = arguments.wait;
+    if arguments.ordered && wait_seconds.is_none() {
+        wait_seconds = Some(ORDERED_WAIT);
+    }
+    let channel = if arguments.ordered {
+        "ordered"
     } else {
-        text.into_bytes()
+        "causal"
     };
-    let query = [
-        (
-            "channel",
-            Some(if ordered { "ordered" } else { "causal" }.into()),
-        ),
-        ("wait", wait.map(|_| "delivered".into())),
-        ("timeout", wait.map(|seconds| seconds.to_string())),
-    ];
+    let mut query = vec![("channel", Some(channel.to_owned()))];
+
+    let mut client = arguments.connection.client().await?;
+    if let Some(seconds) = wait_seconds {
+        query.push(("wait", Some("delivered".to_owned())));
+        query.push(("timeout", Some(seconds.to_string())));
+        client.time_limit += Duration::try_from_secs_f64(seconds).unwrap_or_default();
+    }
+    let body = if arguments.text == "-" {
+        read_standard_input()?
+    } else {
+        arguments.text.into_bytes()
+    };
+
     let request = client
         .write(Method::POST, &with_query("/-/messages", &query))
-        .insert_header((header::CONTENT_TYPE, media_type));
+        .insert_header((header::CONTENT_TYPE, arguments.media_type));
     let response = client.success(request.send_body(body)).await?;
-    let delivered = response.status() == StatusCode::CREATED;
-    let said: Verbatim<AcceptedMessage> = client.parse(&collect(response).await?)?;
-    screen.show(&said.json, &printable(&said.read.id))?;
-    if !delivered && wait.is_some() {
+    let is_delivered = response.status() == StatusCode::CREATED;
+    let accepted: Verbatim<AcceptedMessage> = client.parse(&collect(response).await?)?;
+    screen.show(&accepted.json, &printable(&accepted.read.id))?;
+
+    if !is_delivered && wait_seconds.is_some() {
         return Err(CommandError::Failed(
             "the message is stored on the node but not delivered yet; `gossip-cdn message history \
              --pending` lists it"
@@ -127,123 +135,113 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
     Ok(Tally::default())
 }
 
-fn standard_input() -> Result<Vec<u8>, CommandError> {
+/// Reads at most [`MAX_READ`] bytes from standard input.
+fn read_standard_input() -> Result<Vec<u8>, CommandError> {
     let mut body = Vec::new();
-    let read = std::io::stdin()
-        .lock()
-        .take(MAX_READ)
-        .read_to_end(&mut body);
-    read.map(|_| body)
-        .map_err(|error| CommandError::Failed(format!("cannot read standard input: {error}")))
+    let mut input = std::io::stdin().lock().take(MAX_READ);
+    input
+        .read_to_end(&mut body)
+        .map_err(|error| CommandError::Failed(format!("cannot read standard input: {error}")))?;
+    Ok(body)
 }
 
+/// Runs `message history`: prints the messages page by page, and with `--follow`, then waits for
+/// new ones.
 pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome {
-    let HistoryArgs {
-        follow,
-        mut after,
-        pending,
-        connection,
-    } = arguments;
-    let client = connection.client().await?;
+    let client = arguments.connection.client().await?;
+    let mut cursor = arguments.after;
     loop {
         let query = [
-            ("limit", Some(PAGE.to_string())),
-            ("status", pending.then(|| "pending".into())),
-            ("after", after.clone()),
+            ("limit", Some(PAGE_SIZE.to_string())),
+            ("status", arguments.pending.then(|| "pending".into())),
+            ("after", cursor.clone()),
         ];
         let page: MessagePage = client.json(&with_query("/-/messages", &query)).await?;
         for message in &page.messages {
-            show(screen, message)?;
+            print_message(screen, message)?;
         }
-        let last = page
-            .messages
-            .last()
-            .and_then(|message| message.read.cursor.clone());
-        after = page.next.clone().or(last).or(after);
-        if page.next.is_none() {
-            break;
+
+        if page.next.is_some() {
+            cursor = page.next;
+            continue;
         }
+        // This was the last page. `--follow` resumes after its last message.
+        if let Some(last) = page.messages.last()
+            && last.read.cursor.is_some()
+        {
+            cursor = last.read.cursor.clone();
+        }
+        break;
     }
-    if !follow {
+
+    if !arguments.follow {
         return Ok(Tally::default());
     }
-    let mut cursor = after.unwrap_or_else(|| "0".to_owned());
+    follow(screen, &client, cursor.unwrap_or_else(|| "0".to_owned())).await
+}
+
+/// Prints the messages after `cursor` as they are delivered, and reconnects whenever the stream
+/// ends. Returns only with an error that reconnecting cannot fix.
+async fn follow(screen: &Screen, client: &Client, mut cursor: String) -> Outcome {
     loop {
-        // Keep trying, because the node may come back.
-        if let Err(error) = follow_from(screen, &client, &mut cursor).await {
-            if !matches!(
-                error,
-                CommandError::Unreachable(_) | CommandError::Failed(_)
-            ) {
-                return Err(error);
+        match print_stream(screen, client, &mut cursor).await {
+            Ok(()) => {}
+            // Keep trying, because the node may come back.
+            Err(error @ (CommandError::Unreachable(_) | CommandError::Failed(_))) => {
+                screen.note(&error.to_string());
             }
-            screen.note(&error.to_string());
+            Err(error) => return Err(error),
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
-/// Shows events until the stream ends; `cursor` names the last one shown.
-async fn follow_from(
+/// Prints the messages after `cursor` until the node's event stream ends, and advances `cursor`
+/// past each of them.
+async fn print_stream(
     screen: &Screen,
     client: &Client,
     cursor: &mut String,
 ) -> Result<(), CommandError> {
     let mut stream = EventReader::open(client, "/-/messages/stream", Some(cursor)).await?;
     while let Some(event) = stream.next().await? {
-        if let ("message", Some(id)) = (event.name.as_str(), event.id) {
-            show(screen, &client.parse(event.data.as_bytes())?)?;
+        if event.name == "message"
+            && let Some(id) = event.id
+        {
+            print_message(screen, &client.parse(event.data.as_bytes())?)?;
             *cursor = id;
         }
     }
     Ok(())
 }
 
-fn show(screen: &Screen, message: &Verbatim<MessageResponse>) -> Result<(), CommandError> {
-    let MessageResponse {
-        taken,
-        media_type,
-        body,
-        encoding,
-        sent,
-        ..
-    } = &message.read;
-    let number = taken
-        .number
-        .map(|number| format!("#{number} "))
-        .unwrap_or_default();
-    let encoding = encoding
-        .as_ref()
-        .map(|encoding| format!("({media_type} in {encoding}) "))
-        .unwrap_or_default();
-    screen.show(
-        &message.json,
-        &printable(&format!(
-            "{sent}  {}  {number}{encoding}{body}",
-            taken.sender
-        )),
-    )
+/// Prints a message on one line: its time, its sender, its number if it is ordered, and its body.
+fn print_message(screen: &Screen, message: &Verbatim<MessageResponse>) -> Result<(), CommandError> {
+    let fields = &message.read;
+    let mut line = format!("{}  {}  ", fields.sent, fields.taken.sender);
+    if let Some(number) = fields.taken.number {
+        line += &format!("#{number} ");
+    }
+    if let Some(encoding) = &fields.encoding {
+        line += &format!("({} in {encoding}) ", fields.media_type);
+    }
+    line += &fields.body;
+    screen.show(&message.json, &printable(&line))
 }
 
-pub(crate) async fn adopt(_: &Screen, arguments: AdoptArgs) -> Outcome {
+/// Runs `message adopt`: switches the node to another message history. Retries for a few seconds
+/// while the node does not know that history.
+pub(crate) async fn adopt(arguments: AdoptArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
-    let mut attempts = 0..MEETING;
+    let path = format!("/-/messages/history/{}", arguments.history);
+    let mut retries_left = ADOPT_RETRIES;
     loop {
-        let adopted = client
-            .success(
-                client
-                    .write(
-                        Method::PUT,
-                        &format!("/-/messages/history/{}", arguments.history),
-                    )
-                    .send(),
-            )
-            .await;
-        match adopted {
-            Err(CommandError::NotFound(_)) if attempts.next().is_some() => {
-                tokio::time::sleep(AGAIN).await
-            }
-            adopted => return adopted.map(|_| Tally::default()),
+        let request = client.write(Method::PUT, &path).send();
+        match client.success(request).await {
+            Ok(_) => return Ok(Tally::default()),
+            Err(CommandError::NotFound(_)) if retries_left > 0 => retries_left -= 1,
+            Err(error) => return Err(error),
         }
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

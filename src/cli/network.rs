@@ -15,21 +15,21 @@ use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::files::remove::delete;
 use super::health;
-use super::screen::{Screen, is_watched, printable, table};
+use super::screen::{Screen, header_row, is_watched, printable, table};
 use super::{Connection, Outcome};
 
-/// How often `--watch` asks.
-const WATCH: Duration = Duration::from_secs(1);
+/// How often `--watch` refreshes the list.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long `ready` waits for an answer.
-const READY: Duration = Duration::from_secs(5);
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The fewest digits that can stand for an id.
 const SHORTEST_PREFIX: usize = 4;
 /// Moves the cursor home and clears what is below it.
-const CLEAR: &str = "\u{1b}[H\u{1b}[J";
+const CLEAR_SCREEN: &str = "\u{1b}[H\u{1b}[J";
 
 /// What `status` shows without `--all`, besides the origins, their hit rates, and the states of the
 /// disks.
-const BRIEF: [&str; 14] = [
+const BRIEF_FIELDS: [&str; 14] = [
     "name",
     "address",
     "id",
@@ -102,34 +102,36 @@ pub struct ForgetArgs {
     connection: Connection,
 }
 
+/// Runs `status`: prints the node's status as a table of names and values.
 pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let mut status: Value = client.json("/-/status").await?;
     if let Some(fields) = status.as_object_mut() {
         fields.insert("data".to_owned(), data_status(&client).await);
     }
+
     let mut rows = Vec::new();
     flatten("", &status, &mut rows);
     if !arguments.all {
-        let is_of_origin = |name: &str| {
-            name.starts_with("cache.origins.")
-                && (name.ends_with(".hit_rate") || name.contains(".urls") || name.contains(".down"))
-        };
-        let is_of_disk = |name: &str| name.starts_with("disks.") && name.ends_with(".state");
-        rows.retain(|row| {
-            row.first().is_some_and(|name| {
-                BRIEF.contains(&name.as_str())
-                    || name.starts_with("data.")
-                    || is_of_origin(name)
-                    || is_of_disk(name)
-            })
-        });
+        rows.retain(|row| row.first().is_some_and(|name| is_in_brief_status(name)));
     }
     screen.show(&status, &table(&rows))?;
     Ok(Tally::default())
 }
 
-/// How the whole network stores its files. What the node cannot say at the moment is null.
+/// Returns whether `status` shows the field with this dotted name even without `--all`.
+fn is_in_brief_status(name: &str) -> bool {
+    if name.starts_with("cache.origins.") {
+        name.ends_with(".hit_rate") || name.contains(".urls") || name.contains(".down")
+    } else if name.starts_with("disks.") {
+        name.ends_with(".state")
+    } else {
+        name.starts_with("data.") || BRIEF_FIELDS.contains(&name)
+    }
+}
+
+/// Fetches a summary of how the whole network stores its files. A value that the node cannot
+/// provide at the moment is null.
 async fn data_status(client: &Client) -> Value {
     let placement: Value = client.json("/-/placement").await.unwrap_or_default();
     let health: Value = client.json("/-/health").await.unwrap_or_default();
@@ -142,21 +144,21 @@ async fn data_status(client: &Client) -> Value {
     })
 }
 
+/// Runs `member ready`: succeeds if the node is ready to serve. Sends no key.
 pub(crate) async fn ready(arguments: ReadyArgs) -> Outcome {
     let (mut client, _) = arguments.connection.without_key()?;
-    client.time_limit = READY;
+    client.time_limit = READY_TIMEOUT;
     let path = if arguments.strong {
         "/readyz?strong"
     } else {
         "/readyz"
     };
-    client
-        .success(client.read(path).send())
-        .await
-        .map(|_| Tally::default())
+    client.success(client.read(path).send()).await?;
+    Ok(Tally::default())
 }
 
-/// A row for each value in `value`, named by its path. So the fields of a newer node are shown too.
+/// Adds a row to `rows` for each leaf of the JSON `value`, with its dotted name, such as
+/// `disk.free`. Because no schema is involved, the fields of a newer node are shown too.
 fn flatten(name: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
     match value {
         Value::Object(fields) => {
@@ -177,6 +179,7 @@ fn flatten(name: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
     }
 }
 
+/// Runs `member ls`: prints the members once, or with `--watch`, every second.
 pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome {
     let MembersArgs {
         all,
@@ -184,23 +187,28 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
         connection,
     } = arguments;
     let client = connection.admin().await?;
-    let mut every = tokio::time::interval(WATCH);
-    every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut reached = false;
+    let clear_screen = if watch && is_watched() {
+        CLEAR_SCREEN
+    } else {
+        ""
+    };
+    let mut interval = tokio::time::interval(WATCH_INTERVAL);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
+    let mut has_reached_node = false;
     loop {
-        every.tick().await;
-        match NamedMembers::ask(&client).await {
-            Ok(NamedMembers(mut found)) => {
-                found.retain(|named| all || !named.member.replaced);
-                reached = true;
-                let clear = if watch && is_watched() { CLEAR } else { "" };
-                screen.show(
-                    &json!({ "members": found }),
-                    &format!("{clear}{}", rows(found)),
-                )?;
+        interval.tick().await;
+        match NamedMembers::fetch(&client).await {
+            Ok(NamedMembers(mut members)) => {
+                has_reached_node = true;
+                if !all {
+                    members.retain(|named| !named.member.replaced);
+                }
+                let json = json!({ "members": members });
+                screen.show(&json, &format!("{clear_screen}{}", member_table(members)))?;
             }
             // Keep watching, because the node may come back.
-            Err(error @ CommandError::Unreachable(_)) if watch && reached => {
+            Err(error @ CommandError::Unreachable(_)) if watch && has_reached_node => {
                 screen.note(&error.to_string())
             }
             Err(error) => return Err(error),
@@ -221,57 +229,74 @@ struct NamedMember {
     protocol: Option<u32>,
 }
 
+impl NamedMember {
+    fn has_name(&self, name: &str) -> bool {
+        self.name.as_deref() == Some(name)
+    }
+
+    fn has_id_prefix(&self, prefix: &str) -> bool {
+        prefix.len() >= SHORTEST_PREFIX && self.member.id.starts_with(&prefix.to_ascii_lowercase())
+    }
+
+    /// Returns whether the member was forgotten or expelled.
+    fn is_former(&self) -> bool {
+        matches!(
+            self.member.state,
+            MemberStatus::Forgotten | MemberStatus::Expelled
+        )
+    }
+}
+
 /// All members that a node knows.
 #[derive(Debug)]
 pub(crate) struct NamedMembers(Vec<NamedMember>);
 
 impl NamedMembers {
-    pub(crate) async fn ask(client: &Client) -> Result<Self, CommandError> {
+    /// Fetches the node's member list, and adds the name and the versions that each member has
+    /// reported.
+    pub(crate) async fn fetch(client: &Client) -> Result<Self, CommandError> {
         let map: Map = client.json("/-/network").await?;
-        let known: Members = client.json("/-/members").await?;
-        let named = |member: MemberResponse| {
+        let listing: Members = client.json("/-/members").await?;
+
+        let mut members = Vec::new();
+        for member in listing.members {
             let report = map
                 .node(&member.id)
                 .map(|node| node.report.clone())
                 .unwrap_or_default();
-            NamedMember {
+            members.push(NamedMember {
                 name: member.given_name.clone().or(report.name),
                 member,
                 version: report.version,
                 protocol: report.protocol,
-            }
-        };
-        Ok(Self(known.members.into_iter().map(named).collect()))
+            });
+        }
+        Ok(Self(members))
     }
 
-    /// The id of the one member that has this name, or whose id begins with it. A name does not
-    /// mean a former member while a present one has it.
+    /// Returns the id of the member whose name is `word`, or whose id begins with `word`. Fails
+    /// unless exactly one member matches.
     pub(crate) fn find(&self, word: &str) -> Result<String, CommandError> {
-        let has_name = |named: &NamedMember| named.name.as_deref() == Some(word);
-        let is_present = |named: &NamedMember| {
-            !matches!(
-                named.member.state,
-                MemberStatus::Forgotten | MemberStatus::Expelled
-            )
-        };
-        let is_taken = self
-            .0
+        let Self(members) = self;
+        // A former member loses its name to a current member that has the same name.
+        let is_name_in_use = members
             .iter()
-            .any(|named| has_name(named) && is_present(named));
-        let has_prefix = |named: &NamedMember| {
-            word.len() >= SHORTEST_PREFIX && named.member.id.starts_with(&word.to_ascii_lowercase())
-        };
-        let meant = self
-            .0
-            .iter()
-            .filter(|named| has_prefix(named) || has_name(named) && is_present(named) == is_taken);
-        match Vec::from_iter(meant.map(|named| printable(&named.member.id))).as_slice() {
+            .any(|named| named.has_name(word) && !named.is_former());
+        let mut ids = Vec::new();
+        for named in members {
+            let has_lost_name = named.is_former() && is_name_in_use;
+            if named.has_id_prefix(word) || (named.has_name(word) && !has_lost_name) {
+                ids.push(printable(&named.member.id));
+            }
+        }
+
+        match ids.as_slice() {
             [id] => Ok(id.clone()),
             [] => Err(CommandError::NotFound(format!(
                 "no member has the name or id {}; see `gossip-cdn member ls`",
                 printable(word)
             ))),
-            ids => Err(CommandError::Usage(format!(
+            _ => Err(CommandError::Usage(format!(
                 "{} means several members, so use an id: {}",
                 printable(word),
                 ids.join(", ")
@@ -280,38 +305,43 @@ impl NamedMembers {
     }
 }
 
-pub(crate) async fn introduce(
-    screen: &Screen,
-    IntroduceArgs { other, connection }: IntroduceArgs,
-) -> Outcome {
-    call(screen, &connection.owner().await?, &other).await
+/// Runs `member introduce`: makes the node contact another node.
+pub(crate) async fn introduce(screen: &Screen, arguments: IntroduceArgs) -> Outcome {
+    let client = arguments.connection.owner().await?;
+    contact_node(screen, &client, &arguments.other).await
 }
 
-/// Makes the client's node call another node, now and until that answers.
-pub(crate) async fn call(screen: &Screen, client: &Client, other: &NodeUrl) -> Outcome {
+/// Makes the client's node contact the node at `other`, and keep trying until that node answers.
+pub(crate) async fn contact_node(screen: &Screen, client: &Client, other: &NodeUrl) -> Outcome {
     let request = client
         .write(Method::POST, "/-/members")
         .send_json(&json!({ "address": other.to_string() }));
-    screen.note(&match client.success(request).await?.status() {
-        StatusCode::ACCEPTED => format!(
+    let response = client.success(request).await?;
+    if response.status() == StatusCode::ACCEPTED {
+        screen.note(&format!(
             "{other} does not answer yet. The node will keep calling it, at least once a minute."
-        ),
-        _ => format!("The node at {other} is a member now."),
-    });
+        ));
+    } else {
+        screen.note(&format!("The node at {other} is a member now."));
+    }
     Ok(Tally::default())
 }
 
+/// Runs `member forget`: removes members from the member list. Without `--yes`, refuses while any
+/// file may be unavailable.
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
     let client = arguments.connection.owner().await?;
-    let named = NamedMembers::ask(&client).await?;
-    let ids: Vec<String> = arguments
-        .members
-        .iter()
-        .map(|word| named.find(word))
-        .collect::<Result<_, _>>()?;
+    let members = NamedMembers::fetch(&client).await?;
+    let mut ids = Vec::new();
+    for word in &arguments.members {
+        ids.push(members.find(word)?);
+    }
+
     if !arguments.yes {
         let health = health::ask(screen, &client).await?;
-        if health.counting || health.files.is_none_or(|files| files.unavailable > 0) {
+        let are_all_files_available =
+            !health.counting && health.files.is_some_and(|files| files.unavailable == 0);
+        if !are_all_files_available {
             let risk = printable(&health.summary);
             return Err(CommandError::Usage(format!(
                 "nothing was changed, because the nodes that are down may have the only copies of \
@@ -323,57 +353,54 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
     delete(screen, &client, "/-/members", ids.iter()).await
 }
 
-fn rows(mut found: Vec<NamedMember>) -> String {
-    found.sort_by(|one, other| one.member.address.cmp(&other.member.address));
-    let has_owners = found.iter().any(|named| named.member.owner.is_some());
-    let mut rows = vec![
-        [
-            "ID",
-            "NAME",
-            "ADDRESS",
-            "STATE",
-            "VERSION",
-            "PROTOCOL",
-            "ZONE",
-            "VOTER",
-            "LAST SEEN",
-            "OWNER",
-        ]
-        .map(String::from)
-        .to_vec(),
-    ];
-    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    for NamedMember {
-        member,
-        name,
-        version,
-        protocol,
-    } in found
-    {
-        rows.push(vec![
-            member.id,
-            or_dash(name),
-            if member.relays.is_empty() {
-                member.address
-            } else {
-                format!("{} (through a relay)", member.address)
-            },
-            member.state.name().to_owned(),
-            or_dash(version),
-            or_dash(protocol.map(|protocol| protocol.to_string())),
-            or_dash(member.zone),
-            if member.voter { "yes" } else { "no" }.to_owned(),
-            or_dash(member.last_seen),
-            or_dash(member.owner),
-        ]);
-    }
-    // Nodes of an open network have no owners.
+/// Formats members as a table, sorted by address.
+fn member_table(mut members: Vec<NamedMember>) -> String {
+    members.sort_by(|left, right| left.member.address.cmp(&right.member.address));
+    let has_owners = members.iter().any(|named| named.member.owner.is_some());
+
+    let mut rows = vec![header_row(&[
+        "ID",
+        "NAME",
+        "ADDRESS",
+        "STATE",
+        "VERSION",
+        "PROTOCOL",
+        "ZONE",
+        "VOTER",
+        "LAST SEEN",
+        "OWNER",
+    ])];
+    rows.extend(members.into_iter().map(member_row));
+
+    // Nodes of an open network have no owners, so drop that last column.
     if !has_owners {
         for row in &mut rows {
             row.pop();
         }
     }
     table(&rows)
+}
+
+/// Returns the cells of one member in the table of `member ls`.
+fn member_row(named: NamedMember) -> Vec<String> {
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let member = named.member;
+    let mut address = member.address;
+    if !member.relays.is_empty() {
+        address += " (through a relay)";
+    }
+    vec![
+        member.id,
+        or_dash(named.name),
+        address,
+        member.state.name().to_owned(),
+        or_dash(named.version),
+        or_dash(named.protocol.map(|protocol| protocol.to_string())),
+        or_dash(member.zone),
+        if member.voter { "yes" } else { "no" }.to_owned(),
+        or_dash(member.last_seen),
+        or_dash(member.owner),
+    ]
 }
 
 #[cfg(test)]
@@ -437,7 +464,7 @@ mod tests {
             },
             ..Default::default()
         };
-        let text = rows(vec![member(2), member(1)]);
+        let text = member_table(vec![member(2), member(1)]);
         let lines: Vec<_> = text.lines().collect();
         assert!(
             lines[0].starts_with("ID")

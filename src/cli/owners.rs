@@ -19,7 +19,7 @@ use super::address::NodeUrl;
 use super::error::{CommandError, Tally};
 use super::network::NamedMembers;
 use super::screen::{Screen, printable, table};
-use super::shares::is_local;
+use super::shares::is_local_url;
 use super::{Connection, Outcome};
 
 /// Arguments of `invite`.
@@ -39,7 +39,7 @@ pub struct InviteArgs {
     span: Span,
     /// Invite another person as a guest owner. Guests can read all blobs and add their own nodes,
     /// but cannot change your blobs
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    #[arg(long, value_name = "NAME", value_parser = parse_owner_name)]
     owner: Option<String>,
     /// No longer an option. It is read only so that the error can say what to do instead
     #[arg(long, hide = true)]
@@ -66,48 +66,84 @@ pub struct ExpelArgs {
     connection: Connection,
 }
 
+/// The target of an expulsion.
 #[derive(Debug)]
 enum Expelled {
+    /// The node with this id.
     Node(String),
+    /// The guest owner with this name, and all its nodes.
     Guest(String),
 }
 
 impl Expelled {
-    /// The guest or the node that a word names. A word that names both is refused.
-    fn find(word: &str, known: &Members, named: &NamedMembers) -> Result<Self, CommandError> {
+    /// Finds the guest or the node that `word` names. Fails if it names both, or neither.
+    fn find(word: &str, members: &Members, names: &NamedMembers) -> Result<Self, CommandError> {
         let is_guest = is_name(word)
-            && known
+            && members
                 .members
                 .iter()
                 .any(|member| member.owner.as_deref() == Some(word));
-        match named.find(word) {
-            Ok(_) if is_guest => Err(CommandError::Usage(format!(
+        let node_id = names.find(word);
+        if !is_guest {
+            return Ok(Self::Node(node_id?));
+        }
+        if node_id.is_ok() {
+            return Err(CommandError::Usage(format!(
                 "{word} names a guest and a node; expel the nodes by their ids"
-            ))),
-            Err(_) if is_guest => Ok(Self::Guest(word.to_owned())),
-            found => found.map(Self::Node),
+            )));
+        }
+        Ok(Self::Guest(word.to_owned()))
+    }
+
+    /// Returns the members that this expulsion removes.
+    fn nodes<'a>(&self, members: &'a Members) -> Vec<&'a MemberResponse> {
+        let is_expelled = |member: &&MemberResponse| match self {
+            Self::Node(id) => member.id == *id,
+            Self::Guest(name) => member.owner.as_ref() == Some(name),
+        };
+        members.members.iter().filter(is_expelled).collect()
+    }
+
+    /// Returns the API path that performs this expulsion.
+    fn path(&self) -> String {
+        match self {
+            Self::Node(id) => format!("/-/members/{id}/expel"),
+            Self::Guest(name) => format!("/-/owners/{name}/expel"),
         }
     }
 
-    /// The members that are meant.
-    fn nodes<'a>(&self, known: &'a Members) -> Vec<&'a MemberResponse> {
-        Vec::from_iter(known.members.iter().filter(|member| match self {
-            Self::Node(id) => member.id == *id,
-            Self::Guest(name) => member.owner.as_ref() == Some(name),
-        }))
+    /// Returns the message that is printed after this expulsion.
+    fn confirmation(&self, members: &Members) -> String {
+        match self {
+            Self::Node(id) => format!("{id} is expelled."),
+            Self::Guest(name) => {
+                let owner_numbers: BTreeSet<_> = self
+                    .nodes(members)
+                    .into_iter()
+                    .filter_map(|node| node.owner_number.as_deref().map(printable))
+                    .collect();
+                format!(
+                    "All nodes of {name} are expelled. The blobs of {name} remain until you \
+                     delete them; `gossip-cdn ls --all | grep -e {}` lists them.",
+                    Vec::from_iter(owner_numbers).join(" -e ")
+                )
+            }
+        }
     }
 }
 
-fn name(text: &str) -> Result<String, String> {
-    let rule = || {
-        format!(
+/// Checks the name of a guest owner on the command line.
+fn parse_owner_name(text: &str) -> Result<String, String> {
+    if !is_name(text) {
+        return Err(format!(
             "a name must start with a letter, have at most {MAX_NAME} lowercase letters, digits \
              and hyphens, and not be `founder`"
-        )
-    };
-    is_name(text).then(|| text.to_owned()).ok_or_else(rule)
+        ));
+    }
+    Ok(text.to_owned())
 }
 
+/// Runs `member invite`: creates an invitation, and prints the command with which a node joins.
 pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let InviteArgs {
         nodes,
@@ -136,19 +172,15 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
             },
         ),
     };
+
     let client = connection.owner().await?;
-    let answer: InvitationResponse = client
-        .change(
-            Method::POST,
-            &format!("/-/invitations?{whom}&seconds={}", span.0.as_secs()),
-        )
-        .await?;
+    let path = format!("/-/invitations?{whom}&seconds={}", span.0.as_secs());
+    let answer: InvitationResponse = client.change(Method::POST, &path).await?;
     let invitation = printable(&answer.invitation);
+
     // `echo` is built into the shell, so the invitation does not appear in the process list.
-    screen.show(
-        &json!(answer),
-        &format!("echo {invitation} | gossip-cdn node --join -"),
-    )?;
+    let command = format!("echo {invitation} | gossip-cdn node --join -");
+    screen.show(&json!(answer), &command)?;
     screen.note(&format!(
         "Run this command on {place} before {}; --data chooses the data folder. For a service or \
          a container, set GOSSIP_CDN_JOIN to the word after `echo` instead. A node that has \
@@ -156,12 +188,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
          send it over a private channel.",
         printable(&answer.until)
     ));
-    if invitation.parse().is_ok_and(|parsed: Invitation| {
-        parsed
-            .entrances
-            .iter()
-            .all(|entrance| is_local(&entrance.address))
-    }) {
+    if works_only_locally(&invitation) {
         screen.note(
             "This invitation works only on this node's machine, because the node advertises a \
              loopback address. For other machines, restart the node with --listen 0.0.0.0:7701, \
@@ -169,107 +196,106 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         );
     }
     match at {
-        Some(newcomer) => super::network::call(screen, &client, &newcomer).await,
+        Some(newcomer) => super::network::contact_node(screen, &client, &newcomer).await,
         None => Ok(Tally::default()),
     }
 }
 
-pub(crate) async fn expel(
-    screen: &Screen,
-    ExpelArgs {
-        expelled,
-        yes,
-        connection,
-    }: ExpelArgs,
-) -> Outcome {
-    let client = connection.owner().await?;
-    let known: Members = client.json("/-/members").await?;
-    let named = NamedMembers::ask(&client).await?;
-    let expelled: Vec<Expelled> = expelled
+/// Returns whether all members that an invitation names have loopback addresses.
+fn works_only_locally(invitation: &str) -> bool {
+    let Ok(invitation) = invitation.parse::<Invitation>() else {
+        return false;
+    };
+    invitation
+        .entrances
         .iter()
-        .map(|word| Expelled::find(word, &known, &named))
-        .collect::<Result<_, _>>()?;
-    let nodes = Vec::from_iter(expelled.iter().flat_map(|target| target.nodes(&known)));
+        .all(|entrance| is_local_url(&entrance.address))
+}
+
+/// Runs `member expel`: explains the consequences, asks for confirmation, and expels nodes or
+/// guests.
+pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
+    let client = arguments.connection.owner().await?;
+    let members: Members = client.json("/-/members").await?;
+    let names = NamedMembers::fetch(&client).await?;
+    let mut targets = Vec::new();
+    for word in &arguments.expelled {
+        targets.push(Expelled::find(word, &members, &names)?);
+    }
+
+    let nodes: Vec<_> = targets
+        .iter()
+        .flat_map(|target| target.nodes(&members))
+        .collect();
     let keys: AccessKeysResponse = client.json("/-/keys").await?;
-    let ends_keys = nodes
+    // A node knows the secrets of its owner's keys, so its expulsion invalidates them.
+    let invalidates_keys = nodes
         .iter()
-        .any(|node| known.is_own(node) && node.state != MemberStatus::Expelled);
-    screen.note(&consequences(&nodes, ends_keys.then_some(&keys)));
-    if !yes && !screen.confirm("Expel?") {
+        .any(|node| members.is_own(node) && node.state != MemberStatus::Expelled);
+    screen.note(&describe_consequences(
+        &nodes,
+        invalidates_keys.then_some(&keys),
+    ));
+    if !arguments.yes && !screen.confirm("Expel?") {
         return Err(CommandError::Usage(
             "nothing was changed. To expel, run this command again with --yes".into(),
         ));
     }
-    for target in &expelled {
-        let (path, done) = match target {
-            Expelled::Node(id) => (
-                format!("/-/members/{id}/expel"),
-                format!("{id} is expelled."),
-            ),
-            Expelled::Guest(name) => {
-                let numbers: BTreeSet<_> = target
-                    .nodes(&known)
-                    .into_iter()
-                    .filter_map(|node| node.owner_number.as_deref().map(printable))
-                    .collect();
-                let done = format!(
-                    "All nodes of {name} are expelled. The blobs of {name} remain until you \
-                     delete them; `gossip-cdn ls --all | grep -e {}` lists them.",
-                    Vec::from_iter(numbers).join(" -e ")
-                );
-                (format!("/-/owners/{name}/expel"), done)
-            }
-        };
-        client
-            .success(client.write(Method::POST, &path).send())
-            .await?;
-        screen.note(&done);
+
+    for target in &targets {
+        let request = client.write(Method::POST, &target.path()).send();
+        client.success(request).await?;
+        screen.note(&target.confirmation(&members));
     }
-    if ends_keys {
-        screen.note(&stolen_secrets());
+    if invalidates_keys {
+        screen.note(&describe_exposed_secrets());
     }
     Ok(Tally::default())
 }
 
-/// What has become of the secrets of an expelled node, and what is left for the operator.
-fn stolen_secrets() -> String {
+/// Lists the secrets that an expelled node held, each with what the operator must do about it.
+fn describe_exposed_secrets() -> String {
     let mut text = "All your issued keys are now invalid. Replace them with `gossip-cdn key \
                     create`. The node also held:"
         .to_owned();
     for secret in SECRETS {
-        text += &format!(
-            "\n  {}: {}",
-            secret.name,
-            secret
-                .remedy
-                .unwrap_or("ended or replaced by the expulsion")
-        );
+        let remedy = secret
+            .remedy
+            .unwrap_or("ended or replaced by the expulsion");
+        text += &format!("\n  {}: {remedy}", secret.name);
     }
     text
 }
 
-/// What the expulsion of these nodes does. `keys` are the issued keys, if it invalidates them.
-fn consequences(nodes: &[&MemberResponse], keys: Option<&AccessKeysResponse>) -> String {
-    let row = |id: &str, label: &str| vec![String::new(), printable(id), printable(label)];
+/// Describes what expelling `nodes` will do. `invalidated_keys` has the issued keys if the
+/// expulsion invalidates them, and is `None` if they stay valid.
+fn describe_consequences(
+    nodes: &[&MemberResponse],
+    invalidated_keys: Option<&AccessKeysResponse>,
+) -> String {
+    let indented_row = |id: &str, label: &str| vec![String::new(), printable(id), printable(label)];
+    let node_rows: Vec<_> = nodes
+        .iter()
+        .map(|node| indented_row(&node.id, &node.address))
+        .collect();
     let mut text = format!(
         "these nodes will be expelled for good. Their invitations and the shared links that they \
          signed will stop working, but their disks are not erased:\n{}",
-        table(&Vec::from_iter(
-            nodes.iter().map(|node| row(&node.id, &node.address))
-        ))
+        table(&node_rows)
     );
-    if let Some(keys) = keys {
-        let valid = Vec::from_iter(
-            keys.keys
-                .iter()
-                .filter(|key| key.state == KeyState::Valid)
-                .map(|key| row(&key.id, &key.name)),
-        );
-        if !valid.is_empty() {
+
+    if let Some(listing) = invalidated_keys {
+        let key_rows: Vec<_> = listing
+            .keys
+            .iter()
+            .filter(|key| key.state == KeyState::Valid)
+            .map(|key| indented_row(&key.id, &key.name))
+            .collect();
+        if !key_rows.is_empty() {
             text += &format!(
                 "Your nodes know the secrets of your access keys, so these keys will stop \
                  working:\n{}",
-                table(&valid)
+                table(&key_rows)
             );
         }
         text += "If a machine is broken and not stolen, use `gossip-cdn member forget ID` \
@@ -278,6 +304,7 @@ fn consequences(nodes: &[&MemberResponse], keys: Option<&AccessKeysResponse>) ->
         text +=
             "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
     }
+
     if nodes.iter().any(|node| node.has_owner_key) {
         text += "The machine has the network secret, with which a thief can add nodes. Replace it \
                  too: see docs/failures.md.\n";

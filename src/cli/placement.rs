@@ -7,7 +7,7 @@ use awc::http::Method;
 use clap::Args;
 use gossip_cdn_model::layout::CopyCount;
 use gossip_cdn_model::layout::code::Code;
-use gossip_cdn_schema::placement::{CapacityResponse, PlacementResponse};
+use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
 use serde_json::json;
@@ -18,9 +18,9 @@ use super::screen::{Screen, Verbatim, bytes, printable};
 use super::{Connection, Outcome};
 
 /// How often to ask the node for its progress.
-const ASK: Duration = Duration::from_millis(500);
-/// After so many questions the progress is printed.
-const REPORT_EVERY: u32 = 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The progress is printed after this many polls.
+const POLLS_PER_REPORT: u32 = 10;
 
 /// Arguments of `settings`.
 #[derive(Debug, Args)]
@@ -28,7 +28,7 @@ pub struct SettingsArgs {
     /// copies=N or copies=all: how many nodes keep each blob. code=4+2 or code=off: whether large
     /// files are stored instead as 4 data and 2 parity shards, of which any 2 may be lost.
     /// away=TIME: how long a node may be offline before its data is re-replicated
-    #[arg(value_name = "NAME=VALUE", value_parser = setting)]
+    #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
     changes: Vec<(&'static str, Option<String>)>,
     #[command(flatten)]
     connection: Connection,
@@ -48,34 +48,33 @@ pub struct DrainArgs {
     connection: Connection,
 }
 
-/// A setting as a part of a query.
-fn setting(text: &str) -> Result<(&'static str, Option<String>), String> {
-    match text.split_once('=') {
-        Some(("copies", value)) => Ok((
-            "copies",
-            Some(
-                value
-                    .parse::<CopyCount>()
-                    .map_err(|bad| bad.to_string())?
-                    .to_string(),
-            ),
-        )),
-        Some(("code", "off")) => Ok(("code", Some("off".into()))),
-        Some(("code", value)) => Ok((
-            "code",
-            Some(
-                value
-                    .parse::<Code>()
-                    .map_err(|bad| format!("{bad}; code=off sets none"))?
-                    .to_string(),
-            ),
-        )),
-        Some(("away", value)) => Ok(("away", Some(value.parse::<Span>()?.0.as_secs().to_string()))),
-        _ => Err("expected copies=3, copies=all, code=4+2, code=off or away=1h".into()),
-    }
+/// Parses a `NAME=VALUE` argument of `data settings` into a query parameter.
+fn parse_setting(text: &str) -> Result<(&'static str, Option<String>), String> {
+    let (name, value) = match text.split_once('=') {
+        Some(("copies", value)) => {
+            let copies = value
+                .parse::<CopyCount>()
+                .map_err(|error| error.to_string())?;
+            ("copies", copies.to_string())
+        }
+        Some(("code", "off")) => ("code", "off".to_owned()),
+        Some(("code", value)) => {
+            let code = value
+                .parse::<Code>()
+                .map_err(|error| format!("{error}; code=off sets none"))?;
+            ("code", code.to_string())
+        }
+        Some(("away", value)) => {
+            let Span(duration) = value.parse::<Span>()?;
+            ("away", duration.as_secs().to_string())
+        }
+        _ => return Err("expected copies=3, copies=all, code=4+2, code=off or away=1h".into()),
+    };
+    Ok((name, Some(value)))
 }
 
-async fn change(
+/// Applies the changes in `query` to the node's placement settings, and returns the new state.
+async fn change_placement(
     client: &Client,
     query: &[(&str, Option<String>)],
 ) -> Result<Verbatim<PlacementResponse>, CommandError> {
@@ -84,28 +83,27 @@ async fn change(
         .await
 }
 
-pub(crate) async fn settings(
-    screen: &Screen,
-    SettingsArgs {
+/// Runs `data settings`: applies any changes, and prints the replication settings.
+pub(crate) async fn settings(screen: &Screen, arguments: SettingsArgs) -> Outcome {
+    let SettingsArgs {
         changes,
         connection,
-    }: SettingsArgs,
-) -> Outcome {
+    } = arguments;
     let client = connection.owner().await?;
-    let shown = if changes.is_empty() {
+    let placement = if changes.is_empty() {
         client.json("/-/placement").await?
     } else {
-        change(&client, &changes).await?
+        change_placement(&client, &changes).await?
     };
-    let away = humantime::format_duration(Duration::from_secs(shown.read.away.into()));
-    let code = printable(shown.read.code.as_deref().unwrap_or("off"));
+
+    let copies = printable(&placement.read.copies);
+    let code = printable(placement.read.code.as_deref().unwrap_or("off"));
+    let away = humantime::format_duration(Duration::from_secs(placement.read.away.into()));
     screen.show(
-        &shown.json,
-        &format!(
-            "copies={}\ncode={code}\naway={away}",
-            printable(&shown.read.copies)
-        ),
+        &placement.json,
+        &format!("copies={copies}\ncode={code}\naway={away}"),
     )?;
+
     if changes.iter().any(|(name, _)| *name == "code") {
         screen.note(
             "The nodes now convert the files. `gossip-cdn status` shows what is left as \
@@ -115,142 +113,147 @@ pub(crate) async fn settings(
     Ok(Tally::default())
 }
 
-pub(crate) async fn drain(
-    screen: &Screen,
-    DrainArgs {
-        undo,
-        force,
-        connection,
-    }: DrainArgs,
-) -> Outcome {
-    let client = connection.owner().await?;
-    if !undo && !force {
-        check_uploads(&client.json("/-/placement").await?)?;
-    }
-    let mut shown = change(&client, &[("drain", Some((!undo).to_string()))])
-        .await?
-        .read;
-    if undo {
+/// Runs `member drain`: makes the node move its replicas to other nodes, and waits until it has
+/// none left. With `--undo`, cancels a drain.
+pub(crate) async fn drain(screen: &Screen, arguments: DrainArgs) -> Outcome {
+    let client = arguments.connection.owner().await?;
+    if arguments.undo {
+        change_placement(&client, &[("drain", Some("false".to_owned()))]).await?;
         return Ok(Tally::default());
     }
-    let mut asked = 0;
-    let mut last_kept = shown.kept;
-    while shown.kept > 0 {
-        if let Some(why) = obstacle(&shown) {
-            return Err(CommandError::Failed(format!(
-                "the drain cannot finish: {why}"
-            )));
-        }
-        asked += 1;
-        if asked % REPORT_EVERY == 0 {
-            let kept = shown.kept;
-            let why = if std::mem::replace(&mut last_kept, kept) == kept {
-                delays(&shown)
-            } else {
-                String::new()
-            };
-            screen.note(&format!(
-                "{} ({}) left to move{why}",
-                counted(kept, "file"),
-                bytes(shown.kept_bytes)
-            ));
-        }
-        tokio::time::sleep(ASK).await;
-        shown = client.json("/-/placement").await?;
+
+    if !arguments.force {
+        check_no_uploads(&client.json("/-/placement").await?)?;
     }
-    if let damaged @ 1.. = shown.damaged {
+    let start = change_placement(&client, &[("drain", Some("true".to_owned()))]).await?;
+    let placement = wait_until_drained(screen, &client, start.read).await?;
+
+    if placement.damaged > 0 {
         return Err(CommandError::Failed(format!(
             "{} could not be moved: the copy on this node is damaged, and no live node has \
              another. Keep this node. Bring back the disks and nodes that are down, or upload the \
              files again that `gossip-cdn ls --lost` and `gossip-cdn ls --at-risk` list. Then \
              drain it again",
-            counted(damaged as u64, "file")
+            counted(placement.damaged as u64, "file")
         )));
     }
-    match unfinished(&shown) {
-        None => screen.show(
-            &json!(shown),
-            &format!("{} holds no more copies, and can be shut down", client.node),
-        )?,
-        Some(uploads) if force => screen.show(
-            &json!(shown),
-            &format!(
-                "{} holds no more copies, but shutting it down ends {uploads}",
-                client.node
-            ),
-        )?,
-        // An upload has begun just before the drain.
-        Some(_) => check_uploads(&shown)?,
+    if !arguments.force {
+        // An upload may have begun between the first check and the start of the drain.
+        check_no_uploads(&placement)?;
     }
+
+    let node = &client.node;
+    let text = match describe_unfinished_uploads(&placement) {
+        None => format!("{node} holds no more copies, and can be shut down"),
+        Some(uploads) => {
+            format!("{node} holds no more copies, but shutting it down ends {uploads}")
+        }
+    };
+    screen.show(&json!(placement), &text)?;
     Ok(Tally::default())
 }
 
+/// Polls a draining node until it stores no replicas, prints its progress, and returns its final
+/// state. `placement` is its state at the start. Fails if the drain cannot finish.
+async fn wait_until_drained(
+    screen: &Screen,
+    client: &Client,
+    mut placement: PlacementResponse,
+) -> Result<PlacementResponse, CommandError> {
+    let mut polls = 0;
+    let mut last_reported_count = placement.kept;
+    while placement.kept > 0 {
+        if let Some(why) = drain_obstacle(&placement) {
+            return Err(CommandError::Failed(format!(
+                "the drain cannot finish: {why}"
+            )));
+        }
+
+        polls += 1;
+        if polls % POLLS_PER_REPORT == 0 {
+            let files = counted(placement.kept, "file");
+            let mut report = format!("{files} ({}) left to move", bytes(placement.kept_bytes));
+            let is_stalled = placement.kept == last_reported_count;
+            if is_stalled {
+                report += &describe_delays(&placement);
+            }
+            screen.note(&report);
+            last_reported_count = placement.kept;
+        }
+
+        tokio::time::sleep(POLL_INTERVAL).await;
+        placement = client.json("/-/placement").await?;
+    }
+    Ok(placement)
+}
+
 /// Describes the multipart uploads that only this node can complete, if there are any.
-fn unfinished(shown: &PlacementResponse) -> Option<String> {
-    let count = shown.unfinished_uploads as u64;
+fn describe_unfinished_uploads(placement: &PlacementResponse) -> Option<String> {
+    let count = placement.unfinished_uploads as u64;
     (count > 0).then(|| counted(count, "unfinished multipart upload"))
 }
 
-/// Fails if a drain would end multipart uploads.
-fn check_uploads(shown: &PlacementResponse) -> Result<(), CommandError> {
-    let Some(uploads) = unfinished(shown) else {
+/// Fails if the node has unfinished multipart uploads, which a drain would end.
+fn check_no_uploads(placement: &PlacementResponse) -> Result<(), CommandError> {
+    let Some(uploads) = describe_unfinished_uploads(placement) else {
         return Ok(());
     };
-    let undo = if shown.draining {
+    let undo_advice = if placement.draining {
         "run `gossip-cdn member drain --undo` and "
     } else {
         ""
     };
     Err(CommandError::Failed(format!(
-        "only this node can complete {uploads}, which a drain would end: {undo}let their clients \
-         complete or abort them, or give them up with --force"
+        "only this node can complete {uploads}, which a drain would end: {undo_advice}let their \
+         clients complete or abort them, or give them up with --force"
     )))
 }
 
-/// Why a drain cannot end without an operator.
-fn obstacle(shown: &PlacementResponse) -> Option<String> {
-    let Some(copies) = shown
-        .copies
-        .parse::<usize>()
-        .ok()
-        .filter(|_| shown.draining)
-    else {
-        return Some(
-            "it was cancelled, or the replication factor was changed to copies=all".into(),
-        );
+/// Returns why a drain cannot finish without an operator's help, or `None` if it can.
+fn drain_obstacle(placement: &PlacementResponse) -> Option<String> {
+    // The setting `all` is not a number.
+    let required_copies = match placement.copies.parse::<usize>() {
+        Ok(copies) if placement.draining => copies,
+        Ok(_) | Err(_) => {
+            return Some(
+                "it was cancelled, or the replication factor was changed to copies=all".into(),
+            );
+        }
     };
-    if let Some(why) = shown.code_error.as_ref().filter(|_| shown.shards > 0) {
+    // The node's shards have nowhere to go if the other nodes cannot hold the erasure code.
+    if placement.shards > 0
+        && let Some(why) = &placement.code_error
+    {
         return Some(printable(why));
     }
-    let most = shown.copies_elsewhere;
-    let fewer = if most > 0 {
-        format!(", or run `gossip-cdn data settings copies={most}`")
+
+    let possible_copies = placement.copies_elsewhere;
+    if possible_copies >= required_copies {
+        return None;
+    }
+    let alternative = if possible_copies > 0 {
+        format!(", or run `gossip-cdn data settings copies={possible_copies}`")
     } else {
         String::new()
     };
-    (most < copies).then(|| {
-        format!(
-            "the other nodes can store only {most} of the {copies} required copies. Add a \
-             node{fewer}. This node rejects uploads until you run `gossip-cdn member drain --undo`"
-        )
-    })
+    Some(format!(
+        "the other nodes can store only {possible_copies} of the {required_copies} required \
+         copies. Add a node{alternative}. This node rejects uploads until you run `gossip-cdn \
+         member drain --undo`"
+    ))
 }
 
-/// The nodes for which a drain may be waiting.
-fn delays(shown: &PlacementResponse) -> String {
-    let delay = |node: &CapacityResponse| match printable(&node.address) {
-        address if !node.live => Some(format!(
-            "; {address} is offline: start it, or `gossip-cdn member forget` it"
-        )),
-        address if node.room < shown.kept_bytes => {
-            Some(format!("; {address} may be too full: add space"))
+/// Describes the offline or full nodes for which a stalled drain may be waiting. Each description
+/// begins with a semicolon, so the result can be appended to a sentence.
+fn describe_delays(placement: &PlacementResponse) -> String {
+    let mut text = String::new();
+    for node in placement.nodes.iter().filter(|node| node.space > 0) {
+        let address = printable(&node.address);
+        if !node.live {
+            text += &format!("; {address} is offline: start it, or `gossip-cdn member forget` it");
+        } else if node.room < placement.kept_bytes {
+            text += &format!("; {address} may be too full: add space");
         }
-        _ => None,
-    };
-    shown
-        .nodes
-        .iter()
-        .filter(|node| node.space > 0)
-        .filter_map(delay)
-        .collect()
+    }
+    text
 }

@@ -2,7 +2,7 @@
 //! blob.
 //!
 //! 1. Files are streamed in chunks of one megabyte, so memory use does not depend on their size. At
-//!    most [`AT_ONCE`] uploads run concurrently.
+//!    most [`CONCURRENT_UPLOADS`] uploads run concurrently.
 //! 2. Links are printed in the order in which the files were given. Each link is printed as soon as
 //!    its own upload and all earlier uploads are done.
 //! 3. The bytes are hashed while they are sent, and the result is compared with the hash that the
@@ -41,8 +41,8 @@ use super::files::key_ref::KeyRef;
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, Outcome};
 
-/// Uploads in progress at the same time.
-const AT_ONCE: usize = 4;
+/// The maximum number of uploads in progress.
+const CONCURRENT_UPLOADS: usize = 4;
 /// Seconds that a node waits for copies by default.
 const COPIES_TIMEOUT: u64 = 30;
 
@@ -98,55 +98,57 @@ pub struct PutArgs {
     connection: Connection,
 }
 
-/// Something to upload.
+/// A file to upload, or standard input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct UploadSource {
-    /// `None` is standard input.
+    /// The path of the file; `None` for standard input.
     path: Option<PathBuf>,
     /// File name of the blob.
     name: Option<String>,
-    /// Its path below the folder that the user named, or else its name.
-    below: Option<String>,
+    /// The path relative to the folder that the user has named, or else the same as `name`.
+    relative_path: Option<String>,
     /// The size that the file system states for a regular file. The content may differ.
     size: Option<u64>,
 }
 
-/// The part of a node's answer to an upload that is needed here.
+/// The fields that this command needs from a node's response to an upload.
 #[derive(Deserialize)]
-struct Stored {
+struct StoredBlob {
     url: String,
     /// When `url` expires, if it is a shared link.
     until: Option<String>,
-    /// On how many nodes it is durable, if copies were requested.
+    /// On how many nodes the blob is durable, if copies were requested.
     copies: Option<u64>,
 }
 
-impl Stored {
-    /// The fault to report if fewer nodes have it than were asked for.
-    fn lacks_copies(&self, order: &UploadOrder) -> Option<CommandError> {
-        let (copies, wanted) = self
-            .copies
-            .zip(order.copies)
-            .filter(|(copies, wanted)| copies < wanted)?;
-        Some(CommandError::Failed(format!(
-            "{} is stored on {copies} of {wanted} nodes; it gets more copies when enough nodes \
-             are available",
-            printable(&self.url)
-        )))
+impl StoredBlob {
+    /// Fails if fewer nodes have the blob than `--copies` has asked for.
+    fn check_copies(&self, options: &UploadOptions) -> Result<(), CommandError> {
+        if let Some(copies) = self.copies
+            && let Some(requested) = options.copies
+            && copies < requested
+        {
+            return Err(CommandError::Failed(format!(
+                "{} is stored on {copies} of {requested} nodes; it gets more copies when enough \
+                 nodes are available",
+                printable(&self.url)
+            )));
+        }
+        Ok(())
     }
 }
 
 /// A finished upload.
-struct Done {
+struct FinishedUpload {
     /// The path of the file; `None` for standard input.
     path: Option<String>,
-    stored: Stored,
-    /// The node's description as it came, with the path added.
-    raw: Value,
+    blob: StoredBlob,
+    /// The node's whole response, with the path added.
+    json: Value,
 }
 
 /// The options that all uploads of a command share.
-struct UploadOrder {
+struct UploadOptions {
     /// The folder of a bucket that the uploads go to.
     to: Option<KeyRef>,
     is_public: bool,
@@ -161,27 +163,106 @@ struct UploadOrder {
     timeout: u64,
 }
 
+/// Chooses the entries of local folders that are uploaded, and remembers the others.
+struct EntryFilter<'a> {
+    screen: &'a Screen,
+    includes_hidden: bool,
+    /// How many hidden files and folders were skipped.
+    hidden_count: Cell<u64>,
+    /// The relative paths that were skipped because they are neither files nor folders.
+    special_paths: RefCell<BTreeSet<String>>,
+}
+
+impl EntryFilter<'_> {
+    /// Returns whether to upload the file `entry`, or to descend into that folder.
+    fn accepts(&self, entry: &DirEntry) -> bool {
+        if !self.includes_hidden && is_hidden(entry) {
+            self.hidden_count.update(|count| count + 1);
+            return false;
+        }
+        let file_type = entry.file_type();
+        if file_type.is_file() || file_type.is_dir() {
+            return true;
+        }
+
+        // Symbolic links are not followed: they may lead out of the folder, or in circles.
+        self.special_paths.borrow_mut().insert(relative_path(entry));
+        let description = if file_type.is_symlink() {
+            "a symbolic link"
+        } else {
+            "not a regular file"
+        };
+        let path = printable(&entry.path().to_string_lossy());
+        self.screen
+            .note(&format!("skipped {path}, which is {description}"));
+        false
+    }
+}
+
+/// Runs `put`: uploads each file as a new blob, or with `--to`, into a folder of a bucket.
 pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
-    let PutArgs {
-        paths,
-        to,
-        delete,
-        dry_run,
-        yes,
-        no_thumbnails,
-        public,
-        expires,
-        copies,
-        timeout,
-        name,
-        hidden,
-        connection,
-    } = arguments;
-    if name.is_some() && (paths.len() != 1 || paths[0].is_dir()) {
+    let paths = &arguments.paths;
+    let is_one_file = paths.len() == 1 && !paths[0].is_dir();
+    if arguments.name.is_some() && !is_one_file {
         return Err(CommandError::Usage(
             "--name works with exactly one file".into(),
         ));
     }
+    check_paths(paths)?;
+
+    let client = arguments.connection.client().await?;
+    let options = UploadOptions {
+        has_thumbnails: arguments.to.is_some() && !arguments.no_thumbnails,
+        to: arguments.to,
+        is_public: arguments.public,
+        expires: arguments.expires,
+        copies: arguments.copies,
+        timeout: arguments.timeout.unwrap_or(COPIES_TIMEOUT),
+    };
+
+    let filter = EntryFilter {
+        screen,
+        includes_hidden: arguments.hidden,
+        hidden_count: Cell::new(0),
+        special_paths: RefCell::default(),
+    };
+    let accepts = |entry: &DirEntry| filter.accepts(entry);
+    let sources = paths
+        .iter()
+        .flat_map(|path| find_sources(path, arguments.name.as_deref(), &accepts));
+
+    let tally = match &options.to {
+        None => upload_as_blobs(screen, &client, &options, sources).await?,
+        Some(to) => {
+            // Walk all folders first, so that the filter has seen every special path.
+            let sources = sources.collect::<Result<_, _>>()?;
+            let upload = FolderUpload {
+                screen,
+                client: &client,
+                options: &options,
+                to,
+                sources,
+                skipped: filter.special_paths.take(),
+                is_one_file,
+                deletes: arguments.delete,
+                includes_hidden: arguments.hidden,
+                consent: Consent::of_flags(arguments.dry_run, arguments.yes),
+            };
+            upload.run().await?
+        }
+    };
+
+    let hidden_count = filter.hidden_count.get();
+    if hidden_count > 0 {
+        screen.note(&format!(
+            "skipped hidden files and folders: {hidden_count}; --hidden uploads them too"
+        ));
+    }
+    Ok(tally)
+}
+
+/// Checks that all paths exist, and that at most one of them is standard input.
+fn check_paths(paths: &[PathBuf]) -> Result<(), CommandError> {
     if paths.iter().filter(|path| is_standard_input(path)).count() > 1 {
         return Err(CommandError::Usage(
             "standard input (-) can be uploaded only once".into(),
@@ -190,107 +271,47 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
     for path in paths.iter().filter(|path| !is_standard_input(path)) {
         std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
     }
-    let client = connection.client().await?;
-    let has_thumbnails = to.is_some() && !no_thumbnails;
-    let order = UploadOrder {
-        to,
-        is_public: public,
-        has_thumbnails,
-        expires,
-        copies,
-        timeout: timeout.unwrap_or(COPIES_TIMEOUT),
-    };
-    let hidden_ones = Cell::new(0);
-    let skipped = RefCell::new(BTreeSet::new());
-    let wanted = |entry: &DirEntry| {
-        let kind = entry.file_type();
-        let is_hidden = !hidden && is_hidden(entry);
-        hidden_ones.set(hidden_ones.get() + u64::from(is_hidden));
-        // Links are not followed: they may lead out of the folder, or in circles.
-        let is_special = !kind.is_file() && !kind.is_dir();
-        if is_special && !is_hidden {
-            skipped.borrow_mut().insert(path_below_root(entry));
-            let what = if kind.is_symlink() {
-                "a symbolic link"
-            } else {
-                "not a regular file"
-            };
-            screen.note(&format!(
-                "skipped {}, which is {what}",
-                printable(&entry.path().to_string_lossy())
-            ));
-        }
-        !is_hidden && !is_special
-    };
-    let sources = paths
-        .iter()
-        .flat_map(|path| sources(path, name.as_deref(), &wanted));
-    let tally = match &order.to {
-        None => upload_each(screen, &client, &order, sources).await?,
-        Some(to) => {
-            let sources = sources.collect::<Result<_, _>>()?;
-            let is_one_file = paths.len() == 1 && !paths[0].is_dir();
-            let consent = Consent::of_flags(dry_run, yes);
-            let upload = FolderUpload {
-                to,
-                sources,
-                skipped: skipped.take(),
-                is_one_file,
-                deletes: delete,
-                has_hidden: hidden,
-                consent,
-            };
-            upload.run(screen, &client, &order).await?
-        }
-    };
-    if hidden_ones.get() > 0 {
-        screen.note(&format!(
-            "skipped hidden files and folders: {}; --hidden uploads them too",
-            hidden_ones.get()
-        ));
-    }
-    Ok(tally)
+    Ok(())
 }
 
-/// Makes a blob of each source, and prints its link.
-async fn upload_each(
+/// Uploads each source as a new blob, and prints its link. A failed upload is reported, and does
+/// not stop the others unless the node is unreachable.
+async fn upload_as_blobs(
     screen: &Screen,
     client: &Client,
-    order: &UploadOrder,
+    options: &UploadOptions,
     sources: impl Iterator<Item = Result<UploadSource, CommandError>>,
 ) -> Outcome {
     // If the node is unreachable, no further upload starts. Those in progress are still reported.
-    let reachable = Cell::new(true);
-    let sources = sources.take_while(|_| reachable.get());
+    let is_reachable = Cell::new(true);
+    let sources = sources.take_while(|_| is_reachable.get());
     let mut uploads = stream::iter(sources)
-        .map(|source| upload_one(screen, client, order, source))
-        .buffered(AT_ONCE);
+        .map(|source| async move { upload_one(screen, client, options, &source?).await })
+        .buffered(CONCURRENT_UPLOADS);
+
     let mut tally = Tally::default();
-    let mut expiry = None;
-    while let Some(done) = uploads.next().await {
-        match done {
-            Ok(Done { path, stored, raw }) => {
-                let link = printable(&stored.url);
-                match path {
-                    Some(path) if is_watched() => {
-                        screen.show(&raw, &format!("{link}  {}", printable(&path)))?
-                    }
-                    Some(_) | None => screen.show(&raw, &link)?,
-                }
-                expiry = expiry.or_else(|| stored.until.clone());
-                if let Some(missing) = stored.lacks_copies(order) {
-                    screen.note(&missing.to_string());
-                    tally.add(missing);
-                }
-            }
+    let mut first_expiry = None;
+    while let Some(result) = uploads.next().await {
+        let upload = match result {
+            Ok(upload) => upload,
             Err(error) => {
-                reachable.set(reachable.get() && !matches!(error, CommandError::Unreachable(_)));
+                if matches!(error, CommandError::Unreachable(_)) {
+                    is_reachable.set(false);
+                }
                 screen.note(&error.to_string());
                 tally.add(error);
+                continue;
             }
+        };
+        print_link(screen, &upload)?;
+        if let Err(error) = upload.blob.check_copies(options) {
+            screen.note(&error.to_string());
+            tally.add(error);
         }
+        first_expiry = first_expiry.or(upload.blob.until);
     }
-    if let Some(until) = expiry {
+
+    if let Some(until) = first_expiry {
         screen.note(&format!(
             "the upload is private, and its link expires at {}; `gossip-cdn share` prints a new \
              link, and `put --public` one that does not expire",
@@ -300,106 +321,130 @@ async fn upload_each(
     Ok(tally)
 }
 
+/// Prints the link of an upload. On a terminal, the path of its file follows.
+fn print_link(screen: &Screen, upload: &FinishedUpload) -> Result<(), CommandError> {
+    let mut line = printable(&upload.blob.url);
+    if let Some(path) = &upload.path
+        && is_watched()
+    {
+        line += &format!("  {}", printable(path));
+    }
+    screen.show(&upload.json, &line)
+}
+
 fn is_standard_input(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// What to upload at `path`: the file itself, or the `wanted` files in the folder in the order of
-/// their names.
-fn sources<'a>(
+/// Returns what to upload for `path`: standard input, the file itself, or the files in that folder
+/// and its subfolders, sorted by name. `name` replaces the name of a single file. The walk skips
+/// each entry that `accepts` rejects.
+fn find_sources<'a>(
     path: &Path,
     name: Option<&str>,
-    wanted: &'a dyn Fn(&DirEntry) -> bool,
+    accepts: &'a dyn Fn(&DirEntry) -> bool,
 ) -> Box<dyn Iterator<Item = Result<UploadSource, CommandError>> + 'a> {
+    let name = name.map(str::to_owned);
     if is_standard_input(path) {
-        return Box::new(std::iter::once(Ok(UploadSource {
+        let source = UploadSource {
             path: None,
-            name: name.map(Into::into),
-            below: name.map(Into::into),
+            name: name.clone(),
+            relative_path: name,
             size: None,
-        })));
+        };
+        return Box::new(std::iter::once(Ok(source)));
     }
     if !path.is_dir() {
-        let name = name.map(Into::into).or_else(|| {
-            path.file_name()
-                .map(|name| name.to_string_lossy().into_owned())
-        });
+        let file_name = path
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned());
+        let name = name.or(file_name);
         return Box::new(std::iter::once(file_source(path, name.clone(), name)));
     }
+
     let entries = WalkDir::new(path)
         .min_depth(1)
         .sort_by_file_name()
         .into_iter()
-        .filter_entry(wanted);
-    let files =
-        entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.file_type().is_dir()));
-    Box::new(files.map(|entry| {
-        let entry = entry
-            .map_err(|error| CommandError::Failed(format!("cannot read the folder: {error}")))?;
-        file_source(
-            entry.path(),
-            Some(entry.file_name().to_string_lossy().into_owned()),
-            Some(path_below_root(&entry)),
-        )
+        .filter_entry(accepts);
+    Box::new(entries.filter_map(|entry| match entry {
+        Ok(entry) if entry.file_type().is_dir() => None,
+        Ok(entry) => {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            Some(file_source(
+                entry.path(),
+                Some(name),
+                Some(relative_path(&entry)),
+            ))
+        }
+        Err(error) => Some(Err(CommandError::Failed(format!(
+            "cannot read the folder: {error}"
+        )))),
     }))
 }
 
-/// The path of an entry below the folder that the user has named.
-fn path_below_root(entry: &DirEntry) -> String {
-    let above = entry.path().iter().count() - entry.depth();
-    PathBuf::from_iter(entry.path().iter().skip(above))
-        .to_string_lossy()
-        .into_owned()
+/// Returns the path of `entry` relative to the folder that the user has named.
+fn relative_path(entry: &DirEntry) -> String {
+    let root_length = entry.path().iter().count() - entry.depth();
+    let path: PathBuf = entry.path().iter().skip(root_length).collect();
+    path.to_string_lossy().into_owned()
 }
 
+/// Describes the file at `path` as a source, with its size if the file system knows that.
 fn file_source(
     path: &Path,
     name: Option<String>,
-    below: Option<String>,
+    relative_path: Option<String>,
 ) -> Result<UploadSource, CommandError> {
     let metadata =
         std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
     // Files of /proc and of some mounts report the size 0, but have bytes.
-    let size = Some(metadata.len()).filter(|size| metadata.is_file() && *size > 0);
+    let is_size_known = metadata.is_file() && metadata.len() > 0;
     Ok(UploadSource {
         path: Some(path.into()),
         name,
-        below,
-        size,
+        relative_path,
+        size: is_size_known.then_some(metadata.len()),
     })
 }
 
-/// Uploads a source. Tries again while the node is busy, if the source can be read again.
+/// Uploads a source, with a progress bar. Tries again while the node is busy, if the source can be
+/// read again.
 async fn upload_one(
     screen: &Screen,
     client: &Client,
-    order: &UploadOrder,
-    source: Result<UploadSource, CommandError>,
-) -> Result<Done, CommandError> {
-    let source = source?;
-    let bar = screen.bar(
-        source.name.as_deref().unwrap_or("standard input"),
-        source.size,
-    );
-    let (method, route) = route(order, &source);
+    options: &UploadOptions,
+    source: &UploadSource,
+) -> Result<FinishedUpload, CommandError> {
+    let label = source.name.as_deref().unwrap_or("standard input");
+    let bar = screen.bar(label, source.size);
     let progress = bar.clone();
+
+    let (method, route) = route(options, source);
+    let content = match &source.path {
+        Some(path) => Content::File(path.clone()),
+        None => Content::StandardInput,
+    };
     let upload = Upload {
         method,
         route,
-        content: source
-            .path
-            .clone()
-            .map_or(Content::StandardInput, Content::File),
-        headers: thumbnail_headers(screen, order, &source).await,
-        wait: Duration::from_secs(order.timeout),
+        content,
+        headers: thumbnail_headers(screen, options, source).await,
+        wait: Duration::from_secs(options.timeout),
         progress: Rc::new(move |sent| progress.set_position(sent)),
     };
-    let outcome = upload
+    let result = upload
         .send(client)
         .await
-        .and_then(|uploaded| finish(screen, client, &source, &uploaded));
+        .and_then(|uploaded| parse_response(screen, client, source, &uploaded));
     bar.finish_and_clear();
-    outcome.map_err(|error| match (&source.path, error) {
+
+    result.map_err(|error| with_path(error, source))
+}
+
+/// Puts the path of `source` before the message of an error that may concern only this upload.
+fn with_path(error: CommandError, source: &UploadSource) -> CommandError {
+    match (&source.path, error) {
         (Some(path), CommandError::Failed(text)) => {
             CommandError::Failed(format!("{}: {text}", path.display()))
         }
@@ -407,83 +452,91 @@ async fn upload_one(
             CommandError::Undecided(format!("{}: {text}", path.display()))
         }
         (_, error) => error,
-    })
+    }
 }
 
-/// The headers with the thumbnail of a picture, if this upload gets one. A damaged picture is
-/// uploaded without it.
+/// Returns the headers that carry the thumbnail of a picture, or no headers if this upload gets no
+/// thumbnail. A damaged picture is uploaded without one.
 #[cfg_attr(
     not(feature = "thumbnails"),
     expect(unused_variables, reason = "this build decodes no pictures")
 )]
 async fn thumbnail_headers(
     screen: &Screen,
-    order: &UploadOrder,
+    options: &UploadOptions,
     source: &UploadSource,
 ) -> Vec<(&'static str, String)> {
     #[cfg(feature = "thumbnails")]
-    if let Some(path) = source.path.as_ref().filter(|_| order.has_thumbnails) {
-        let report = |error: &_| {
-            screen.note(&printable(&format!(
-                "{} gets no thumbnail: {error}",
-                path.display()
-            )))
-        };
-        return thumbnail::headers(path.clone())
-            .await
-            .inspect_err(report)
-            .unwrap_or_default();
+    if options.has_thumbnails
+        && let Some(path) = &source.path
+    {
+        match thumbnail::headers(path.clone()).await {
+            Ok(headers) => return headers,
+            Err(error) => {
+                let warning = format!("{} gets no thumbnail: {error}", path.display());
+                screen.note(&printable(&warning));
+            }
+        }
     }
     Vec::new()
 }
 
-/// The method and the path of an upload.
-fn route(order: &UploadOrder, source: &UploadSource) -> (Method, String) {
-    let query = [
+/// Returns the HTTP method of an upload, and its path with the query.
+fn route(options: &UploadOptions, source: &UploadSource) -> (Method, String) {
+    // In a bucket, `--public` applies to the folder, and not to each file.
+    let is_public_blob = options.is_public && options.to.is_none();
+    let expires = options
+        .expires
+        .map(|Span(duration)| format!("{}s", duration.as_secs()));
+    let mut query = vec![
         ("name", source.name.clone()),
-        (
-            "public",
-            (order.is_public && order.to.is_none()).then(|| "true".to_owned()),
-        ),
-        (
-            "expires",
-            order
-                .expires
-                .map(|Span(span)| format!("{}s", span.as_secs())),
-        ),
-        ("copies", order.copies.map(|copies| copies.to_string())),
-        ("timeout", order.copies.map(|_| order.timeout.to_string())),
+        ("public", is_public_blob.then(|| "true".to_owned())),
+        ("expires", expires),
     ];
-    let (method, path) = match order.to.as_ref().zip(source.below.as_ref()) {
-        Some((to, below)) => (Method::PUT, path_of(&to.bucket, &(to.prefix() + below))),
-        None => (Method::POST, "/blobs".to_owned()),
-    };
-    (method, with_query(&path, &query))
+    if let Some(copies) = options.copies {
+        query.push(("copies", Some(copies.to_string())));
+        query.push(("timeout", Some(options.timeout.to_string())));
+    }
+
+    if let Some(folder) = &options.to
+        && let Some(relative_path) = &source.relative_path
+    {
+        let key = folder.prefix() + relative_path;
+        (
+            Method::PUT,
+            with_query(&path_of(&folder.bucket, &key), &query),
+        )
+    } else {
+        (Method::POST, with_query("/blobs", &query))
+    }
 }
 
-/// Reads the node's description of what it stored.
-fn finish(
+/// Parses the node's response to the upload of `source`. Warns if the file grew during the upload.
+fn parse_response(
     screen: &Screen,
     client: &Client,
     source: &UploadSource,
     uploaded: &Uploaded,
-) -> Result<Done, CommandError> {
-    let stored: Stored = client.parse(&uploaded.body)?;
+) -> Result<FinishedUpload, CommandError> {
+    let blob: StoredBlob = client.parse(&uploaded.body)?;
     let path = source
         .path
         .as_ref()
         .map(|path| path.to_string_lossy().into_owned());
-    if let Some(path) = path.as_ref().filter(|_| uploaded.has_grown) {
+    if uploaded.has_grown
+        && let Some(path) = &path
+    {
         screen.note(&format!(
             "{} grew while it was read; the bytes that were added were not uploaded",
             printable(path)
         ));
     }
-    let mut raw: Value = client.parse(&uploaded.body)?;
-    if let Some(members) = raw.as_object_mut() {
-        members.insert("path".into(), path.clone().into());
+
+    let mut json: Value = client.parse(&uploaded.body)?;
+    if let Some(fields) = json.as_object_mut() {
+        fields.insert("path".into(), path.clone().into());
     }
-    Ok(Done { path, stored, raw })
+    Ok(FinishedUpload { path, blob, json })
 }
 
 #[cfg(test)]
@@ -503,7 +556,7 @@ mod tests {
         ] {
             std::fs::write(folder.path().join(name), bytes).unwrap();
         }
-        let found: Vec<_> = sources(folder.path(), None, &|entry| !is_hidden(entry))
+        let found: Vec<_> = find_sources(folder.path(), None, &|entry| !is_hidden(entry))
             .map(|source| source.map(|source| (source.name.unwrap(), source.size)))
             .collect();
         assert_eq!(

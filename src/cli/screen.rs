@@ -39,54 +39,61 @@ impl Screen {
         }
     }
 
-    /// Writes a result in the form that the user has asked for, and ends its last line.
+    /// Prints a result to standard output: `json` with `--json`, and otherwise `text`. Adds a final
+    /// line break if it is missing.
     pub(crate) fn show(&self, json: &Value, text: &str) -> Result<(), CommandError> {
         if self.is_json {
             return self.raw(&format!("{json}\n"));
         }
-        self.raw(&String::from_iter(
-            text.lines().flat_map(|line| [line, "\n"]),
-        ))
+        let mut output = String::new();
+        for line in text.lines() {
+            output.push_str(line);
+            output.push('\n');
+        }
+        self.raw(&output)
     }
 
-    /// Writes a part of a result that already has the right form.
+    /// Writes `text` to standard output unchanged, and flushes it.
     pub(crate) fn raw(&self, text: &str) -> Result<(), CommandError> {
         let write = || {
             let mut output = io::stdout().lock();
             output.write_all(text.as_bytes())?;
             output.flush()
         };
-        self.aside(write)
+        self.with_bars_hidden(write)
             .map_err(|error| CommandError::of_output(&error))
     }
 
-    /// Writes a note for people. Errors are ignored.
+    /// Prints a message for people to standard error. Ignores write errors.
     pub(crate) fn note(&self, text: &str) {
-        self.aside(|| writeln!(io::stderr(), "gossip-cdn: {text}").ok());
+        self.with_bars_hidden(|| writeln!(io::stderr(), "gossip-cdn: {text}").ok());
     }
 
-    /// Asks a question, and returns whether the user has agreed. Without a terminal, nobody is
-    /// asked. Blocks.
+    /// Asks a yes-or-no question, blocks until the user answers, and returns whether the answer is
+    /// yes. Returns false without asking if standard input is not a terminal.
     pub(crate) fn confirm(&self, question: &str) -> bool {
+        if !io::stdin().is_terminal() {
+            return false;
+        }
         let mut answer = String::new();
-        io::stdin().is_terminal()
-            && self
-                .aside(|| {
-                    write!(io::stderr(), "{question} [y/N] ")
-                        .and_then(|()| io::stdin().read_line(&mut answer))
-                })
-                .is_ok()
-            && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+        let result = self.with_bars_hidden(|| {
+            write!(io::stderr(), "{question} [y/N] ")?;
+            io::stdin().read_line(&mut answer)
+        });
+        result.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
     }
 
-    /// A bar of `total` bytes, or a spinner if the total is unknown; invisible without a terminal.
+    /// Adds a progress bar for `total` bytes, or a spinner if the total is unknown. It is invisible
+    /// unless standard error is a terminal.
     pub(crate) fn bar(&self, name: &str, total: Option<u64>) -> ProgressBar {
         let Some(bars) = &self.bars else {
             return ProgressBar::hidden();
         };
-        let bar = bars.add(total.map_or_else(ProgressBar::no_length, ProgressBar::new));
-        if let Ok(style) = ProgressStyle::with_template(if total.is_some() { BAR } else { SPINNER })
-        {
+        let (bar, template) = match total {
+            Some(total) => (bars.add(ProgressBar::new(total)), BAR),
+            None => (bars.add(ProgressBar::no_length()), SPINNER),
+        };
+        if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
         bar.set_message(printable(name));
@@ -94,8 +101,8 @@ impl Screen {
         bar
     }
 
-    /// Writes to the terminal while the bars are hidden.
-    fn aside<T>(&self, write: impl FnOnce() -> T) -> T {
+    /// Calls `write` while the progress bars are hidden, so that they do not garble its output.
+    fn with_bars_hidden<T>(&self, write: impl FnOnce() -> T) -> T {
         match &self.bars {
             Some(bars) => bars.suspend(write),
             None => write(),
@@ -103,13 +110,13 @@ impl Screen {
     }
 }
 
-/// Whether standard output is a terminal.
+/// Returns whether standard output is a terminal.
 pub(crate) fn is_watched() -> bool {
     io::stdout().is_terminal()
 }
 
-/// A node's answer as the schema reads it, and as it came. `--json` prints the latter, so that it
-/// also has the fields that only a newer node knows.
+/// A node's response, both parsed and as the original JSON. `--json` prints the original, so that
+/// it includes the fields that only a newer node knows.
 #[derive(Debug)]
 pub(crate) struct Verbatim<T> {
     pub(crate) read: T,
@@ -125,17 +132,17 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Verbatim<T> {
     }
 }
 
-/// Rows with their columns aligned; the last column is not padded. Control characters are replaced.
+/// Formats rows as text with aligned columns. Lines have no trailing spaces, and control characters
+/// are replaced.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        rows.iter()
-            .filter_map(|row| row.get(column))
-            .map(|cell| cell.chars().count())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
+    let column_count = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let mut widths = vec![0; column_count];
+    for row in rows {
+        for (column, cell) in row.iter().enumerate() {
+            widths[column] = cell.chars().count().max(widths[column]);
+        }
+    }
+
     let mut text = String::new();
     for row in rows {
         let cells: Vec<String> = row
@@ -147,6 +154,11 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
         text.push('\n');
     }
     text
+}
+
+/// Returns the first row of a [`table`], with these column titles.
+pub(crate) fn header_row(titles: &[&str]) -> Vec<String> {
+    titles.iter().copied().map(String::from).collect()
 }
 
 /// Formats a number of bytes for people.

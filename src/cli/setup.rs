@@ -38,52 +38,47 @@ pub struct ExportArgs {
     connection: Connection,
 }
 
-pub(crate) async fn apply(
-    screen: &Screen,
-    ApplyArgs {
+/// Runs `setup apply`: makes the network match a setup file, and prints the changes.
+pub(crate) async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
+    let ApplyArgs {
         file,
         prune,
         dry_run,
         connection,
-    }: ApplyArgs,
-) -> Outcome {
+    } = arguments;
     let setup = gossip_cdn_client::setup::read(&file, &variable)?;
-    // A failed command before `> FILE` leaves such a file.
+    // An empty file is probably an accident: a failed `setup export > FILE` leaves one.
     if prune && setup == Setup::default() {
         return Err(CommandError::Usage(format!(
             "{} declares nothing, so --prune would remove all keys and sites",
             file.display()
         )));
     }
+
     let client = connection.admin().await?;
-    let send = || {
-        client
-            .write(
-                Method::PUT,
-                &format!("/-/setup?prune={prune}&dry_run={dry_run}"),
-            )
-            .send_json(&setup)
-    };
-    let AppliedResponse { changes } = client.parse(&collect(client.persist(send).await?).await?)?;
-    screen.show(
-        &json!({ "changes": changes }),
-        &String::from_iter(changes.iter().map(|line| printable(line) + "\n")),
-    )?;
-    screen.note(&match changes.len() {
-        0 => "the network matches the file".to_owned(),
-        count => format!(
-            "{} {}",
-            if dry_run { "would make" } else { "made" },
-            counted(count, "change")
-        ),
-    });
+    let path = format!("/-/setup?prune={prune}&dry_run={dry_run}");
+    let send = || client.write(Method::PUT, &path).send_json(&setup);
+    let response = client.persist(send).await?;
+    let AppliedResponse { changes } = client.parse(&collect(response).await?)?;
+
+    let text: String = changes.iter().map(|line| printable(line) + "\n").collect();
+    screen.show(&json!({ "changes": changes }), &text)?;
+    if changes.is_empty() {
+        screen.note("the network matches the file");
+    } else {
+        let verb = if dry_run { "would make" } else { "made" };
+        screen.note(&format!("{verb} {}", counted(changes.len(), "change")));
+    }
     Ok(Tally::default())
 }
 
-pub(crate) async fn export(screen: &Screen, ExportArgs { connection }: ExportArgs) -> Outcome {
-    let setup: Setup = connection.admin().await?.json("/-/setup").await?;
+/// Runs `setup export`: prints the network's setup as a file for `setup apply`.
+pub(crate) async fn export(screen: &Screen, arguments: ExportArgs) -> Outcome {
+    let client = arguments.connection.admin().await?;
+    let setup: Setup = client.json("/-/setup").await?;
     let text = toml::to_string(&setup).map_err(|error| {
         CommandError::Failed(format!("cannot write the setup as TOML: {error}"))
     })?;
-    screen.show(&json!(setup), &text).map(|()| Tally::default())
+    screen.show(&json!(setup), &text)?;
+    Ok(Tally::default())
 }

@@ -22,7 +22,7 @@ use super::client::{Client, collect, with_query};
 use super::error::{CommandError, Tally};
 use super::files::Operand;
 use super::files::key_ref::KeyRef;
-use super::screen::{Screen, bytes, printable, table};
+use super::screen::{Screen, bytes, header_row, printable, table};
 use super::{Connection, Outcome};
 
 /// Arguments of `share`.
@@ -32,7 +32,7 @@ pub struct ShareArgs {
     #[command(subcommand)]
     command: Option<ShareCommand>,
     /// BUCKET/PATH of a file or folder, or its id or link
-    #[arg(value_name = "BUCKET/PATH|ID|LINK", required = true, value_parser = target)]
+    #[arg(value_name = "BUCKET/PATH|ID|LINK", required = true, value_parser = parse_target)]
     target: Option<Target>,
     /// How long the link is valid, such as 90m, 24h or 30d
     #[arg(long = "for", value_name = "TIME", default_value = "7d")]
@@ -71,7 +71,7 @@ enum ShareCommand {
 #[derive(Debug, Args)]
 struct RevokeArgs {
     /// The link, or its id from `share ls`
-    #[arg(value_name = "LINK|ID", value_parser = route_of_link)]
+    #[arg(value_name = "LINK|ID", value_parser = revocation_path)]
     route: String,
     #[command(flatten)]
     connection: Connection,
@@ -84,29 +84,26 @@ enum Target {
     InBucket(KeyRef),
 }
 
-/// The host in a link is ignored, because the command's own node creates the new link.
-fn target(text: &str) -> Result<Target, String> {
-    if text.contains("://")
-        && text
+/// Parses the argument of `share`: a path in a bucket, an id or a link. The host in a link is
+/// ignored, because the command's own node creates the new link.
+fn parse_target(text: &str) -> Result<Target, String> {
+    let is_link = text.contains("://");
+    if is_link {
+        let names_version = text
             .split(['?', '&'])
-            .any(|parameter| parameter.starts_with("version="))
-    {
-        return Err(
-            "a link shows the current version of its file; remove ?version=, or upload that \
-             version under another name"
-                .into(),
-        );
+            .any(|parameter| parameter.starts_with("version="));
+        if names_version {
+            return Err(
+                "a link shows the current version of its file; remove ?version=, or upload that \
+                 version under another name"
+                    .into(),
+            );
+        }
+        if let Some(path) = bucket_path_in_link(text) {
+            return path.parse().map(Target::InBucket);
+        }
     }
-    let path = split_link(text)
-        .1
-        .split('?')
-        .next()
-        .filter(|_| text.contains("://"));
-    if let Some((None, bucket, key)) = path.and_then(keys::split) {
-        return format!("{bucket}/{}", percent_decode_str(key).decode_utf8_lossy())
-            .parse()
-            .map(Target::InBucket);
-    }
+
     match text.parse()? {
         Operand::Path(path) => Ok(Target::InBucket(path)),
         Operand::Blob(BlobName::Id(blob)) => Ok(Target::Blob(blob.id)),
@@ -116,18 +113,37 @@ fn target(text: &str) -> Result<Target, String> {
     }
 }
 
-/// The path at which a link is revoked.
-fn route_of_link(text: &str) -> Result<String, &'static str> {
+/// Returns the decoded `BUCKET/KEY` to which a link leads. Returns `None` if the link leads into no
+/// bucket, or names the bucket's owner.
+fn bucket_path_in_link(link: &str) -> Option<String> {
+    let (_, path_and_query) = split_link(link);
+    let path = path_and_query.split('?').next()?;
+    let (owner, bucket, key) = keys::split(path)?;
+    if owner.is_some() {
+        return None;
+    }
+    Some(format!(
+        "{bucket}/{}",
+        percent_decode_str(key).decode_utf8_lossy()
+    ))
+}
+
+/// Parses the argument of `share revoke`, a link or its id, and returns the API path at which that
+/// link is revoked.
+fn revocation_path(text: &str) -> Result<String, &'static str> {
     if let Ok(id) = text.parse::<LinkId>() {
         return Ok(format!("/-/links/{id}"));
     }
-    let token =
-        share_token(split_link(text).1).filter(|token| token.parse::<LinkCredential>().is_ok());
-    token.map(|token| format!("/-/shares/{token}")).ok_or(
-        "expected an id from `gossip-cdn share ls`, or a complete shared link with its ?share=",
-    )
+    let (_, path_and_query) = split_link(text);
+    if let Some(token) = share_token(path_and_query)
+        && token.parse::<LinkCredential>().is_ok()
+    {
+        return Ok(format!("/-/shares/{token}"));
+    }
+    Err("expected an id from `gossip-cdn share ls`, or a complete shared link with its ?share=")
 }
 
+/// Runs `share` or one of its subcommands.
 pub(crate) async fn run(screen: &Screen, arguments: ShareArgs) -> Outcome {
     match arguments.command {
         Some(ShareCommand::Ls(connection)) => list(screen, connection).await,
@@ -136,74 +152,70 @@ pub(crate) async fn run(screen: &Screen, arguments: ShareArgs) -> Outcome {
     }
 }
 
-async fn share(
-    screen: &Screen,
-    ShareArgs {
-        target,
-        span,
-        name,
-        password,
-        upload,
-        read,
-        signed,
-        connection,
-        ..
-    }: ShareArgs,
-) -> Outcome {
-    let mut target =
-        target.ok_or_else(|| CommandError::Usage("name the file or folder to share".into()))?;
+/// Creates a shared link, prints it, and explains what it allows.
+async fn share(screen: &Screen, arguments: ShareArgs) -> Outcome {
+    let Some(mut target) = arguments.target else {
+        return Err(CommandError::Usage(
+            "name the file or folder to share".into(),
+        ));
+    };
+    let quota = arguments.upload.map(|Size(quota)| quota);
+    let accepts_uploads = quota.is_some();
+    let password = if arguments.password {
+        Some(read_password()?)
+    } else {
+        None
+    };
     let mut request = LinkRequest {
-        seconds: Some(span.0.as_secs()),
-        name: name.unwrap_or_default(),
-        password: password.then(read_password).transpose()?,
-        quota: upload.map(|size| size.0),
-        read: read.then_some(true),
+        seconds: Some(arguments.span.0.as_secs()),
+        name: arguments.name.unwrap_or_default(),
+        password,
+        quota,
+        read: arguments.read.then_some(true),
         ..LinkRequest::default()
     };
-    let client = connection.client().await?;
+
+    let client = arguments.connection.client().await?;
     match &mut target {
         Target::Blob(blob) => request.blob = Some(blob.to_string()),
         Target::InBucket(path) => {
-            if upload.is_some() && path.file(&client).await.is_err()
-                || path.is_only_folder(&client).await
-            {
+            // The user may name a folder without its slash. For uploads, it need not exist yet.
+            let is_upload_folder = accepts_uploads && path.file(&client).await.is_err();
+            if is_upload_folder || path.is_only_folder(&client).await {
                 path.key = path.prefix();
             }
-            (request.bucket, request.key) = (Some(path.bucket.clone()), Some(path.key.clone()));
+            request.bucket = Some(path.bucket.clone());
+            request.key = Some(path.key.clone());
         }
     }
-    let answer = create(&client, request, signed).await?;
-    let link = for_others(printable(&answer.url), &printable(&answer.node));
+    let created = if arguments.signed {
+        create_signed_link(&client, request).await?
+    } else {
+        create_stored_link(&client, &request).await?
+    };
+
+    let link = with_reachable_host(printable(&created.url), &printable(&created.node));
     screen.show(
-        &json!({ "id": answer.id, "url": link, "until": answer.until }),
+        &json!({ "id": created.id, "url": link, "until": created.until }),
         &link,
     )?;
-    let action = match upload.map(|size| bytes(size.0)) {
-        Some(size) if read => format!("shows the folder and takes uploads of {size}"),
-        Some(size) => format!("shows nothing, and takes uploads of {size}"),
-        None => "opens without a key".to_owned(),
-    };
-    let id = answer.id.as_deref().unwrap_or("LINK");
-    screen.note(&printable(&format!(
-        "The link {action} until {}. To revoke it: gossip-cdn share revoke {id}",
-        answer.until
-    )));
-    if password {
+    screen.note(&describe_link(&created, quota, arguments.read));
+    if arguments.password {
         screen.note("It needs the password. Send that separately.");
     }
-    if upload.is_none() && is_empty_folder(&client, &target).await {
+    if !accepts_uploads && is_empty_folder(&client, &target).await {
         screen.note(
             "The folder has no files, so the link shows nothing yet. If you expected some, check \
              its name with `gossip-cdn ls`.",
         );
     }
-    if is_local(&link) {
+    if is_local_url(&link) {
         screen.note(
             "The link has a loopback address, so it works only on this machine. Start the node \
              with --public-url to change that.",
         );
     }
-    if !answer.private {
+    if !created.private {
         screen.note(
             "What you shared is public anyway: anyone can open the link without its query string, \
              even after it expires.",
@@ -212,130 +224,151 @@ async fn share(
     Ok(Tally::default())
 }
 
-async fn create(
+/// Describes what a new link allows, when it expires, and how to revoke it. `quota` is the number
+/// of bytes that people may upload, if they may.
+fn describe_link(link: &ShareResponse, quota: Option<u64>, shows_folder: bool) -> String {
+    let action = match quota.map(bytes) {
+        Some(size) if shows_folder => format!("shows the folder and takes uploads of {size}"),
+        Some(size) => format!("shows nothing, and takes uploads of {size}"),
+        None => "opens without a key".to_owned(),
+    };
+    // A signed link has no id, and is revoked by passing the link itself.
+    let id = link.id.as_deref().unwrap_or("LINK");
+    printable(&format!(
+        "The link {action} until {}. To revoke it: gossip-cdn share revoke {id}",
+        link.until
+    ))
+}
+
+/// Creates a link that carries its own signature, and that no node stores.
+async fn create_signed_link(
     client: &Client,
     request: LinkRequest,
-    is_signed: bool,
 ) -> Result<ShareResponse, CommandError> {
-    if is_signed {
-        let LinkRequest {
-            blob,
-            bucket,
-            key,
-            seconds,
-            ..
-        } = request;
-        let query = [
-            ("blob", blob),
-            ("bucket", bucket),
-            ("key", key),
-            ("seconds", seconds.map(|seconds| seconds.to_string())),
-        ];
-        return client
-            .change(Method::POST, &with_query("/-/shares", &query))
-            .await;
-    }
-    client.parse(
-        &collect(
-            client
-                .persist(|| client.write(Method::POST, "/-/links").send_json(&request))
-                .await?,
-        )
-        .await?,
-    )
-}
-
-fn read_password() -> Result<Secret, CommandError> {
-    let terminal = Term::stderr();
-    let text = match io::stdin().is_terminal() {
-        true => terminal
-            .write_str("Password of the link (not shown): ")
-            .and_then(|()| terminal.read_secure_line()),
-        false => io::read_to_string(io::stdin()),
-    };
-    let text =
-        text.map_err(|error| CommandError::Failed(format!("cannot read the password: {error}")))?;
-    Ok(Secret::new(text.trim_end_matches(['\r', '\n'])))
-}
-
-async fn list(screen: &Screen, connection: Connection) -> Outcome {
-    let LinksResponse { mut links, node } = connection.admin().await?.json("/-/links").await?;
-    let mut rows = vec![
-        ["ID", "NAME", "ALLOWS", "EXPIRES", "LINK"]
-            .map(String::from)
-            .to_vec(),
+    let query = [
+        ("blob", request.blob),
+        ("bucket", request.bucket),
+        ("key", request.key),
+        (
+            "seconds",
+            request.seconds.map(|seconds| seconds.to_string()),
+        ),
     ];
-    for LinkResponse {
-        id,
-        url,
-        path,
-        name,
-        until,
-        password,
-        read,
-        quota,
-        used,
-        ..
-    } in &mut links
-    {
-        *url = url.take().map(|url| for_others(url, &node));
-        let uploads = quota.map(|quota| format!("upload ({} of {})", bytes(*used), bytes(quota)));
-        let rights = [
-            read.then_some("read"),
-            uploads.as_deref(),
-            password.then_some("with password"),
-        ];
-        let rights = Vec::from_iter(rights.into_iter().flatten()).join(", ");
+    client
+        .change(Method::POST, &with_query("/-/shares", &query))
+        .await
+}
+
+/// Creates a link that the nodes store, and that `share ls` lists.
+async fn create_stored_link(
+    client: &Client,
+    request: &LinkRequest,
+) -> Result<ShareResponse, CommandError> {
+    let send = || client.write(Method::POST, "/-/links").send_json(request);
+    let response = client.persist(send).await?;
+    client.parse(&collect(response).await?)
+}
+
+/// Prompts for a password on a terminal, or else reads it from standard input.
+fn read_password() -> Result<Secret, CommandError> {
+    let input = if io::stdin().is_terminal() {
+        let terminal = Term::stderr();
+        terminal
+            .write_str("Password of the link (not shown): ")
+            .and_then(|()| terminal.read_secure_line())
+    } else {
+        io::read_to_string(io::stdin())
+    };
+    let password = input
+        .map_err(|error| CommandError::Failed(format!("cannot read the password: {error}")))?;
+    Ok(Secret::new(password.trim_end_matches(['\r', '\n'])))
+}
+
+/// Runs `share ls`: prints a table of the stored links.
+async fn list(screen: &Screen, connection: Connection) -> Outcome {
+    let client = connection.admin().await?;
+    let LinksResponse { mut links, node } = client.json("/-/links").await?;
+
+    let mut rows = vec![header_row(&["ID", "NAME", "ALLOWS", "EXPIRES", "LINK"])];
+    for link in &mut links {
+        link.url = link.url.take().map(|url| with_reachable_host(url, &node));
+        // The first 16 characters of the time end with the minute.
+        let expiry = format!("{:.16}Z", link.until);
         rows.push(vec![
-            id.clone(),
-            name.clone(),
-            rights,
-            format!("{until:.16}Z"),
-            url.as_ref().unwrap_or(path).clone(),
+            link.id.clone(),
+            link.name.clone(),
+            describe_rights(link),
+            expiry,
+            link.url.as_ref().unwrap_or(&link.path).clone(),
         ]);
     }
-    screen
-        .show(&json!({ "links": links }), &table(&rows))
-        .map(|()| Tally::default())
+    screen.show(&json!({ "links": links }), &table(&rows))?;
+    Ok(Tally::default())
 }
 
-/// Whether `target` is a folder without files. False if it cannot be listed, because its link is
-/// valid either way.
+/// Describes what a stored link allows, for example `read, with password`.
+fn describe_rights(link: &LinkResponse) -> String {
+    let mut rights = Vec::new();
+    if link.read {
+        rights.push("read".to_owned());
+    }
+    if let Some(quota) = link.quota {
+        rights.push(format!("upload ({} of {})", bytes(link.used), bytes(quota)));
+    }
+    if link.password {
+        rights.push("with password".to_owned());
+    }
+    rights.join(", ")
+}
+
+/// Returns whether `target` is a folder without files. Returns false if the folder cannot be
+/// listed.
 async fn is_empty_folder(client: &Client, target: &Target) -> bool {
-    let Target::InBucket(folder) = target else {
+    let Target::InBucket(path) = target else {
         return false;
     };
-    keys::is_folder(&folder.key)
-        && matches!(folder.pages(false).next(client).await, Ok(Some(page)) if page.read.objects.is_empty() && page.read.folders.is_empty())
+    if !keys::is_folder(&path.key) {
+        return false;
+    }
+    let Ok(Some(page)) = path.pages(false).next(client).await else {
+        return false;
+    };
+    page.read.objects.is_empty() && page.read.folders.is_empty()
 }
 
-async fn revoke(screen: &Screen, RevokeArgs { route, connection }: RevokeArgs) -> Outcome {
-    let client = connection.admin().await?;
-    client.perform(Method::DELETE, &route).await?;
+/// Runs `share revoke`: makes one link stop working.
+async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
+    let client = arguments.connection.admin().await?;
+    client.perform(Method::DELETE, &arguments.route).await?;
     screen.note("The link is revoked. Other links to the same file or folder still work.");
-    screen
-        .show(&json!({ "revoked": true }), "")
-        .map(|()| Tally::default())
+    screen.show(&json!({ "revoked": true }), "")?;
+    Ok(Tally::default())
 }
 
-/// Moves a link that works only on this machine to the address that the node offers, if other
-/// machines can use that.
-fn for_others(link: String, advertised: &str) -> String {
-    if is_local(&link) && !is_local(advertised) {
-        format!("{advertised}{}", split_link(&link).1)
+/// If `link` works only on this machine, moves it to the node's `advertised` base URL, provided
+/// that other machines can use that URL.
+fn with_reachable_host(link: String, advertised: &str) -> String {
+    if is_local_url(&link) && !is_local_url(advertised) {
+        let (_, path_and_query) = split_link(&link);
+        format!("{advertised}{path_and_query}")
     } else {
         link
     }
 }
 
-/// Whether the host of a URL means nothing to other machines.
-pub(crate) fn is_local(url: &str) -> bool {
+/// Returns whether `url` is useless on other machines, because its host is `localhost`, a loopback
+/// address or a wildcard address. A URL without a host counts as local.
+pub(crate) fn is_local_url(url: &str) -> bool {
     let url: Uri = url.parse().unwrap_or_default();
-    let host = url.host().unwrap_or("localhost").trim_matches(['[', ']']);
-    host.rsplit('.').next() == Some("localhost")
-        || host
-            .parse()
-            .is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
+    let Some(host) = url.host() else {
+        return true;
+    };
+    // An IPv6 address is in brackets.
+    let host = host.trim_matches(['[', ']']);
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.is_loopback() || address.is_unspecified(),
+        Err(_) => host == "localhost" || host.ends_with(".localhost"),
+    }
 }
 
 #[cfg(test)]
@@ -372,7 +405,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                for_others(format!("{base_url}/app/a?share=x"), advertised),
+                with_reachable_host(format!("{base_url}/app/a?share=x"), advertised),
                 format!("{expected}/app/a?share=x")
             );
         }

@@ -15,14 +15,14 @@ use clap::{Args, Subcommand};
 use gossip_cdn_model::bucket::site::{FileSource, Preset, SiteSettings};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::admin::{
-    ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse,
+    ExplainRequest, ExplainResponse, RolloutResponse, SitesResponse,
 };
 use serde_json::json;
 
 use crate::bucket::{links, make, name};
 use crate::client::{Client, collect, with_query};
 use crate::error::{CommandError, Tally};
-use crate::screen::{Screen, Verbatim, printable, table};
+use crate::screen::{Screen, Verbatim, header_row, printable, table};
 use crate::{Connection, Outcome};
 
 /// The subcommands of `site`.
@@ -30,8 +30,9 @@ use crate::{Connection, Outcome};
 pub enum SiteCommand {
     /// Create a site in front of a web server, a bucket or releases; all nodes serve it at once
     #[command(
-        after_help = "Example: gossip-cdn site create blog --domain www.example.org --origin http://10.0.0.5 --preset wordpress\n         \
-                            gossip-cdn site create photos --domain photos.example.org --plain"
+        after_help = "Example: gossip-cdn site create blog --domain www.example.org \
+                      --origin http://10.0.0.5 --preset wordpress\n         \
+                      gossip-cdn site create photos --domain photos.example.org --plain"
     )]
     Create(CreateArgs),
     /// List the host names of all sites
@@ -118,7 +119,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "URL")]
     origin: Vec<String>,
     /// Shipped rules for that server: wordpress, or mirror for a server that has only public files
-    #[arg(long, value_name = "NAME", value_parser = preset, requires = "origin")]
+    #[arg(long, value_name = "NAME", value_parser = parse_preset, requires = "origin")]
     preset: Option<Preset>,
     /// Serve the objects of the bucket as they are, to those who may read them
     #[arg(long)]
@@ -179,59 +180,25 @@ pub struct ExplainArgs {
     connection: Connection,
 }
 
-fn preset(text: &str) -> Result<Preset, String> {
+fn parse_preset(text: &str) -> Result<Preset, String> {
     serde_json::from_value(text.into()).map_err(|error| error.to_string())
 }
 
+/// Runs a subcommand of `site`.
 pub(crate) async fn run(screen: &Screen, command: SiteCommand) -> Outcome {
     match command {
         SiteCommand::Create(arguments) => create(screen, arguments).await,
         SiteCommand::Ls(arguments) => list(screen, arguments).await,
         SiteCommand::Show(arguments) => show(screen, arguments).await,
         SiteCommand::Apply(arguments) => apply(screen, arguments).await,
-        SiteCommand::AllowProxy(AllowProxyArgs {
-            site,
-            urls,
-            previews,
-            connection,
-        }) => {
-            let path = with_query(
-                &path_of(&site),
-                &[(
-                    if previews { "preview_proxy" } else { "proxy" },
-                    Some(urls.join(",")),
-                )],
-            );
-            let rollout = connection
-                .admin()
-                .await?
-                .change(Method::PATCH, &path)
-                .await?;
-            let series = if previews { "previews" } else { "releases" };
-            screen.note(&format!(
-                "the proxy rules in the {series} of {site} may now lead to everything at or below \
-                 {}",
-                urls.join(", ")
-            ));
-            Ok(report_rollout(screen, &rollout))
-        }
+        SiteCommand::AllowProxy(arguments) => allow_proxy(screen, arguments).await,
         SiteCommand::Explain(arguments) => explain(screen, arguments).await,
-        SiteCommand::Rm(RmArgs { site, connection }) => {
-            let rollout = connection
-                .admin()
-                .await?
-                .change(Method::DELETE, &path_of(&site))
-                .await?;
-            screen.note(&format!(
-                "the site is removed; its bucket stays until `gossip-cdn bucket rm -r {site}`"
-            ));
-            Ok(report_rollout(screen, &rollout))
-        }
+        SiteCommand::Rm(arguments) => remove(screen, arguments).await,
         SiteCommand::Purge(arguments) => purge::run(screen, arguments).await,
         SiteCommand::Tail(arguments) => tail::run(screen, arguments).await,
         SiteCommand::AccessLog(command) => access_logs::run(screen, command).await,
         SiteCommand::Dns(command) => dns::run(screen, command).await,
-        SiteCommand::Releases(arguments) => releases::releases(screen, arguments).await,
+        SiteCommand::Releases(arguments) => releases::list(screen, arguments).await,
         SiteCommand::Rollback(arguments) => releases::rollback(screen, arguments).await,
     }
 }
@@ -240,77 +207,92 @@ fn path_of(site: &str) -> String {
     format!("/-/sites/{site}")
 }
 
-async fn create(
-    screen: &Screen,
-    CreateArgs {
-        site,
-        domain,
-        redirect_from,
-        origin,
-        preset,
-        plain,
-        connection,
-    }: CreateArgs,
-) -> Outcome {
-    let lowercase =
-        |names: Vec<String>| names.iter().map(|name| name.to_ascii_lowercase()).collect();
-    let settings = SiteSettings {
-        domains: lowercase(domain),
-        redirect_from: lowercase(redirect_from),
-        files: if plain {
-            FileSource::Bucket
-        } else {
-            FileSource::Releases
-        },
-        preset,
-        ..if origin.is_empty() {
-            SiteSettings::default()
-        } else {
-            SiteSettings::in_front_of(origin)
-        }
+/// Runs `site create`: creates a site from the flags, and prints its links.
+async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
+    let mut settings = if arguments.origin.is_empty() {
+        SiteSettings::default()
+    } else {
+        SiteSettings::in_front_of(arguments.origin)
     };
-    let client = connection.admin().await?;
-    let send = || {
-        client
-            .write(Method::PUT, &format!("{}?new=true", path_of(&site)))
-            .send_json(&settings)
+    let lowercase = |names: &[String]| names.iter().map(|name| name.to_ascii_lowercase()).collect();
+    settings.domains = lowercase(&arguments.domain);
+    settings.redirect_from = lowercase(&arguments.redirect_from);
+    settings.preset = arguments.preset;
+    settings.files = if arguments.plain {
+        FileSource::Bucket
+    } else {
+        FileSource::Releases
     };
-    let rollout = client.parse(&collect(client.persist(send).await?).await?)?;
-    report_stored(screen, &client, &site, &rollout).await
+
+    let client = arguments.connection.admin().await?;
+    let path = format!("{}?new=true", path_of(&arguments.site));
+    let send = || client.write(Method::PUT, &path).send_json(&settings);
+    let response = client.persist(send).await?;
+    let rollout = client.parse(&collect(response).await?)?;
+    report_stored(screen, &client, &arguments.site, &rollout).await
 }
 
-async fn apply(
-    screen: &Screen,
-    ApplyArgs {
+/// Runs `site apply`: creates or replaces a site from a TOML file, and prints its links.
+async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
+    let ApplyArgs {
         site,
         file,
         connection,
-    }: ApplyArgs,
-) -> Outcome {
-    let text =
+    } = arguments;
+    let toml =
         std::fs::read(&file).map_err(|error| CommandError::of_file("read", &file, &error))?;
+
     let client = connection.admin().await?;
     let send = || {
         client
             .write(Method::PUT, &path_of(&site))
             .content_type("application/toml")
-            .send_body(text.clone())
+            .send_body(toml.clone())
     };
     let response = match client.persist(send).await {
+        Ok(response) => response,
         Err(CommandError::Failed(why)) => {
             return Err(CommandError::Failed(format!("{}: {why}", file.display())));
         }
-        response => response?,
+        Err(error) => return Err(error),
     };
-    report_stored(
-        screen,
-        &client,
-        &site,
-        &client.parse(&collect(response).await?)?,
-    )
-    .await
+    let rollout = client.parse(&collect(response).await?)?;
+    report_stored(screen, &client, &site, &rollout).await
 }
 
+/// Runs `site allow-proxy`: lets the proxy rules in a site's releases or previews lead to more
+/// URLs.
+async fn allow_proxy(screen: &Screen, arguments: AllowProxyArgs) -> Outcome {
+    let AllowProxyArgs {
+        site,
+        urls,
+        previews,
+        connection,
+    } = arguments;
+    let parameter = if previews { "preview_proxy" } else { "proxy" };
+    let path = with_query(&path_of(&site), &[(parameter, Some(urls.join(",")))]);
+    let client = connection.admin().await?;
+    let rollout = client.change(Method::PATCH, &path).await?;
+
+    let series = if previews { "previews" } else { "releases" };
+    screen.note(&format!(
+        "the proxy rules in the {series} of {site} may now lead to everything at or below {}",
+        urls.join(", ")
+    ));
+    Ok(report_rollout(screen, &rollout))
+}
+
+/// Runs `site rm`: removes a site, but not its bucket.
+async fn remove(screen: &Screen, RmArgs { site, connection }: RmArgs) -> Outcome {
+    let client = connection.admin().await?;
+    let rollout = client.change(Method::DELETE, &path_of(&site)).await?;
+    screen.note(&format!(
+        "the site is removed; its bucket stays until `gossip-cdn bucket rm -r {site}`"
+    ));
+    Ok(report_rollout(screen, &rollout))
+}
+
+/// Prints the links of a site that was just created or replaced, and which nodes serve it.
 async fn report_stored(
     screen: &Screen,
     client: &Client,
@@ -321,42 +303,36 @@ async fn report_stored(
         "the site {site} is served by {}",
         counted(rollout.confirmed, "node")
     ));
-    let links = links(client, &make(client, site, None).await?, None);
+    let bucket = make(client, site, None).await?;
+    let urls = links(client, &bucket, None);
     screen.show(
-        &json!({ "urls": links, "rollout": rollout }),
-        &links.join("\n"),
+        &json!({ "urls": urls, "rollout": rollout }),
+        &urls.join("\n"),
     )?;
     Ok(report_rollout(screen, rollout))
 }
 
-/// Names the nodes that do not serve a change yet. If a live one is among them, the outcome is
-/// undecided.
-fn report_rollout(
-    screen: &Screen,
-    RolloutResponse {
-        pending,
-        absent,
-        hidden,
-        ..
-    }: &RolloutResponse,
-) -> Tally {
-    let mut tally = Tally::default();
-    for name in hidden {
+/// Warns of the host names and the nodes that do not show a change of a site yet. If a live node is
+/// among them, the returned tally makes the command exit with "outcome unknown".
+fn report_rollout(screen: &Screen, rollout: &RolloutResponse) -> Tally {
+    for name in &rollout.hidden {
         screen.note(&printable(&format!(
             "{name} does not show the release on its first page, because a rule of the site \
              answers that"
         )));
     }
-    if !absent.is_empty() {
+    if !rollout.absent.is_empty() {
         screen.note(&printable(&format!(
             "these nodes are down, and follow when they are back: {}",
-            absent.join(", ")
+            rollout.absent.join(", ")
         )));
     }
-    if !pending.is_empty() {
+
+    let mut tally = Tally::default();
+    if !rollout.pending.is_empty() {
         let warning = printable(&format!(
             "these nodes do not serve it yet: {}; their logs and `doctor` say why",
-            pending.join(", ")
+            rollout.pending.join(", ")
         ));
         screen.note(&warning);
         tally.add(CommandError::Undecided(warning));
@@ -364,94 +340,83 @@ fn report_rollout(
     tally
 }
 
+/// Runs `site ls`: prints each host name with its site and what it serves.
 async fn list(screen: &Screen, connection: Connection) -> Outcome {
-    let listed: Verbatim<SitesResponse> = connection.client().await?.json("/-/sites").await?;
-    let mut rows = vec![["NAME", "SITE", "SERVES"].map(str::to_owned).to_vec()];
-    for SiteResponse {
-        name,
-        site,
-        redirects_to,
-        bucket,
-        origin,
-    } in listed.read.sites
-    {
-        let sources = [
-            redirects_to.map(|to| format!("a redirect to {to}")),
-            bucket.map(|_| "its files".to_owned()),
-            origin,
-        ];
-        rows.push(vec![
-            name,
-            site,
-            Vec::from_iter(sources.into_iter().flatten()).join(", "),
-        ]);
+    let client = connection.client().await?;
+    let listing: Verbatim<SitesResponse> = client.json("/-/sites").await?;
+
+    let mut rows = vec![header_row(&["NAME", "SITE", "SERVES"])];
+    for host in listing.read.sites {
+        let mut sources = Vec::new();
+        if let Some(target) = host.redirects_to {
+            sources.push(format!("a redirect to {target}"));
+        }
+        if host.bucket.is_some() {
+            sources.push("its files".to_owned());
+        }
+        if let Some(origin) = host.origin {
+            sources.push(origin);
+        }
+        rows.push(vec![host.name, host.site, sources.join(", ")]);
     }
-    screen
-        .show(&listed.json, &table(&rows))
-        .map(|()| Tally::default())
+    screen.show(&listing.json, &table(&rows))?;
+    Ok(Tally::default())
 }
 
+/// Runs `site show`: prints the settings of a site as TOML, or with `--json`, as JSON.
 async fn show(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outcome {
     let client = connection.admin().await?;
-    let accepted = if screen.is_json {
+    let media_type = if screen.is_json {
         "application/json"
     } else {
         "application/toml"
     };
-    let response = client
-        .persist(|| {
-            client
-                .read(&path_of(&site))
-                .insert_header((header::ACCEPT, accepted))
-                .send()
-        })
-        .await?;
-    String::from_utf8_lossy(&collect(response).await?)
-        .lines()
-        .try_for_each(|line| screen.raw(&(printable(line) + "\n")))?;
+    let send = || {
+        client
+            .read(&path_of(&site))
+            .insert_header((header::ACCEPT, media_type))
+            .send()
+    };
+    let body = collect(client.persist(send).await?).await?;
+
+    for line in String::from_utf8_lossy(&body).lines() {
+        screen.raw(&(printable(line) + "\n"))?;
+    }
     Ok(Tally::default())
 }
 
-async fn explain(
-    screen: &Screen,
-    ExplainArgs {
+/// Runs `site explain`: prints how the node would handle a request for a URL.
+async fn explain(screen: &Screen, arguments: ExplainArgs) -> Outcome {
+    let ExplainArgs {
         url,
         headers,
         connection,
-    }: ExplainArgs,
-) -> Outcome {
+    } = arguments;
     let client = connection.admin().await?;
-    let response = client
-        .success(
-            client
-                .write(Method::POST, "/-/explain")
-                .send_json(&ExplainRequest { url, headers }),
-        )
-        .await?;
-    let said: Verbatim<ExplainResponse> = client.parse(&collect(response).await?)?;
+    let request = client
+        .write(Method::POST, "/-/explain")
+        .send_json(&ExplainRequest { url, headers });
+    let response = client.success(request).await?;
+    let explanation: Verbatim<ExplainResponse> = client.parse(&collect(response).await?)?;
+    screen.show(&explanation.json, &format_explanation(explanation.read))?;
+    Ok(Tally::default())
+}
+
+/// Formats an explanation in sections, each with its heading to the left of its first line.
+fn format_explanation(explanation: ExplainResponse) -> String {
+    let sections = [
+        ("site", vec![explanation.site]),
+        ("matches", explanation.rules),
+        ("needs", explanation.access),
+        ("source", vec![explanation.source]),
+        ("cache", explanation.caching),
+    ];
     let mut text = String::new();
-    let ExplainResponse {
-        site,
-        rules,
-        access,
-        source,
-        caching,
-    } = said.read;
-    for (heading, lines) in [
-        ("site", vec![site]),
-        ("matches", rules),
-        ("needs", access),
-        ("source", vec![source]),
-        ("cache", caching),
-    ] {
-        for (at, line) in lines.iter().enumerate() {
-            text += &format!(
-                "{:9}{}\n",
-                if at == 0 { heading } else { "" },
-                printable(line)
-            );
+    for (heading, lines) in sections {
+        for (index, line) in lines.iter().enumerate() {
+            let label = if index == 0 { heading } else { "" };
+            text += &format!("{label:9}{}\n", printable(line));
         }
     }
-    screen.show(&said.json, &text)?;
-    Ok(Tally::default())
+    text
 }

@@ -1,28 +1,25 @@
 //! The `webhook` command: names the receivers of bucket events, and shows their queues.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_schema::keys::escaped;
-use gossip_cdn_schema::setup::webhooks::{
-    StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse,
-};
+use gossip_cdn_schema::setup::webhooks::{StoredWebhookResponse, WebhookRequest, WebhooksResponse};
 use serde_json::json;
 
 use super::client::collect;
 use super::error::{CommandError, Tally};
-use super::screen::{Screen, Verbatim, printable, table};
+use super::screen::{Screen, Verbatim, header_row, printable, table};
 use super::{Connection, Outcome};
 
 /// The subcommands of `webhook`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum WebhookCommand {
     /// Add or change a webhook; prints its ARN, and the secret with which its requests are signed
-    #[command(
-        after_help = "Example: gossip-cdn bucket webhook set thumbnails https://app.example.org/events --token-file token.txt"
-    )]
+    #[command(after_help = "Example: gossip-cdn bucket webhook set thumbnails \
+                      https://app.example.org/events --token-file token.txt")]
     Set(SetArgs),
     /// List the webhooks, and how many events wait for each
     #[command(after_help = "Example: gossip-cdn bucket webhook ls")]
@@ -61,23 +58,19 @@ pub(crate) struct NameArgs {
     connection: Connection,
 }
 
+/// Runs a subcommand of `bucket webhook`.
 pub(crate) async fn run(screen: &Screen, command: WebhookCommand) -> Outcome {
     match command {
         WebhookCommand::Set(arguments) => set(screen, arguments).await?,
-        WebhookCommand::Ls(arguments) => list(screen, arguments).await?,
+        WebhookCommand::Ls(connection) => list(screen, connection).await?,
         WebhookCommand::Rm(NameArgs { name, connection }) => {
-            connection
-                .admin()
-                .await?
-                .perform(Method::DELETE, &path_of(&name))
-                .await?;
+            let client = connection.admin().await?;
+            client.perform(Method::DELETE, &path_of(&name)).await?;
         }
         WebhookCommand::Reset(NameArgs { name, connection }) => {
-            connection
-                .admin()
-                .await?
-                .perform(Method::DELETE, &format!("{}/dropped", path_of(&name)))
-                .await?;
+            let client = connection.admin().await?;
+            let path = format!("{}/dropped", path_of(&name));
+            client.perform(Method::DELETE, &path).await?;
         }
     }
     Ok(Tally::default())
@@ -87,38 +80,25 @@ fn path_of(name: &str) -> String {
     format!("/-/webhooks/{}", escaped(name))
 }
 
-async fn set(
-    screen: &Screen,
-    SetArgs {
-        name,
-        url,
-        token_file,
-        max_waiting,
-        connection,
-    }: SetArgs,
-) -> Result<(), CommandError> {
-    let read = |file: PathBuf| {
-        std::fs::read_to_string(&file).map_err(|error| CommandError::of_file("read", &file, &error))
+/// Adds or changes a webhook, and prints its ARN and its signing secret.
+async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), CommandError> {
+    let token = match &arguments.token_file {
+        Some(file) => Some(read_token(file)?),
+        None => None,
     };
-    let token = token_file
-        .map(read)
-        .transpose()?
-        .map(|text| Secret::new(text.trim()));
     let request = WebhookRequest {
-        url,
+        url: arguments.url,
         token,
         secret: None,
-        max_waiting,
+        max_waiting: arguments.max_waiting,
     };
-    let client = connection.admin().await?;
-    let response = client
-        .persist(|| {
-            client
-                .write(Method::PUT, &path_of(&name))
-                .send_json(&request)
-        })
-        .await?;
+
+    let client = arguments.connection.admin().await?;
+    let path = path_of(&arguments.name);
+    let send = || client.write(Method::PUT, &path).send_json(&request);
+    let response = client.persist(send).await?;
     let StoredWebhookResponse { arn, secret } = client.parse(&collect(response).await?)?;
+
     screen.show(
         &json!({ "arn": arn, "secret": secret }),
         &format!(
@@ -129,29 +109,29 @@ async fn set(
     )
 }
 
+/// Reads a bearer token from `file`, without the white space around it.
+fn read_token(file: &Path) -> Result<Secret, CommandError> {
+    let text = std::fs::read_to_string(file)
+        .map_err(|error| CommandError::of_file("read", file, &error))?;
+    Ok(Secret::new(text.trim()))
+}
+
+/// Prints a table of the webhooks and their queues.
 async fn list(screen: &Screen, connection: Connection) -> Result<(), CommandError> {
-    let listed: Verbatim<WebhooksResponse> = connection.admin().await?.json("/-/webhooks").await?;
-    let mut rows = vec![
-        ["NAME", "WAITING", "DELAY", "DROPPED", "ERROR"]
-            .map(String::from)
-            .to_vec(),
-    ];
-    for WebhookResponse {
-        name,
-        waiting,
-        delay_seconds,
-        dropped,
-        error,
-        ..
-    } in listed.read.webhooks
-    {
+    let client = connection.admin().await?;
+    let listing: Verbatim<WebhooksResponse> = client.json("/-/webhooks").await?;
+
+    let mut rows = vec![header_row(&[
+        "NAME", "WAITING", "DELAY", "DROPPED", "ERROR",
+    ])];
+    for webhook in listing.read.webhooks {
         rows.push(vec![
-            name,
-            waiting.to_string(),
-            format!("{delay_seconds}s"),
-            dropped.to_string(),
-            error.unwrap_or_default(),
+            webhook.name,
+            webhook.waiting.to_string(),
+            format!("{}s", webhook.delay_seconds),
+            webhook.dropped.to_string(),
+            webhook.error.unwrap_or_default(),
         ]);
     }
-    screen.show(&listed.json, &table(&rows))
+    screen.show(&listing.json, &table(&rows))
 }

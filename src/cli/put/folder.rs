@@ -4,8 +4,8 @@
 //!    key `v2/css/a.css`.
 //! 2. A file is skipped if the object under its key already has the same size and hash, unless
 //!    `--copies` is given, or the object is known to have no intact copy.
-//! 3. Pages are sent after all other files, and `--delete` deletes last. So no page of a live site
-//!    names a file that is not there yet.
+//! 3. HTML pages are sent after all other files, and `--delete` deletes last. So no page of a live
+//!    site names a file that is not there yet.
 //! 4. The first error stops the command. Running it again uploads the remaining files.
 //! 5. `--delete` deletes only what was seen to be absent here. So it keeps the files at and below a
 //!    skipped path.
@@ -19,10 +19,11 @@ use gossip_cdn_client::publish::is_hidden_name;
 use gossip_cdn_schema::buckets::{BucketResponse, ObjectResponse};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::is_page;
+use indicatif::ProgressBar;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use super::{AT_ONCE, UploadOrder, UploadSource, upload_one};
+use super::{CONCURRENT_UPLOADS, UploadOptions, UploadSource, upload_one};
 use crate::Outcome;
 use crate::bucket;
 use crate::client::Client;
@@ -33,33 +34,34 @@ use crate::files::key_ref::KeyRef;
 use crate::health::unreadable_files;
 use crate::screen::{Screen, printable};
 
-/// The files that a bucket has already, by their paths in the folder.
-type Present = BTreeMap<String, ObjectResponse>;
+/// The files that the bucket already has, by their relative paths in the folder.
+type StoredFiles = BTreeMap<String, ObjectResponse>;
 
-/// The files of one command, and where they go.
+/// One run of `put --to`.
 pub(super) struct FolderUpload<'a> {
+    pub(super) screen: &'a Screen,
+    pub(super) client: &'a Client,
+    pub(super) options: &'a UploadOptions,
+    /// The folder of the bucket that receives the files.
     pub(super) to: &'a KeyRef,
     pub(super) sources: Vec<UploadSource>,
     /// The paths in the folder that are neither files nor folders, such as symbolic links.
     pub(super) skipped: BTreeSet<String>,
-    /// The user named one file, and gets its link instead of the folder's.
+    /// Whether the user has named one file, and gets its link instead of the folder's.
     pub(super) is_one_file: bool,
     /// Whether to delete the other files in the folder.
     pub(super) deletes: bool,
-    /// Whether hidden files were wanted. If not, none is deleted either.
-    pub(super) has_hidden: bool,
+    /// Whether hidden files are uploaded. If not, none is deleted either.
+    pub(super) includes_hidden: bool,
     pub(super) consent: Consent,
 }
 
 impl FolderUpload<'_> {
-    pub(super) async fn run(
-        &self,
-        screen: &Screen,
-        client: &Client,
-        order: &UploadOrder,
-    ) -> Outcome {
-        let paths = self.paths()?;
-        let name = &self.to.bucket;
+    /// Creates the bucket if necessary, uploads the changed files, deletes the others if asked to,
+    /// and prints the link.
+    pub(super) async fn run(&self) -> Outcome {
+        let Self { screen, client, .. } = *self;
+        let paths = self.relative_paths()?;
         if self.deletes && (self.is_one_file || paths.is_empty()) {
             return Err(CommandError::Usage(
                 "--delete needs a folder with at least one file; `gossip-cdn rm -r` deletes all"
@@ -67,141 +69,140 @@ impl FolderUpload<'_> {
             ));
         }
         if self.consent == Consent::DryRun {
-            return self.dry_run(screen, client, order, &paths).await;
+            return self.dry_run(&paths).await;
         }
-        let mut bucket = bucket::make(client, name, None).await?;
-        refuse_site(&bucket)?;
-        let deletion = self.prepare_deletion(screen, client, &paths).await?;
-        // Only an upload tells how many copies there are.
-        let present = if order.copies.is_some() {
-            Ok(Present::new())
-        } else {
-            self.present(client, &paths).await
-        };
-        let present = present.inspect_err(|error| {
-            screen.note(&format!(
-                "sending all files, because the bucket could not be listed: {error}"
-            ))
-        });
-        let sent = self
-            .send(screen, client, order, &present.unwrap_or_default())
-            .await?;
-        let deleted = match deletion {
-            Some(deletion) => deletion.perform(screen, client, |_| Ok(())).await?,
-            None => 0,
-        };
-        let unchanged = paths.len() - sent;
-        let ending = if self.deletes {
-            format!(", {deleted} deleted")
-        } else {
-            String::new()
-        };
-        screen.note(&format!("{sent} uploaded, {unchanged} unchanged{ending}"));
-        let folder = KeyRef {
-            bucket: name.clone(),
-            key: self.to.prefix(),
-        };
-        if order.is_public && !bucket.is_public(&folder.key) {
+
+        let mut bucket = bucket::make(client, &self.to.bucket, None).await?;
+        check_not_site(&bucket)?;
+        let deletion = self.prepare_deletion(&paths).await?;
+
+        let uploaded = self.upload_changed_files(&paths).await?;
+        let unchanged = paths.len() - uploaded;
+        let mut summary = format!("{uploaded} uploaded, {unchanged} unchanged");
+        let mut deleted = 0;
+        if let Some(deletion) = deletion {
+            deleted = deletion.perform(screen, client, |_| Ok(())).await?;
+            summary += &format!(", {deleted} deleted");
+        }
+        screen.note(&summary);
+
+        let folder = self.key_ref("");
+        if self.options.is_public && !bucket.is_public(&folder.key) {
             bucket = bucket::configure(screen, client, &folder, Some(true), None).await?;
         }
-        let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
-        let base = bucket::links(client, &bucket, None)
-            .into_iter()
-            .next()
-            .unwrap_or_else(|| printable(&bucket.url));
-        let url = base + &escaped(&key);
-        screen.show(
-            &json!({ "url": url, "uploaded": sent, "unchanged": unchanged, "deleted": deleted }),
-            &url,
-        )?;
-        let opens_without_list = self.is_one_file || paths.contains("index.html");
-        let is_public = bucket.is_public(&key);
-        if !(is_public && (opens_without_list || bucket.listable)) && client.is_locked().await? {
-            let path = printable(&format!("{name}/{key}"));
-            screen.note(&match is_public {
-                true => format!(
-                    "the files are public, but their list is not; `gossip-cdn bucket public \
-                     {path} --list` publishes it"
-                ),
-                false => {
-                    format!(
-                        "the link needs a key; `gossip-cdn share {path}` prints one that does \
-                         not, and --public publishes the folder"
-                    )
-                }
-            });
-        }
+
+        let link_key = match paths.first() {
+            Some(path) if self.is_one_file => self.key_ref(path).key,
+            Some(_) | None => folder.key,
+        };
+        let url = base_url(client, &bucket) + &escaped(&link_key);
+        let json = json!({
+            "url": url,
+            "uploaded": uploaded,
+            "unchanged": unchanged,
+            "deleted": deleted,
+        });
+        screen.show(&json, &url)?;
+        self.warn_if_link_is_private(&bucket, &link_key, &paths)
+            .await?;
         Ok(Tally::default())
     }
 
-    /// Lists what the command would do. It does not even create the bucket.
-    async fn dry_run(
+    /// Returns the place in the bucket of the file with this relative path.
+    fn key_ref(&self, relative_path: &str) -> KeyRef {
+        KeyRef {
+            bucket: self.to.bucket.clone(),
+            key: self.to.prefix() + relative_path,
+        }
+    }
+
+    /// Warns if people cannot open the link to `key` without an access key. `paths` are the
+    /// relative paths of the uploaded files.
+    async fn warn_if_link_is_private(
         &self,
-        screen: &Screen,
-        client: &Client,
-        order: &UploadOrder,
+        bucket: &BucketResponse,
+        key: &str,
         paths: &BTreeSet<&str>,
-    ) -> Outcome {
-        let (present, deletion) = match self.to.pages(false).next(client).await {
+    ) -> Result<(), CommandError> {
+        let is_public = bucket.is_public(key);
+        let shows_listing = !self.is_one_file && !paths.contains("index.html");
+        let opens_for_everybody = is_public && (!shows_listing || bucket.listable);
+        if opens_for_everybody || !self.client.is_locked().await? {
+            return Ok(());
+        }
+
+        let path = printable(&format!("{}/{key}", self.to.bucket));
+        if is_public {
+            self.screen.note(&format!(
+                "the files are public, but their list is not; `gossip-cdn bucket public {path} \
+                 --list` publishes it"
+            ));
+        } else {
+            self.screen.note(&format!(
+                "the link needs a key; `gossip-cdn share {path}` prints one that does not, and \
+                 --public publishes the folder"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Lists what the command would upload, replace and delete. Does not even create the bucket.
+    async fn dry_run(&self, paths: &BTreeSet<&str>) -> Outcome {
+        let Self { screen, client, .. } = *self;
+        let mut stored = StoredFiles::new();
+        let mut deletion = None;
+        match self.to.pages(false).next(client).await {
             Ok(Some(page)) => {
-                refuse_site(&page.read.bucket)?;
-                (
-                    self.present(client, paths).await?,
-                    self.prepare_deletion(screen, client, paths).await?,
-                )
+                check_not_site(&page.read.bucket)?;
+                stored = self.list_stored_files(paths).await?;
+                deletion = self.prepare_deletion(paths).await?;
             }
-            Ok(None) | Err(CommandError::NotFound(_)) => (Present::new(), None),
+            // The bucket does not exist yet.
+            Ok(None) | Err(CommandError::NotFound(_)) => {}
             Err(error) => return Err(error),
-        };
-        let report = |action: &str, file: &KeyRef| {
-            announce(
-                screen,
-                &json!({ "action": action, "file": file.to_string() }),
-                &printable(&format!("{action} {file}")),
-            )
-        };
-        let mut sent = 0;
+        }
+
+        let mut uploads = 0;
         for source in &self.sources {
-            if order.copies.is_none() && is_present(client, source, &present).await {
+            if self.may_skip_files() && is_unchanged(client, source, &stored).await {
                 continue;
             }
-            let path = source.below.as_deref().unwrap_or_default();
-            let file = KeyRef {
-                bucket: self.to.bucket.clone(),
-                key: self.to.prefix() + path,
+            let path = source.relative_path.as_deref().unwrap_or_default();
+            let action = if stored.contains_key(path) {
+                "replace"
+            } else {
+                "upload"
             };
-            report(
-                if present.contains_key(path) {
-                    "replace"
-                } else {
-                    "upload"
-                },
-                &file,
-            )?;
-            sent += 1;
+            print_action(screen, action, &self.key_ref(path))?;
+            uploads += 1;
         }
         if let Some(deletion) = deletion {
             deletion
-                .perform(screen, client, |file| report("delete", file))
+                .perform(screen, client, |file| print_action(screen, "delete", file))
                 .await?;
         }
-        let ending = if order.is_public {
-            "; the whole folder would be public"
-        } else {
-            ""
-        };
-        screen.note(&format!(
-            "{sent} would be uploaded, {} unchanged{ending}",
-            paths.len() - sent
-        ));
+
+        let unchanged = paths.len() - uploads;
+        let mut summary = format!("{uploads} would be uploaded, {unchanged} unchanged");
+        if self.options.is_public {
+            summary += "; the whole folder would be public";
+        }
+        screen.note(&summary);
         Ok(Tally::default())
     }
 
-    /// The paths of the files in the folder. Each file needs one of its own.
-    fn paths(&self) -> Result<BTreeSet<&str>, CommandError> {
+    /// Returns whether unchanged files may be skipped. With `--copies` they may not, because only
+    /// an upload reports the number of copies.
+    fn may_skip_files(&self) -> bool {
+        self.options.copies.is_none()
+    }
+
+    /// Returns the relative paths of all sources. Fails if a source has none, or if two have the
+    /// same.
+    fn relative_paths(&self) -> Result<BTreeSet<&str>, CommandError> {
         let mut paths = BTreeSet::new();
         for source in &self.sources {
-            let path = source.below.as_deref().ok_or_else(|| {
+            let path = source.relative_path.as_deref().ok_or_else(|| {
                 CommandError::Usage("uploading standard input to a bucket requires --name".into())
             })?;
             if !paths.insert(path) {
@@ -214,105 +215,150 @@ impl FolderUpload<'_> {
         Ok(paths)
     }
 
-    async fn present(
-        &self,
-        client: &Client,
-        paths: &BTreeSet<&str>,
-    ) -> Result<Present, CommandError> {
-        let mut pages = self.to.pages(!self.is_one_file);
+    /// Lists the objects that the bucket has under the relative `paths`. Leaves out those that are
+    /// known to have no intact copy, so that they are uploaded again.
+    async fn list_stored_files(&self, paths: &BTreeSet<&str>) -> Result<StoredFiles, CommandError> {
+        let is_recursive = !self.is_one_file;
+        let mut listing = self.to.pages(is_recursive);
         let prefix = self.to.prefix();
-        let mut present = Present::new();
-        while let Some(page) = pages.next(client).await? {
+        let mut stored = StoredFiles::new();
+        while let Some(page) = listing.next(self.client).await? {
             for object in page.read.objects {
-                if let Some(path) = object
-                    .key
-                    .strip_prefix(&prefix)
-                    .filter(|path| paths.contains(path))
+                if let Some(path) = object.key.strip_prefix(&prefix)
+                    && paths.contains(path)
                 {
-                    present.insert(path.to_owned(), object);
+                    stored.insert(path.to_owned(), object);
                 }
             }
         }
-        if !present.is_empty() {
-            // A key for one bucket may not ask that.
-            let unreadable = unreadable_files(client).await.unwrap_or_default();
-            present.retain(|_, object| !unreadable.contains(&object.id));
+
+        if !stored.is_empty() {
+            // Ignore an error, because a key for a single bucket may not list the lost files.
+            let unreadable = unreadable_files(self.client).await.unwrap_or_default();
+            stored.retain(|_, object| !unreadable.contains(&object.id));
         }
-        Ok(present)
+        Ok(stored)
     }
 
-    /// Uploads the files that differ, and returns their number.
-    async fn send(
-        &self,
-        screen: &Screen,
-        client: &Client,
-        order: &UploadOrder,
-        present: &Present,
-    ) -> Result<usize, CommandError> {
-        let bar = screen.bar(
-            "all files",
-            Some(self.sources.iter().filter_map(|source| source.size).sum()),
-        );
-        let one = async |source: &UploadSource| {
-            let differs = !is_present(client, source, present).await;
-            if differs
-                && let Some(error) = upload_one(screen, client, order, Ok(source.clone()))
-                    .await?
-                    .stored
-                    .lacks_copies(order)
-            {
-                return Err(error);
+    /// Uploads the files that differ from those in the bucket, with one progress bar for all of
+    /// them, and returns their number.
+    async fn upload_changed_files(&self, paths: &BTreeSet<&str>) -> Result<usize, CommandError> {
+        let mut stored = StoredFiles::new();
+        if self.may_skip_files() {
+            match self.list_stored_files(paths).await {
+                Ok(files) => stored = files,
+                Err(error) => self.screen.note(&format!(
+                    "sending all files, because the bucket could not be listed: {error}"
+                )),
             }
-            bar.inc(source.size.unwrap_or_default());
-            Ok(usize::from(differs))
-        };
-        let upload = async |pages: bool| {
-            let sources = self
-                .sources
-                .iter()
-                .filter(|source| source.below.as_deref().is_some_and(is_page) == pages);
-            stream::iter(sources)
-                .map(&one)
-                .buffer_unordered(AT_ONCE)
-                .try_fold(0, async |sum, sent| Ok(sum + sent))
-                .await
-        };
-        let sent = async { Ok(upload(false).await? + upload(true).await?) }.await;
+        }
+
+        let total_size = self.sources.iter().filter_map(|source| source.size).sum();
+        let bar = self.screen.bar("all files", Some(total_size));
+        let result = self.upload_pages_last(&stored, &bar).await;
         bar.finish_and_clear();
-        sent
+        result
     }
 
-    /// With `--delete`, finds the stored files that are absent here, and asks the user.
+    /// Uploads the changed files concurrently, and returns their number. HTML pages are sent only
+    /// after all other files, so that no page refers to a file that is not there yet.
+    async fn upload_pages_last(
+        &self,
+        stored: &StoredFiles,
+        bar: &ProgressBar,
+    ) -> Result<usize, CommandError> {
+        let (pages, other_files): (Vec<_>, Vec<_>) = self
+            .sources
+            .iter()
+            .partition(|source| source.relative_path.as_deref().is_some_and(is_page));
+
+        let mut count = 0;
+        for sources in [other_files, pages] {
+            let mut uploads = stream::iter(sources)
+                .map(|source| self.upload_if_changed(source, stored, bar))
+                .buffer_unordered(CONCURRENT_UPLOADS);
+            while let Some(was_uploaded) = uploads.try_next().await? {
+                if was_uploaded {
+                    count += 1;
+                }
+            }
+        }
+        Ok(count)
+    }
+
+    /// Uploads `source` unless the bucket already has the same content, and returns whether it was
+    /// uploaded. Advances `bar` in either case.
+    async fn upload_if_changed(
+        &self,
+        source: &UploadSource,
+        stored: &StoredFiles,
+        bar: &ProgressBar,
+    ) -> Result<bool, CommandError> {
+        let has_changed = !is_unchanged(self.client, source, stored).await;
+        if has_changed {
+            let upload = upload_one(self.screen, self.client, self.options, source).await?;
+            upload.blob.check_copies(self.options)?;
+        }
+        bar.inc(source.size.unwrap_or_default());
+        Ok(has_changed)
+    }
+
+    /// Finds the files in the bucket's folder that do not exist locally, and asks the user whether
+    /// to delete them. Returns `None` without `--delete`.
     async fn prepare_deletion(
         &self,
-        screen: &Screen,
-        client: &Client,
         paths: &BTreeSet<&str>,
     ) -> Result<Option<Deletion>, CommandError> {
         if !self.deletes {
             return Ok(None);
         }
         let prefix = self.to.prefix();
-        let is_absent = |key: &str| {
+        let is_absent_locally = |key: &str| {
             key.strip_prefix(&prefix)
-                .is_some_and(|path| !paths.contains(path) && self.has_examined(path))
+                .is_some_and(|path| !paths.contains(path) && !self.was_skipped(path))
         };
-        Deletion::prepare(screen, client, self.to, self.consent, is_absent)
-            .await
-            .map(Some)
+        let deletion = Deletion::prepare(
+            self.screen,
+            self.client,
+            self.to,
+            self.consent,
+            is_absent_locally,
+        )
+        .await?;
+        Ok(Some(deletion))
     }
 
-    /// Whether a local file with that path would have been found.
-    fn has_examined(&self, path: &str) -> bool {
-        let is_hidden = !self.has_hidden && path.split('/').any(is_hidden_name);
-        let is_below_skipped = path
+    /// Returns whether the walk of the local folders has skipped `path` or a folder above it, so
+    /// that a file may exist there unseen.
+    fn was_skipped(&self, path: &str) -> bool {
+        let is_hidden = !self.includes_hidden && path.split('/').any(is_hidden_name);
+        let mut parents = path
             .match_indices('/')
-            .any(|(end, _)| self.skipped.contains(path.split_at(end).0));
-        !is_hidden && !is_below_skipped && !self.skipped.contains(path)
+            .filter_map(|(end, _)| path.get(..end));
+        let has_skipped_parent = parents.any(|parent| self.skipped.contains(parent));
+        is_hidden || has_skipped_parent || self.skipped.contains(path)
     }
 }
 
-fn refuse_site(bucket: &BucketResponse) -> Result<(), CommandError> {
+/// Returns the URL to which the keys of `bucket` are appended: that of its site if it has one.
+fn base_url(client: &Client, bucket: &BucketResponse) -> String {
+    match bucket::links(client, bucket, None).into_iter().next() {
+        Some(site_url) => site_url,
+        None => printable(&bucket.url),
+    }
+}
+
+/// Prints one line of a dry run, such as `upload photos/a.jpg`.
+fn print_action(screen: &Screen, action: &str, file: &KeyRef) -> Result<(), CommandError> {
+    announce(
+        screen,
+        &json!({ "action": action, "file": file.to_string() }),
+        &printable(&format!("{action} {file}")),
+    )
+}
+
+/// Fails if `bucket` holds the releases of a site, which only `publish` may change.
+fn check_not_site(bucket: &BucketResponse) -> Result<(), CommandError> {
     if bucket.site {
         let name = printable(&bucket.name);
         return Err(CommandError::Conflict(format!(
@@ -322,28 +368,36 @@ fn refuse_site(bucket: &BucketResponse) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Whether the bucket has this file already. If the file cannot be read, its upload reports that.
-async fn is_present(client: &Client, source: &UploadSource, present: &Present) -> bool {
-    let there = source
-        .below
+/// Returns whether the bucket already has the content of `source` under its path. Returns false if
+/// the file cannot be read, so that its upload reports the error.
+async fn is_unchanged(client: &Client, source: &UploadSource, stored: &StoredFiles) -> bool {
+    let Some(object) = source
+        .relative_path
         .as_ref()
-        .and_then(|below| present.get(below))
-        .filter(|there| there.size == source.size.unwrap_or_default());
-    // A pipe can be read only once.
-    let Some((there, path)) = there.zip(source.path.clone().filter(|path| path.is_file())) else {
+        .and_then(|path| stored.get(path))
+    else {
         return false;
     };
-    if let Some(hash) = &there.blake3 {
-        return matches!(spawn_blocking(move || hash_of(&path)).await, Ok(Ok(found)) if found.to_string() == *hash);
+    if object.size != source.size.unwrap_or_default() {
+        return false;
     }
-    let Ok(blob) = there.id.parse() else {
+    // Only a regular file can be hashed before its upload. A pipe can be read only once.
+    let Some(path) = source.path.clone().filter(|path| path.is_file()) else {
         return false;
     };
-    let Ok(wanted) = describe(std::slice::from_ref(client), &blob).await else {
+
+    if let Some(stored_hash) = &object.blake3 {
+        let local_hash = spawn_blocking(move || hash_of(&path)).await;
+        return matches!(local_hash, Ok(Ok(hash)) if hash.to_string() == *stored_hash);
+    }
+
+    // The listing has no hash of the whole object, so verify the file as a download would.
+    let Ok(blob) = object.id.parse() else {
         return false;
     };
-    matches!(
-        spawn_blocking(move || holds(&path, &wanted)).await,
-        Ok(Ok(true))
-    )
+    let Ok(description) = describe(std::slice::from_ref(client), &blob).await else {
+        return false;
+    };
+    let has_same_content = spawn_blocking(move || holds(&path, &description)).await;
+    matches!(has_same_content, Ok(Ok(true)))
 }

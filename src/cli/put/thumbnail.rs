@@ -21,30 +21,33 @@ use tokio::task::spawn_blocking;
 /// The sides in pixels and the qualities that are tried in turn, until the thumbnail is small
 /// enough.
 const ATTEMPTS: [(u32, u8); 5] = [(400, 65), (400, 40), (360, 30), (280, 30), (140, 30)];
-/// The most bytes of a decoded picture. A photo of 100 megapixels fits.
+/// The maximum size of a decoded picture, in bytes. A photo of 100 megapixels fits.
 const MAX_DECODED: u64 = 320 << 20;
 
-/// The headers with the thumbnail of the file; none if the file needs none or is not a JPEG, PNG or
-/// WebP.
+/// Makes a thumbnail of the file at `path`, and returns the headers that carry it in Base64.
+/// Returns no headers if the file needs no thumbnail, or is not a JPEG, PNG or WebP.
 pub(super) async fn headers(path: PathBuf) -> ImageResult<Vec<(&'static str, String)>> {
-    let jpeg = spawn_blocking(move || {
+    let task = spawn_blocking(move || {
         if needs_thumbnail(&path) {
             encode(&square_of(&path)?)
         } else {
             Ok(None)
         }
     });
-    let jpeg = jpeg.await.map_err(io::Error::other)??.unwrap_or_default();
-    Ok(THUMBNAIL_HEADERS
-        .into_iter()
-        .zip(
-            jpeg.chunks(MAX_THUMBNAIL_HEADER / 4 * 3)
-                .map(|part| STANDARD.encode(part)),
-        )
-        .collect())
+    let Some(jpeg) = task.await.map_err(io::Error::other)?? else {
+        return Ok(Vec::new());
+    };
+
+    // The thumbnail is split over several headers. Base64 needs 4 characters for 3 bytes.
+    let bytes_per_header = MAX_THUMBNAIL_HEADER / 4 * 3;
+    let values = jpeg
+        .chunks(bytes_per_header)
+        .map(|chunk| STANDARD.encode(chunk));
+    Ok(THUMBNAIL_HEADERS.into_iter().zip(values).collect())
 }
 
-/// A small picture is its own thumbnail. A pipe has no size, so it is never read here.
+/// Returns whether `path` is a picture that is too large to serve as its own thumbnail. Returns
+/// false for a pipe, which only the upload may read.
 fn needs_thumbnail(path: &Path) -> bool {
     let is_picture = ImageFormat::from_path(path).is_ok_and(|format| format.reading_enabled());
     is_picture
@@ -53,37 +56,37 @@ fn needs_thumbnail(path: &Path) -> bool {
             .is_ok_and(|metadata| metadata.is_file() && metadata.len() > SMALL_PICTURE)
 }
 
-/// The upright middle of a picture, at the side of the first attempt.
+/// Decodes the picture at `path`, and returns the largest square in its middle: upright, on a white
+/// background, and scaled to the largest size of a thumbnail.
 fn square_of(path: &Path) -> ImageResult<DynamicImage> {
     let mut decoder = ImageReader::open(path)?
         .with_guessed_format()?
         .into_decoder()?;
+    // Refuse a picture that would need too much memory, before decoding it.
     let mut limits = Limits::default();
     limits.max_alloc = Some(MAX_DECODED);
     limits.reserve(decoder.total_bytes())?;
     let orientation = decoder.orientation()?;
     let picture = DynamicImage::from_decoder(decoder)?;
-    let crop = picture.width().min(picture.height());
+
+    let shorter_side = picture.width().min(picture.height());
+    let left = (picture.width() - shorter_side) / 2;
+    let top = (picture.height() - shorter_side) / 2;
+    let middle = picture.crop_imm(left, top, shorter_side, shorter_side);
+
     let (side, _) = ATTEMPTS[0];
-    let middle = picture.crop_imm(
-        (picture.width() - crop) / 2,
-        (picture.height() - crop) / 2,
-        crop,
-        crop,
-    );
-    let mut square = RgbaImage::from_pixel(side, side, Rgba([u8::MAX; 4]));
-    overlay(
-        &mut square,
-        &middle.thumbnail_exact(side, side).into_rgba8(),
-        0,
-        0,
-    );
-    let mut square = DynamicImage::from(square);
+    let scaled = middle.thumbnail_exact(side, side).into_rgba8();
+    let white = Rgba([u8::MAX; 4]);
+    let mut canvas = RgbaImage::from_pixel(side, side, white);
+    overlay(&mut canvas, &scaled, 0, 0);
+
+    let mut square = DynamicImage::from(canvas);
     square.apply_orientation(orientation);
     Ok(square)
 }
 
-/// The first attempt that a node accepts.
+/// Encodes `square` as a JPEG, with the best size and quality in [`ATTEMPTS`] at which a node
+/// accepts it. Returns `None` if every attempt is too large.
 fn encode(square: &DynamicImage) -> ImageResult<Option<Vec<u8>>> {
     let square = square.to_rgb8();
     for (side, quality) in ATTEMPTS {

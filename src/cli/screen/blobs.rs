@@ -4,24 +4,28 @@ use gossip_cdn_schema::blobs::BlobResponse;
 
 use super::{bytes, table};
 
-/// One row for each blob.
+/// Formats blobs as a table, with one row for each blob.
 pub(crate) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> String {
-    let row = |blob: &BlobResponse| {
-        vec![
+    let mut rows = Vec::new();
+    for blob in blobs {
+        let copies = match blob.copies {
+            None => String::new(),
+            Some(1) => "1 copy".to_owned(),
+            Some(count) => format!("{count} copies"),
+        };
+        rows.push(vec![
             blob.id.clone(),
             blob.created.clone(),
             blob.size.map(bytes).unwrap_or_default(),
-            blob.copies
-                .map(|count| format!("{count} {}", if count == 1 { "copy" } else { "copies" }))
-                .unwrap_or_default(),
+            copies,
             blob.media_type.clone().unwrap_or_default(),
             name_of(&blob.file_name, &blob.bucket, &blob.key),
-        ]
-    };
-    table(&Vec::from_iter(blobs.into_iter().map(row)))
+        ]);
+    }
+    table(&rows)
 }
 
-/// The file name of a blob, or its bucket and key.
+/// Returns the name to show for a blob: `BUCKET/KEY` if it is in a bucket, or else its file name.
 pub(crate) fn name_of(
     file_name: &Option<String>,
     bucket: &Option<String>,

@@ -7,7 +7,7 @@ use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::requests::AccessLogsResponse;
 
 use crate::error::Tally;
-use crate::screen::{Screen, Verbatim, table};
+use crate::screen::{Screen, Verbatim, header_row, table};
 use crate::{Connection, Outcome};
 
 /// The subcommands of `access-log`.
@@ -54,61 +54,62 @@ pub struct RmArgs {
     connection: Connection,
 }
 
+/// Runs a subcommand of `site access-log`.
 pub(crate) async fn run(screen: &Screen, command: AccessLogCommand) -> Outcome {
-    let path_of = |name: &str| format!("/-/access-logs/{}", escaped(name));
     match command {
-        AccessLogCommand::Set(SetArgs {
-            name,
-            to,
-            format,
-            days,
-            connection,
-        }) => {
-            let log = AccessLog {
-                to,
-                format: if format == "json" {
-                    LineFormat::Json
-                } else {
-                    LineFormat::Combined
-                },
-                days,
-            };
-            let client = connection.admin().await?;
-            client
-                .persist(|| client.write(Method::PUT, &path_of(&name)).send_json(&log))
-                .await?;
-            screen.note(&format!(
-                "each request appears in {}/{} within a minute",
-                log.to,
-                AccessLog::folder(&name)
-            ));
-        }
-        AccessLogCommand::Ls(connection) => {
-            let listed: Verbatim<AccessLogsResponse> =
-                connection.admin().await?.json("/-/access-logs").await?;
-            let mut rows = vec![
-                ["NAME", "FOLDER", "FORMAT", "DAYS"]
-                    .map(String::from)
-                    .to_vec(),
-            ];
-            for (name, AccessLog { to, format, days }) in listed.read.access_logs {
-                let folder = format!("{to}/{}", AccessLog::folder(&name));
-                rows.push(vec![
-                    name,
-                    folder,
-                    format!("{format:?}").to_lowercase(),
-                    days.to_string(),
-                ]);
-            }
-            screen.show(&listed.json, &table(&rows))?;
-        }
-        AccessLogCommand::Rm(RmArgs { name, connection }) => {
-            connection
-                .admin()
-                .await?
-                .perform(Method::DELETE, &path_of(&name))
-                .await?;
-        }
+        AccessLogCommand::Set(arguments) => set(screen, arguments).await,
+        AccessLogCommand::Ls(connection) => list(screen, connection).await,
+        AccessLogCommand::Rm(arguments) => remove(arguments).await,
     }
+}
+
+fn path_of(name: &str) -> String {
+    format!("/-/access-logs/{}", escaped(name))
+}
+
+/// Starts or replaces the access log of a site or a bucket.
+async fn set(screen: &Screen, arguments: SetArgs) -> Outcome {
+    let format = if arguments.format == "json" {
+        LineFormat::Json
+    } else {
+        LineFormat::Combined
+    };
+    let log = AccessLog {
+        to: arguments.to,
+        format,
+        days: arguments.days,
+    };
+
+    let client = arguments.connection.admin().await?;
+    let path = path_of(&arguments.name);
+    let send = || client.write(Method::PUT, &path).send_json(&log);
+    client.persist(send).await?;
+
+    screen.note(&format!(
+        "each request appears in {}/{} within a minute",
+        log.to,
+        AccessLog::folder(&arguments.name)
+    ));
+    Ok(Tally::default())
+}
+
+/// Prints a table of all access logs.
+async fn list(screen: &Screen, connection: Connection) -> Outcome {
+    let client = connection.admin().await?;
+    let listing: Verbatim<AccessLogsResponse> = client.json("/-/access-logs").await?;
+
+    let mut rows = vec![header_row(&["NAME", "FOLDER", "FORMAT", "DAYS"])];
+    for (name, log) in listing.read.access_logs {
+        let folder = format!("{}/{}", log.to, AccessLog::folder(&name));
+        let format = format!("{:?}", log.format).to_lowercase();
+        rows.push(vec![name, folder, format, log.days.to_string()]);
+    }
+    screen.show(&listing.json, &table(&rows))?;
+    Ok(Tally::default())
+}
+
+async fn remove(RmArgs { name, connection }: RmArgs) -> Outcome {
+    let client = connection.admin().await?;
+    client.perform(Method::DELETE, &path_of(&name)).await?;
     Ok(Tally::default())
 }

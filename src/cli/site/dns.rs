@@ -5,9 +5,9 @@ use clap::{Args, Subcommand};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::dns::{DnsNode, DnsResponse, DomainChange};
 
-use crate::error::{CommandError, Tally};
+use crate::error::Tally;
 use crate::network::NamedMembers;
-use crate::screen::{Screen, Verbatim, table};
+use crate::screen::{Screen, Verbatim, header_row, table};
 use crate::{Connection, Outcome};
 
 /// The subcommands of `dns`.
@@ -73,132 +73,134 @@ pub struct WithholdArgs {
     connection: Connection,
 }
 
+/// Runs a subcommand of `site dns`.
 pub(crate) async fn run(screen: &Screen, command: DnsCommand) -> Outcome {
     match command {
-        DnsCommand::Set(arguments) => set(screen, arguments).await?,
-        DnsCommand::Ls(connection) => {
-            let listed: Verbatim<DnsResponse> = connection.admin().await?.json("/-/dns").await?;
-            screen.show(&listed.json, &describe(listed.read))?;
-        }
-        DnsCommand::Rm(RmArgs { domain, connection }) => {
-            connection
-                .admin()
-                .await?
-                .perform(Method::DELETE, &path_of(&domain))
-                .await?;
-        }
-        DnsCommand::Withhold(WithholdArgs {
-            member,
-            undo,
-            connection,
-        }) => {
-            let client = connection.admin().await?;
-            let id = NamedMembers::ask(&client).await?.find(&member)?;
-            client
-                .perform(
-                    if undo { Method::DELETE } else { Method::PUT },
-                    &format!("/-/dns/withheld/{id}"),
-                )
-                .await?;
-            screen.note("resolvers and browsers follow within about two minutes");
-        }
+        DnsCommand::Set(arguments) => set(screen, arguments).await,
+        DnsCommand::Ls(connection) => list(screen, connection).await,
+        DnsCommand::Rm(arguments) => remove(arguments).await,
+        DnsCommand::Withhold(arguments) => withhold(screen, arguments).await,
     }
-    Ok(Tally::default())
 }
 
-async fn set(
-    screen: &Screen,
-    SetArgs {
-        domain,
-        ns,
-        record,
-        network,
-        remove,
-        connection,
-    }: SetArgs,
-) -> Result<(), CommandError> {
-    let name_servers = ns.map(|names| names.iter().map(|name| normal(name)).collect());
+/// Adds a domain, or changes its name servers, records and networks.
+async fn set(screen: &Screen, arguments: SetArgs) -> Outcome {
+    let name_servers = arguments
+        .ns
+        .map(|names| names.iter().map(|name| normalize(name)).collect());
     let change = DomainChange {
         name_servers,
-        records: record,
-        networks: network.into_iter().collect(),
-        remove,
+        records: arguments.record,
+        networks: arguments.network.into_iter().collect(),
+        remove: arguments.remove,
     };
-    let client = connection.admin().await?;
-    client
-        .persist(|| {
-            client
-                .write(Method::PATCH, &path_of(&domain))
-                .send_json(&change)
-        })
-        .await?;
+
+    let client = arguments.connection.admin().await?;
+    let path = path_of(&arguments.domain);
+    let send = || client.write(Method::PATCH, &path).send_json(&change);
+    client.persist(send).await?;
+
     screen.note(
         "the domain is stored; `gossip-cdn doctor` checks it, and prints the records to create at \
          your DNS provider",
     );
-    Ok(())
+    Ok(Tally::default())
 }
 
+/// Prints a table of the domains' settings, and a table of the nodes.
+async fn list(screen: &Screen, connection: Connection) -> Outcome {
+    let client = connection.admin().await?;
+    let listing: Verbatim<DnsResponse> = client.json("/-/dns").await?;
+    let text = format!(
+        "{}\n{}",
+        domain_table(&listing.read),
+        node_table(listing.read.nodes)
+    );
+    screen.show(&listing.json, &text)?;
+    Ok(Tally::default())
+}
+
+async fn remove(RmArgs { domain, connection }: RmArgs) -> Outcome {
+    let client = connection.admin().await?;
+    client.perform(Method::DELETE, &path_of(&domain)).await?;
+    Ok(Tally::default())
+}
+
+/// Takes a node out of the DNS answers, or with `--undo`, puts it back.
+async fn withhold(screen: &Screen, arguments: WithholdArgs) -> Outcome {
+    let client = arguments.connection.admin().await?;
+    let id = NamedMembers::fetch(&client)
+        .await?
+        .find(&arguments.member)?;
+    let method = if arguments.undo {
+        Method::DELETE
+    } else {
+        Method::PUT
+    };
+    client
+        .perform(method, &format!("/-/dns/withheld/{id}"))
+        .await?;
+    screen.note("resolvers and browsers follow within about two minutes");
+    Ok(Tally::default())
+}
+
+/// Splits the value of `--network` into an address range and its zones.
 fn parse_network(text: &str) -> Result<(String, Vec<String>), &'static str> {
     let (range, zones) = text
         .split_once('=')
         .ok_or("expected a range and its zones, such as 10.1.0.0/16=berlin,paris")?;
-    Ok((
-        range.to_owned(),
-        zones
-            .split(',')
-            .map(|zone| zone.trim().to_owned())
-            .collect(),
-    ))
+    let zones = zones.split(',').map(|zone| zone.trim().to_owned());
+    Ok((range.to_owned(), zones.collect()))
 }
 
-fn normal(name: &str) -> String {
+/// Returns a DNS name in lowercase, without a final dot.
+fn normalize(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
 fn path_of(domain: &str) -> String {
-    format!("/-/dns/domains/{}", escaped(&normal(domain)))
+    format!("/-/dns/domains/{}", escaped(&normalize(domain)))
 }
 
-fn describe(DnsResponse { domains, nodes }: DnsResponse) -> String {
-    let mut settings = vec![["DOMAIN", "SETTING", "VALUE"].map(String::from).to_vec()];
-    for (name, domain) in domains {
+/// Formats the name servers, fixed records and networks of all domains as a table.
+fn domain_table(dns: &DnsResponse) -> String {
+    let mut rows = vec![header_row(&["DOMAIN", "SETTING", "VALUE"])];
+    for (name, domain) in &dns.domains {
         let row = |setting: &str, value| vec![name.clone(), setting.to_owned(), value];
-        settings.push(row("ns", domain.name_servers.join(",")));
-        settings.extend(
-            domain
-                .records
-                .into_iter()
-                .map(|record| row("record", record)),
-        );
-        settings.extend(
-            domain
-                .networks
-                .iter()
-                .map(|(range, zones)| row("network", format!("{range} -> {}", zones.join(",")))),
-        );
+        rows.push(row("ns", domain.name_servers.join(",")));
+        for record in &domain.records {
+            rows.push(row("record", record.clone()));
+        }
+        for (range, zones) in &domain.networks {
+            rows.push(row("network", format!("{range} -> {}", zones.join(","))));
+        }
     }
-    let mut rows = vec![
-        ["NODE", "ZONE", "ADDRESSES", "NAME SERVER", "IN THE ANSWERS"]
-            .map(String::from)
-            .to_vec(),
-    ];
-    for DnsNode {
-        name,
-        zone,
-        addresses,
-        name_server,
-        left_out,
-        ..
-    } in nodes
-    {
+    table(&rows)
+}
+
+/// Formats nodes as a table that shows whether each of them appears in DNS answers.
+fn node_table(nodes: Vec<DnsNode>) -> String {
+    let mut rows = vec![header_row(&[
+        "NODE",
+        "ZONE",
+        "ADDRESSES",
+        "NAME SERVER",
+        "IN THE ANSWERS",
+    ])];
+    for node in nodes {
+        let addresses: Vec<String> = node.addresses.iter().map(ToString::to_string).collect();
+        let name_server_cell = if node.name_server { "yes" } else { "" };
+        let answers_cell = match node.left_out {
+            None => "yes".to_owned(),
+            Some(why) => format!("no. {why}"),
+        };
         rows.push(vec![
-            name,
-            zone.unwrap_or_default(),
-            Vec::from_iter(addresses.iter().map(ToString::to_string)).join(","),
-            if name_server { "yes" } else { "" }.to_owned(),
-            left_out.map_or_else(|| "yes".to_owned(), |why| format!("no. {why}")),
+            node.name,
+            node.zone.unwrap_or_default(),
+            addresses.join(","),
+            name_server_cell.to_owned(),
+            answers_cell,
         ]);
     }
-    format!("{}\n{}", table(&settings), table(&rows))
+    table(&rows)
 }

@@ -8,7 +8,7 @@ use gossip_cdn_schema::site::admin::{HostsChange, HostsResponse, RolloutResponse
 use super::report_rollout;
 use crate::client::collect;
 use crate::error::Tally;
-use crate::screen::{Screen, Verbatim, table};
+use crate::screen::{Screen, Verbatim, header_row, table};
 use crate::{Connection, Outcome};
 
 /// The subcommands of `host`.
@@ -35,47 +35,54 @@ pub struct HostArgs {
     connection: Connection,
 }
 
+/// Runs a subcommand of `setup host`.
 pub(crate) async fn run(screen: &Screen, command: HostCommand) -> Outcome {
-    let (change, connection) = match command {
-        HostCommand::Ls(connection) => return list(screen, connection).await,
-        HostCommand::Add(HostArgs { names, connection }) => (
-            HostsChange {
+    match command {
+        HostCommand::Ls(connection) => list(screen, connection).await,
+        HostCommand::Add(HostArgs { names, connection }) => {
+            let change = HostsChange {
                 add: names,
                 remove: Vec::new(),
-            },
-            connection,
-        ),
-        HostCommand::Rm(HostArgs { names, connection }) => (
-            HostsChange {
+            };
+            change_hosts(screen, connection, &change).await
+        }
+        HostCommand::Rm(HostArgs { names, connection }) => {
+            let change = HostsChange {
                 add: Vec::new(),
                 remove: names,
-            },
-            connection,
-        ),
-    };
+            };
+            change_hosts(screen, connection, &change).await
+        }
+    }
+}
+
+/// Adds or removes host names, and warns of the nodes that have not applied the change yet.
+async fn change_hosts(screen: &Screen, connection: Connection, change: &HostsChange) -> Outcome {
     let client = connection.admin().await?;
-    let response = client
-        .persist(|| client.write(Method::PATCH, "/-/hosts").send_json(&change))
-        .await?;
+    let send = || client.write(Method::PATCH, "/-/hosts").send_json(change);
+    let response = client.persist(send).await?;
     let rollout: RolloutResponse = client.parse(&collect(response).await?)?;
     Ok(report_rollout(screen, &rollout))
 }
 
+/// Prints the host names of the APIs, each with where it comes from.
 async fn list(screen: &Screen, connection: Connection) -> Outcome {
-    let listed: Verbatim<HostsResponse> = connection.admin().await?.json("/-/hosts").await?;
-    let mut rows = vec![vec!["NAME".to_owned(), "STATE".to_owned()]];
-    for name in listed.read.declared {
+    let client = connection.admin().await?;
+    let hosts: Verbatim<HostsResponse> = client.json("/-/hosts").await?;
+
+    let mut rows = vec![header_row(&["NAME", "STATE"])];
+    for name in hosts.read.declared {
         rows.push(vec![name, "declared for all nodes".to_owned()]);
     }
-    for name in listed.read.configured {
+    for name in hosts.read.configured {
         rows.push(vec![name, "in the configuration of this node".to_owned()]);
     }
-    for (name, key) in listed.read.used {
+    for (name, key) in hosts.read.used {
         rows.push(vec![
             name,
             format!("not declared, but used with the key {key}"),
         ]);
     }
-    screen.show(&listed.json, &table(&rows))?;
+    screen.show(&hosts.json, &table(&rows))?;
     Ok(Tally::default())
 }

@@ -5,7 +5,7 @@ use clap::Args;
 use gossip_cdn_schema::cache::PurgeResponse;
 use serde_json::json;
 
-use crate::client::{collect, with_query};
+use crate::client::with_query;
 use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, printable};
 use crate::{Connection, Outcome};
@@ -27,43 +27,37 @@ pub struct PurgeArgs {
     connection: Connection,
 }
 
-pub(crate) async fn run(
-    screen: &Screen,
-    PurgeArgs {
-        urls,
-        prefix,
-        group,
-        connection,
-    }: PurgeArgs,
-) -> Outcome {
-    let client = connection.client().await?;
+/// Runs `site purge`: purges each URL, and prints how many nodes have confirmed that. If some have
+/// not, the command exits with "outcome unknown".
+pub(crate) async fn run(screen: &Screen, arguments: PurgeArgs) -> Outcome {
+    let client = arguments.connection.client().await?;
     let mut tally = Tally::default();
-    for url in urls {
+    for url in arguments.urls {
         let query = [
             ("url", Some(url.clone())),
-            ("prefix", prefix.then(|| "true".to_owned())),
-            ("group", group.clone()),
+            ("prefix", arguments.prefix.then(|| "true".to_owned())),
+            ("group", arguments.group.clone()),
         ];
-        let response = client
-            .perform(Method::POST, &with_query("/-/purges", &query))
-            .await?;
+        let path = with_query("/-/purges", &query);
         let PurgeResponse {
             confirmed,
             unconfirmed,
-        } = client.parse(&collect(response).await?)?;
-        let what = group
-            .as_ref()
-            .map_or(format!("{url}{}", if prefix { "*" } else { "" }), |group| {
-                format!("the group {group} of {url}")
-            });
+        } = client.change(Method::POST, &path).await?;
+
+        let scope = match &arguments.group {
+            Some(group) => format!("the group {group} of {url}"),
+            None if arguments.prefix => format!("{url}*"),
+            None => url.clone(),
+        };
+        let node_count = confirmed + unconfirmed.len();
         screen.show(
             &json!({ "url": url, "confirmed": confirmed, "unconfirmed": unconfirmed }),
             &format!(
-                "purged {} at {confirmed} of {} nodes",
-                printable(&what),
-                confirmed + unconfirmed.len()
+                "purged {} at {confirmed} of {node_count} nodes",
+                printable(&scope)
             ),
         )?;
+
         if !unconfirmed.is_empty() {
             let nodes = printable(&unconfirmed.join(", "));
             let warning = format!(

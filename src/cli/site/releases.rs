@@ -6,21 +6,20 @@ use std::process::Command;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_client::publish::{Build, Dialect, Publication, Published};
-use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
+use gossip_cdn_schema::buckets::BucketResponse;
 use gossip_cdn_schema::plural::counted;
-use gossip_cdn_schema::site::admin::RolloutResponse;
-use gossip_cdn_schema::site::admin::SitesResponse;
+use gossip_cdn_schema::site::admin::{RolloutResponse, SitesResponse};
 use gossip_cdn_schema::site::redirects::is_within;
 use gossip_cdn_schema::site::{Release, Series, is_preview_name};
 use gossip_cdn_schema::time::rfc3339;
 use serde_json::json;
 
-use super::{ShowArgs, report_rollout};
+use super::{ShowArgs, path_of, report_rollout};
 use crate::bucket::{links, make, name};
 use crate::client::{Client, with_query};
 use crate::error::{CommandError, Tally};
 use crate::files::key_ref::KeyRef;
-use crate::screen::{Screen, bytes, printable, table};
+use crate::screen::{Screen, bytes, header_row, printable, table};
 use crate::{Connection, Outcome};
 
 /// A longer message is cut to this many characters.
@@ -37,7 +36,7 @@ pub struct PublishArgs {
     site: String,
     /// Publish a preview of this name instead, such as pr-7 or the name of a branch. It is served
     /// under the site's *. domain for 30 days
-    #[arg(long, value_name = "NAME", value_parser = label)]
+    #[arg(long, value_name = "NAME", value_parser = parse_preview_name)]
     preview: Option<String>,
     /// What the list of releases says about this one [default: the Git commit of the folder, if it
     /// has one]
@@ -75,172 +74,213 @@ pub struct RollbackArgs {
     connection: Connection,
 }
 
-/// The name of a preview: `feature/New_Nav` becomes `feature-new-nav`.
-fn label(text: &str) -> Result<String, &'static str> {
-    let name = text.to_ascii_lowercase().replace(['/', '_', '.'], "-");
-    is_preview_name(&name)
-        .then_some(name)
-        .ok_or("use 1 to 63 letters, digits and hyphens")
+/// A request that adds and removes host names of a site, and makes it serve its releases.
+struct SiteUpdate<'a> {
+    site: &'a str,
+    added_domains: &'a [String],
+    removed_domains: &'a [String],
 }
 
-/// The last commit of the repository that contains a folder, with its subject and its author.
-fn commit_of(folder: &Path) -> Option<String> {
+impl SiteUpdate<'_> {
+    fn changes_domains(&self) -> bool {
+        !self.added_domains.is_empty() || !self.removed_domains.is_empty()
+    }
+
+    /// Fails if the node would refuse this update. Changes nothing.
+    async fn check(&self, client: &Client) -> Result<(), CommandError> {
+        self.send(client, true).await
+    }
+
+    async fn apply(&self, client: &Client) -> Result<(), CommandError> {
+        self.send(client, false).await
+    }
+
+    /// Sends this update to the node. In a dry run, the node only validates it.
+    async fn send(&self, client: &Client, is_dry_run: bool) -> Result<(), CommandError> {
+        let joined = |names: &[String]| (!names.is_empty()).then(|| names.join(","));
+        let query = [
+            ("domain", joined(self.added_domains)),
+            ("remove_domain", joined(self.removed_domains)),
+            ("dry_run", Some(is_dry_run.to_string())),
+        ];
+        let path = with_query(&path_of(self.site), &query);
+        client
+            .change::<RolloutResponse>(Method::PATCH, &path)
+            .await?;
+        Ok(())
+    }
+}
+
+/// Turns the value of `--preview` into a DNS label: `feature/New_Nav` becomes `feature-new-nav`.
+fn parse_preview_name(text: &str) -> Result<String, &'static str> {
+    let name = text.to_ascii_lowercase().replace(['/', '_', '.'], "-");
+    if !is_preview_name(&name) {
+        return Err("use 1 to 63 letters, digits and hyphens");
+    }
+    Ok(name)
+}
+
+/// Returns the hash, the subject and the author of the last commit in the Git repository that
+/// contains `folder`, if there is one.
+fn last_commit(folder: &Path) -> Option<String> {
     let output = Command::new("git")
         .args(["log", "-1", "--no-show-signature", "--format=%h %s (%an)"])
         .current_dir(folder)
         .output()
         .ok()?;
-    output
-        .status
-        .success()
-        .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    if !output.status.success() {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Runs `publish`: uploads a folder as a new release or a preview of a site, and prints its links.
+///
+/// The site's settings are checked first and changed last, so that a failure shows visitors nothing
+/// new.
 pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome {
-    let PublishArgs {
-        folder,
-        site,
-        preview,
-        message,
-        domain,
-        remove_domain,
-        withdraw,
-        cloudflare_pages,
-        connection,
-    } = arguments;
-    let preview = preview.as_deref();
-    if let Some(plain) = domain
-        .iter()
-        .find(|name| preview.is_some() && !name.starts_with("*."))
-    {
-        return Err(CommandError::Usage(format!(
-            "{plain} would show the live release, not the preview; with --preview, give a domain \
-             such as '*.preview.example.org'"
-        )));
+    let site = arguments.site.as_str();
+    let preview = arguments.preview.as_deref();
+    let is_preview = preview.is_some();
+    if is_preview {
+        check_only_wildcards(&arguments.domain)?;
     }
-    let message = message
-        .or_else(|| commit_of(&folder))
+    let message = arguments
+        .message
+        .or_else(|| last_commit(&arguments.folder))
         .map(|text| format!("{:.MAX_MESSAGE$}", text.trim()));
-    let build = Build::read(
-        folder,
-        if cloudflare_pages {
-            Dialect::CloudflarePages
-        } else {
-            Dialect::Netlify
-        },
-    )
-    .await?;
+
+    let dialect = if arguments.cloudflare_pages {
+        Dialect::CloudflarePages
+    } else {
+        Dialect::Netlify
+    };
+    let build = Build::read(arguments.folder, dialect).await?;
     for warning in &build.warnings {
         screen.note(warning);
     }
-    let names = |names: &[String]| (!names.is_empty()).then(|| names.join(","));
-    let change = [
-        ("domain", names(&domain)),
-        ("remove_domain", names(&remove_domain)),
-    ];
-    let patch = |is_dry_run: bool| {
-        with_query(
-            &format!("/-/sites/{site}"),
-            &[&change[..], &[("dry_run", Some(is_dry_run.to_string()))]].concat(),
-        )
+
+    let update = SiteUpdate {
+        site,
+        added_domains: &arguments.domain,
+        removed_domains: &arguments.remove_domain,
     };
-    let changes_names = !domain.is_empty() || !remove_domain.is_empty();
-    let client = if changes_names {
-        connection.admin().await?
+    let client = if update.changes_domains() {
+        arguments.connection.admin().await?
     } else {
-        connection.client().await?
+        arguments.connection.client().await?
     };
-    if changes_names {
-        // A name that is refused must leave no bucket behind.
-        client
-            .change::<RolloutResponse>(Method::PATCH, &patch(true))
-            .await?;
-    }
-    let bucket = make(&client, &site, None).await?;
-    if !bucket.site {
-        check_new(&client, &bucket, preview.is_some()).await?;
-    }
-    if let Some(preview) = preview {
-        check_preview_names(&client, &bucket, &domain, preview).await?;
-    }
-    check_proxy_targets(&build, &bucket, preview.is_some())?;
-    // The site is checked first and changed last, so a failure shows visitors nothing new.
-    let changes_site = !bucket.site || changes_names;
-    if changes_site && !changes_names {
-        client
-            .change::<RolloutResponse>(Method::PATCH, &patch(true))
-            .await?;
-    }
-    let published = send(
-        screen,
-        Publication {
-            preview,
-            message: message.as_deref(),
-            withdraws: withdraw,
-            ..Publication::new(&client, &site)
-        },
-        &build,
-    )
-    .await?;
-    if changes_site {
-        client
-            .change::<RolloutResponse>(Method::PATCH, &patch(false))
-            .await?;
+    let bucket = prepare_bucket(&client, &update, &build, preview).await?;
+
+    let publication = Publication {
+        preview,
+        message: message.as_deref(),
+        withdraws: arguments.withdraw,
+        ..Publication::new(&client, site)
+    };
+    let published = upload(screen, publication, &build).await?;
+    let is_new_site = !bucket.site;
+    if is_new_site || update.changes_domains() {
+        update.apply(&client).await?;
     }
     let rollout = client
-        .await_rollout(&site, &published.release, preview)
+        .await_rollout(site, &published.release, preview)
         .await?;
-    let bucket = make(&client, &site, None).await?;
-    if withdraw && bucket.keep_versions != "off" {
+
+    // Read the bucket again, because its host names may have changed.
+    let bucket = make(&client, site, None).await?;
+    if arguments.withdraw && bucket.keep_versions != "off" {
         screen.note(
             "visitors no longer get the old files, but the bucket still keeps them as versions",
         );
     }
-    let what = preview.map_or(
-        format!("release {} is live", published.release.number),
-        |name| format!("the preview {name} is ready"),
-    );
-    screen.note(&format!(
-        "{what}: {}, {} sent",
-        counted(published.release.files, "file"),
-        published.sent
-    ));
-    note_foreign_hosts(screen, &build, &bucket);
-    let links = links(&client, &bucket, preview);
-    note_names(screen, &links, preview.is_some());
+    screen.note(&summarize(&published, preview));
+    warn_of_foreign_hosts(screen, &build, &bucket);
+    let urls = links(&client, &bucket, preview);
+    warn_of_unusable_links(screen, &urls, is_preview);
     screen.show(
-        &json!({ "urls": links, "release": published.release, "rollout": rollout }),
-        &links.join("\n"),
+        &json!({ "urls": urls, "release": published.release, "rollout": rollout }),
+        &urls.join("\n"),
     )?;
     Ok(report_rollout(screen, &rollout))
 }
 
-async fn send(
+/// Fails unless all `domains` begin with `*.`, as those of previews must.
+fn check_only_wildcards(domains: &[String]) -> Result<(), CommandError> {
+    if let Some(domain) = domains.iter().find(|domain| !domain.starts_with("*.")) {
+        return Err(CommandError::Usage(format!(
+            "{domain} would show the live release, not the preview; with --preview, give a domain \
+             such as '*.preview.example.org'"
+        )));
+    }
+    Ok(())
+}
+
+/// Creates the site's bucket if it is missing, and checks that `build` can be published there, and
+/// that `update` can be applied afterwards. Returns the bucket.
+async fn prepare_bucket(
+    client: &Client,
+    update: &SiteUpdate<'_>,
+    build: &Build,
+    preview: Option<&str>,
+) -> Result<BucketResponse, CommandError> {
+    // Check new host names first, so that a refused name leaves no bucket behind.
+    if update.changes_domains() {
+        update.check(client).await?;
+    }
+
+    let bucket = make(client, update.site, None).await?;
+    let is_new_site = !bucket.site;
+    if is_new_site {
+        check_can_become_site(client, &bucket, preview.is_some()).await?;
+    }
+    if let Some(preview) = preview {
+        check_preview_names(client, &bucket, update.added_domains, preview).await?;
+    }
+    check_proxy_targets(build, &bucket, preview.is_some())?;
+
+    // A new site needs the update even without new host names.
+    if is_new_site && !update.changes_domains() {
+        update.check(client).await?;
+    }
+    Ok(bucket)
+}
+
+/// Publishes `build` with a progress bar. Warns if old files could not be deleted.
+async fn upload(
     screen: &Screen,
     publication: Publication<'_>,
     build: &Build,
 ) -> Result<Published, CommandError> {
     let bar = screen.bar("sent", None);
-    let published = Publication {
+    let publication = Publication {
         on_sent: &|size| bar.inc(size),
         ..publication
-    }
-    .publish(build)
-    .await;
+    };
+    let result = publication.publish(build).await;
     bar.finish_and_clear();
-    if let Ok(Published {
-        cleanup_error: Some(error),
-        ..
-    }) = &published
-    {
+
+    let published = result?;
+    if let Some(error) = &published.cleanup_error {
         screen.note(&format!(
             "some old files stay until the next release: {error}"
         ));
     }
-    published
+    Ok(published)
 }
 
-fn note_names(screen: &Screen, links: &[String], is_preview: bool) {
+/// Says in one line what was published, and how many of its files had to be sent.
+fn summarize(published: &Published, preview: Option<&str>) -> String {
+    let status = match preview {
+        Some(name) => format!("the preview {name} is ready"),
+        None => format!("release {} is live", published.release.number),
+    };
+    let files = counted(published.release.files, "file");
+    format!("{status}: {files}, {} sent", published.sent)
+}
+
+/// Warns if a release has no links, or if the links of a preview need a certificate.
+fn warn_of_unusable_links(screen: &Screen, links: &[String], is_preview: bool) {
     if links.is_empty() {
         let example = if is_preview {
             "'*.preview.example.org'"
@@ -259,113 +299,105 @@ fn note_names(screen: &Screen, links: &[String], is_preview: bool) {
     }
 }
 
-/// Fails unless an admin has named the targets of all proxy rules.
+/// Fails unless an admin has allowed the targets of all proxy rules in `build`.
 fn check_proxy_targets(
     build: &Build,
     bucket: &BucketResponse,
     is_preview: bool,
 ) -> Result<(), CommandError> {
-    let allowed = if is_preview {
+    let allowed_prefixes = if is_preview {
         &bucket.preview_proxy_targets
     } else {
         &bucket.proxy_targets
     };
-    let is_allowed = |target: &&str| allowed.iter().any(|prefix| is_within(target, prefix));
-    let missing = Vec::from_iter(
-        build
-            .proxy_targets
+    let mut forbidden = Vec::new();
+    for target in &build.proxy_targets {
+        let is_allowed = allowed_prefixes
             .iter()
-            .map(String::as_str)
-            .filter(|target| !is_allowed(target)),
-    );
-    if missing.is_empty() {
+            .any(|prefix| is_within(target, prefix));
+        if !is_allowed {
+            forbidden.push(target.as_str());
+        }
+    }
+    if forbidden.is_empty() {
         return Ok(());
     }
+
     Err(CommandError::Conflict(printable(&format!(
         "nothing was published, because proxy rules lead to URLs that the site does not allow; if \
          visitors may reach them, an admin has to run: gossip-cdn site allow-proxy {} {}{}",
         bucket.name,
-        missing.join(" "),
+        forbidden.join(" "),
         if is_preview { " --previews" } else { "" }
     ))))
 }
 
-fn note_foreign_hosts(screen: &Screen, build: &Build, bucket: &BucketResponse) {
-    let is_own = |host: &&str| {
-        let previews = host
-            .split_once('.')
-            .map(|(_, parent)| format!("*.{parent}"));
-        bucket
-            .site_names
-            .iter()
-            .any(|name| name == host || Some(name) == previews.as_ref())
-    };
-    let foreign = Vec::from_iter(
-        build
-            .hosts
-            .iter()
-            .map(String::as_str)
-            .filter(|host| !is_own(host)),
-    );
-    if !foreign.is_empty() {
+/// Warns if rules in `build` apply to host names that the site does not have.
+fn warn_of_foreign_hosts(screen: &Screen, build: &Build, bucket: &BucketResponse) {
+    let foreign_hosts: Vec<&str> = build
+        .hosts
+        .iter()
+        .map(String::as_str)
+        .filter(|host| !serves_host(bucket, host))
+        .collect();
+    if !foreign_hosts.is_empty() {
         screen.note(&printable(&format!(
             "the rules for {} apply only if the site gets such a name, with --domain",
-            foreign.join(", ")
+            foreign_hosts.join(", ")
         )));
     }
 }
 
-/// Fails if a host name of a preview leads to something else. An exact name comes before one with a
-/// `*`.
-async fn check_preview_names(
-    client: &Client,
-    bucket: &BucketResponse,
-    added: &[String],
-    preview: &str,
-) -> Result<(), CommandError> {
-    // A key for one site may not list the names of the others.
-    let all = match client.json::<SitesResponse>("/-/sites").await {
-        Err(CommandError::Denied(_)) => Vec::new(),
-        listed => listed?.sites,
-    };
-    let is_taken = |host: &String| {
-        bucket.site_names.contains(host) || all.iter().any(|site| site.name == *host)
-    };
-    let parents = bucket
-        .site_names
-        .iter()
-        .chain(added)
-        .filter_map(|name| name.strip_prefix('*'));
-    match parents
-        .map(|parent| format!("{preview}{parent}").to_ascii_lowercase())
-        .find(is_taken)
-    {
-        None => Ok(()),
-        Some(host) => Err(CommandError::Conflict(format!(
-            "{} shows a live site, so it cannot show this preview; give the preview another name",
-            printable(&host)
-        ))),
+/// Returns whether the site of `bucket` has the name `host`, or a wildcard name that covers it.
+fn serves_host(bucket: &BucketResponse, host: &str) -> bool {
+    if bucket.site_names.iter().any(|name| name == host) {
+        return true;
+    }
+    match host.split_once('.') {
+        Some((_, parent)) => bucket.site_names.contains(&format!("*.{parent}")),
+        None => false,
     }
 }
 
-/// Fails unless a bucket that has no releases may get some.
-async fn check_new(
+/// Fails if a host name that `preview` would get already belongs to a site. The preview would not
+/// be shown there, because an exact name takes precedence over a wildcard.
+async fn check_preview_names(
+    client: &Client,
+    bucket: &BucketResponse,
+    added_domains: &[String],
+    preview: &str,
+) -> Result<(), CommandError> {
+    let all_sites = match client.json::<SitesResponse>("/-/sites").await {
+        Ok(listing) => listing.sites,
+        // A key for one site may not list the names of the others.
+        Err(CommandError::Denied(_)) => Vec::new(),
+        Err(error) => return Err(error),
+    };
+
+    for domain in bucket.site_names.iter().chain(added_domains) {
+        let Some(suffix) = domain.strip_prefix('*') else {
+            continue;
+        };
+        let host = format!("{preview}{suffix}").to_ascii_lowercase();
+        if bucket.site_names.contains(&host) || all_sites.iter().any(|site| site.name == host) {
+            return Err(CommandError::Conflict(format!(
+                "{} shows a live site, so it cannot show this preview; give the preview another \
+                 name",
+                printable(&host)
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if it is unsafe to turn `bucket`, which does not serve releases, into a site that does.
+async fn check_can_become_site(
     client: &Client,
     bucket: &BucketResponse,
     is_preview: bool,
 ) -> Result<(), CommandError> {
     let site = &bucket.name;
-    let top = KeyRef {
-        bucket: site.clone(),
-        key: String::new(),
-    }
-    .pages(false)
-    .next(client)
-    .await?;
-    let has_files = |top: KeysResponse| {
-        !top.objects.is_empty() || top.folders.iter().any(|folder| folder != "-/")
-    };
-    let why = if top.is_some_and(|top| has_files(top.read)) {
+    let why = if has_files_besides_releases(client, site).await? {
         "has other files; publish into a new or empty bucket"
     } else if !bucket.site_names.is_empty() {
         "is served as it is; publish into another bucket, or remove its site first"
@@ -377,74 +409,78 @@ async fn check_new(
     Err(CommandError::Conflict(format!("the bucket {site} {why}")))
 }
 
-pub(crate) async fn releases(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outcome {
+/// Returns whether `bucket` has anything outside the folder `-/`, in which releases are stored.
+async fn has_files_besides_releases(client: &Client, bucket: &str) -> Result<bool, CommandError> {
+    let root = KeyRef {
+        bucket: bucket.to_owned(),
+        key: String::new(),
+    };
+    let Some(page) = root.pages(false).next(client).await? else {
+        return Ok(false);
+    };
+    let has_other_folders = page.read.folders.iter().any(|folder| folder != "-/");
+    Ok(has_other_folders || !page.read.objects.is_empty())
+}
+
+/// Runs `site releases`: prints a table of the releases of a site, the live one first, and then its
+/// previews.
+pub(crate) async fn list(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outcome {
     let client = connection.client().await?;
-    let head = client.site_head(&site, Series::Releases).await?;
-    let previews = client.site_head(&site, Series::Previews).await?;
-    if head.is_none() && previews.is_none() {
+    let release_head = client.site_head(&site, Series::Releases).await?;
+    let preview_head = client.site_head(&site, Series::Previews).await?;
+    if release_head.is_none() && preview_head.is_none() {
         return Err(CommandError::NotFound(format!(
             "{site} has no releases; `gossip-cdn publish FOLDER {site}` makes one"
         )));
     }
-    let mut head = head.unwrap_or_default();
-    head.previews = previews.unwrap_or_default().previews;
-    let row = |Release {
-                   number,
-                   created,
-                   files,
-                   bytes: size,
-                   rollback_of,
-                   message,
-                   ..
-               }: &Release,
-               state: &str| {
-        let rollback = rollback_of.map(|original| format!("rollback to {original}"));
-        let note = [state, rollback.as_deref().unwrap_or_default()]
-            .into_iter()
-            .filter(|text| !text.is_empty())
-            .collect::<Vec<_>>()
-            .join(", ");
-        vec![
-            number.to_string(),
-            rfc3339(*created),
-            files.to_string(),
-            bytes(*size),
-            note,
-            message.clone().unwrap_or_default(),
-        ]
-    };
-    let mut rows = vec![
-        ["RELEASE", "PUBLISHED", "FILES", "SIZE", "STATE", "MESSAGE"]
-            .map(str::to_owned)
-            .to_vec(),
-    ];
-    rows.extend(
-        head.releases
-            .iter()
-            .enumerate()
-            .map(|(at, release)| row(release, if at == 0 { "live" } else { "" })),
-    );
-    rows.extend(
-        head.previews
-            .iter()
-            .map(|(name, release)| row(release, &format!("preview {name}"))),
-    );
-    screen
-        .show(&json!(head), &table(&rows))
-        .map(|()| Tally::default())
+    // Releases and previews are stored apart, but are printed as one value.
+    let mut head = release_head.unwrap_or_default();
+    head.previews = preview_head.unwrap_or_default().previews;
+
+    let mut rows = vec![header_row(&[
+        "RELEASE",
+        "PUBLISHED",
+        "FILES",
+        "SIZE",
+        "STATE",
+        "MESSAGE",
+    ])];
+    for (index, release) in head.releases.iter().enumerate() {
+        let state = (index == 0).then(|| "live".to_owned());
+        rows.push(release_row(release, state));
+    }
+    for (name, release) in &head.previews {
+        rows.push(release_row(release, Some(format!("preview {name}"))));
+    }
+    screen.show(&json!(head), &table(&rows))?;
+    Ok(Tally::default())
 }
 
-pub(crate) async fn rollback(
-    screen: &Screen,
-    RollbackArgs {
-        site,
-        to,
-        connection,
-    }: RollbackArgs,
-) -> Outcome {
-    let client = connection.client().await?;
-    let release = client.roll_back(&site, to).await?;
-    let rollout = client.await_rollout(&site, &release, None).await?;
+/// Returns the cells of one release in the table of `site releases`. `state` says whether it is
+/// live or a preview.
+fn release_row(release: &Release, state: Option<String>) -> Vec<String> {
+    let mut states = Vec::from_iter(state);
+    if let Some(original) = release.rollback_of {
+        states.push(format!("rollback to {original}"));
+    }
+    vec![
+        release.number.to_string(),
+        rfc3339(release.created),
+        release.files.to_string(),
+        bytes(release.bytes),
+        states.join(", "),
+        release.message.clone().unwrap_or_default(),
+    ]
+}
+
+/// Runs `site rollback`: makes a new release with the files of an earlier one, and waits until the
+/// nodes serve it.
+pub(crate) async fn rollback(screen: &Screen, arguments: RollbackArgs) -> Outcome {
+    let client = arguments.connection.client().await?;
+    let release = client.roll_back(&arguments.site, arguments.to).await?;
+    let rollout = client
+        .await_rollout(&arguments.site, &release, None)
+        .await?;
     screen.show(
         &json!({ "release": release }),
         &format!(

@@ -12,8 +12,8 @@ use crate::client::with_query;
 use crate::screen::{Screen, bytes, printable};
 use crate::{Connection, Outcome};
 
-/// The pause between two questions.
-const PAUSE: Duration = Duration::from_millis(500);
+/// How often to ask the node for new requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `tail`.
 #[derive(Debug, Args)]
@@ -43,87 +43,72 @@ pub struct TailArgs {
     connection: Connection,
 }
 
+/// Runs `site tail`: polls the node for the requests that match the filters, and prints them until
+/// the user interrupts the command.
 pub(crate) async fn run(screen: &Screen, arguments: TailArgs) -> Outcome {
-    let TailArgs {
-        name,
-        bucket,
-        status,
-        method,
-        path,
-        cache,
-        client,
-        connection,
-    } = arguments;
-    let filter = [
-        ("bucket", Some(bucket.to_string())),
-        ("status", status),
-        ("method", method),
-        ("path", path),
-        ("cache", cache),
-        ("client", client),
+    let name = &arguments.name;
+    let path = format!("/-/tail/{}", escaped(name));
+    let filters = [
+        ("bucket", Some(arguments.bucket.to_string())),
+        ("status", arguments.status),
+        ("method", arguments.method),
+        ("path", arguments.path),
+        ("cache", arguments.cache),
+        ("client", arguments.client),
     ];
-    let node = connection.admin().await?;
-    let mut after = None;
-    let mut missing_before = None;
+    let client = arguments.connection.admin().await?;
+
+    let mut cursor = None;
+    let mut previous_missing = None;
     loop {
-        let path = with_query(
-            &format!("/-/tail/{}", escaped(&name)),
-            &[&filter[..], &[("after", after)]].concat(),
-        );
-        let TailResponse {
-            requests,
-            skipped,
-            missing,
-            next,
-        } = node.json(&path).await?;
-        if missing_before.as_ref() != Some(&missing) {
-            let exception = if missing.is_empty() {
-                String::new()
-            } else {
-                format!(" but {}", missing.join(", "))
-            };
-            screen.note(&printable(&format!(
-                "following {name} at all nodes{exception}"
-            )));
+        let mut query = filters.to_vec();
+        query.push(("after", cursor));
+        let tail: TailResponse = client.json(&with_query(&path, &query)).await?;
+
+        // Say which nodes are followed: at the start, and whenever that changes.
+        if previous_missing.as_ref() != Some(&tail.missing) {
+            let mut note = format!("following {name} at all nodes");
+            if !tail.missing.is_empty() {
+                note += &format!(" but {}", tail.missing.join(", "));
+            }
+            screen.note(&printable(&note));
         }
-        if skipped > 0 {
+        if tail.skipped > 0 {
             screen.note(&format!(
                 "skipped {}, which came too fast; use a filter, or an access log",
-                counted(skipped, "request")
+                counted(tail.skipped, "request")
             ));
         }
-        for line in requests {
-            screen.show(&json!(line), &printable(&describe(line)))?;
+        for request in tail.requests {
+            screen.show(&json!(request), &printable(&format_request(request)))?;
         }
-        after = Some(next);
-        missing_before = Some(missing);
-        tokio::time::sleep(PAUSE).await;
+
+        cursor = Some(tail.next);
+        previous_missing = Some(tail.missing);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn describe(
-    RequestLine {
+/// Formats a request as one line of text.
+fn format_request(request: RequestLine) -> String {
+    let RequestLine {
         time,
         node,
         client,
+        status,
         method,
         host,
         path,
-        status,
-        bytes: sent,
-        micros,
-        cache,
-        reason,
         ..
-    }: RequestLine,
-) -> String {
-    let result = cache.unwrap_or_default()
-        + &reason
-            .map(|reason| format!(" ({reason})"))
-            .unwrap_or_default();
+    } = request;
+    let size = bytes(request.bytes);
+    let millis = request.micros as f64 / 1000.0;
+    let mut cache_result = request.cache.unwrap_or_default();
+    if let Some(reason) = request.reason {
+        cache_result += &format!(" ({reason})");
+    }
     format!(
-        "{time}  {node}  {client}  {status}  {method} {host}{path}  {}  {:.1} ms  {result}",
-        bytes(sent),
-        micros as f64 / 1000.0
+        "{time}  {node}  {client}  {status}  {method} {host}{path}  {size}  {millis:.1} ms  \
+         {cache_result}"
     )
 }
