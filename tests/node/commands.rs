@@ -3,8 +3,12 @@
 pub(crate) mod cli;
 mod cli_access;
 mod cli_buckets;
+mod cli_downloads;
 mod cli_files;
+mod cli_inspection;
 mod cli_messages;
+mod cli_uploads;
+mod cli_usage;
 mod demo;
 mod library;
 pub(crate) mod middleman;
