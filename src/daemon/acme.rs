@@ -1,6 +1,7 @@
 //! Obtains and renews the node's TLS certificates for clients, using ACME (RFC 8555) with the
-//! TLS-ALPN-01 challenge (RFC 8737) on the node's own port, or with DNS-01 if that leads to the
-//! owner's name servers. Each name has its own, which the nodes of an owner share (`sharing`).
+//! TLS-ALPN-01 challenge (RFC 8737) on the node's own port, or with DNS-01 if the challenges are
+//! delegated to the owner's name servers. Each name has its own certificate, which the nodes of an
+//! owner share (`sharing`).
 //!
 //! 1. The node starts and runs without waiting for the certificate authority. Plain HTTP clients
 //!    and other nodes need no certificate.
@@ -14,18 +15,18 @@
 //! 5. After an expulsion, and under a new network secret, every certificate is due at once, and
 //!    gets a new key.
 //! 6. A preview gets a certificate only while few were issued lately, so that the authority's limit
-//!    remains for sites. It needs none once its wildcard has one, which only DNS-01 can prove,
-//!    unless that cannot be renewed.
+//!    remains for sites. It needs none while a wildcard certificate covers it and is being renewed.
+//!    Only DNS-01 can prove a wildcard.
 
 mod calls;
 mod certificates;
 mod issued;
 pub(crate) mod sharing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -38,13 +39,15 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, HttpClient, Identifier, Key, NewOrder, Order,
     OrderStatus, RetryPolicy,
 };
+use rustls::pki_types::PrivateKeyDer;
 use tokio::sync::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::certificates::Certificates;
-use self::certificates::{Answer, Question, is_wildcard};
+use self::certificates::{Question, is_wildcard};
 use self::issued::{Generation, Issued};
+use self::sharing::PeerAnswer;
 
 /// The directory of Let's Encrypt.
 pub const DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -58,17 +61,17 @@ const FIRST_PAUSE: Duration = Duration::from_secs(15);
 const LONGEST_PAUSE: Duration = Duration::from_hours(1);
 /// How often a node looks for new names, and at first how often it asks the node that orders a
 /// certificate.
-const LOOK: Duration = Duration::from_millis(500);
+const SHORTEST_POLL: Duration = Duration::from_millis(500);
 /// The longest interval at which a node that waits for a certificate asks the other nodes.
-const LONGEST_LOOK: Duration = Duration::from_secs(5);
-/// How long a node waits before it first asks about a name, so that it has met the others and they
-/// know the name.
-const MEETING: Duration = Duration::from_secs(3);
-/// After this time, a node stops waiting for a home that does not manage to get the certificate.
+const LONGEST_POLL: Duration = Duration::from_secs(5);
+/// How long a node waits before it first asks about a name, so that it has met the other nodes and
+/// they know the name.
+const FIRST_DELAY: Duration = Duration::from_secs(3);
+/// After this time, a node stops waiting for a node of higher rank to get the certificate.
 const TAKEOVER: Duration = Duration::from_mins(10);
 /// Let's Encrypt issues 50 certificates for a domain in this time.
 const WEEK: Duration = Duration::from_hours(7 * 24);
-/// With so many certificates in a week, previews get no further ones.
+/// Once this many certificates have been issued within a week, previews get no further ones.
 const MAX_FOR_PREVIEWS: usize = 25;
 /// How long the authority may take to check the name, and to issue the certificate. A guess.
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_mins(2));
@@ -106,7 +109,10 @@ enum AcmeError {
          --acme-directory"
     )]
     NoChallenge(ChallengeType),
-    #[error("{path}: {1}; check the disk, and remove the file if it is damaged", path = .0.display())]
+    #[error(
+        "{path}: {1}; check the disk, and remove the file if it is damaged",
+        path = .0.display()
+    )]
     File(PathBuf, io::Error),
     #[error("cannot create or load a TLS certificate: {0}")]
     Unusable(io::Error),
@@ -114,76 +120,100 @@ enum AcmeError {
     Clock,
 }
 
-/// Keeps the certificates of all names valid. `names` tells those besides the node's own, which may
-/// change. It runs for ever, on a thread with a local task set: an arbiter.
+impl AcmeError {
+    /// Returns whether the authority has answered with 429 (Too Many Requests).
+    fn is_rate_limit(&self) -> bool {
+        let Self::Authority(instant_acme::Error::Api(problem)) = self else {
+            return false;
+        };
+        problem.status == Some(429)
+    }
+}
+
+/// Keeps the certificates of all names valid, with one task for each name. `site_names` returns the
+/// current names besides the node's own. Never returns, and must run on an arbiter's thread.
 pub(crate) async fn run(
     certificates: Arc<Certificates>,
     service: Service,
     dns: Arc<Dns>,
-    names: impl Fn() -> Vec<String>,
+    site_names: impl Fn() -> Vec<String>,
 ) {
     let service = Rc::new(service);
-    let account = Rc::default();
-    let mut running = BTreeMap::<String, JoinHandle<()>>::new();
-    let mut generation = Generation::default();
+    let account_lock = Rc::default();
+    let mut tasks = BTreeMap::<String, JoinHandle<()>>::new();
+    let mut previous_generation = Generation::default();
     loop {
         // This fails only while the node is stopping.
-        if let Ok((owner_key, expulsions)) = service.key_generation() {
-            let has_changed = std::mem::replace(
-                &mut generation,
-                Generation {
-                    owner_key,
-                    expulsions,
-                },
-            ) != generation;
-            certificates.set_names(names());
-            let mut names = certificates.names();
-            if names.iter().any(|name| is_wildcard(name))
-                && service
-                    .owner_settings()
-                    .is_ok_and(|settings| settings.domains.is_empty())
-            {
-                names.retain(|name| !is_wildcard(name) || certificates.issued(name).is_some());
-            }
-            for (name, task) in
-                running.extract_if(.., |name, _| has_changed || !names.contains(name))
-            {
-                task.abort();
-                certificates.change(&name, |slot| slot.is_ordering = false);
-            }
-            for name in names {
-                let certificates = Arc::clone(&certificates);
-                let service = Rc::clone(&service);
-                let account = Rc::clone(&account);
-                let renewer = Renewer {
-                    name: name.clone(),
-                    generation,
-                    certificates,
-                    service,
-                    dns: Arc::clone(&dns),
-                    account,
-                };
-                running
-                    .entry(name)
-                    .or_insert_with(|| actix_rt::spawn(Box::pin(renewer.run())));
-            }
+        let Ok((owner_key, expulsions)) = service.key_generation() else {
+            sleep(SHORTEST_POLL).await;
+            continue;
+        };
+        let generation = Generation {
+            owner_key,
+            expulsions,
+        };
+        certificates.set_names(site_names());
+        let names = names_to_renew(&certificates, &service);
+
+        // Stop the tasks of removed names. In a new generation, all tasks start again.
+        let is_new_generation = generation != previous_generation;
+        previous_generation = generation;
+        let obsolete = tasks.extract_if(.., |name, _| is_new_generation || !names.contains(name));
+        for (name, task) in obsolete {
+            task.abort();
+            certificates.change(&name, |slot| slot.is_ordering = false);
         }
-        sleep(LOOK).await;
+
+        for name in names {
+            let renewer = Renewer {
+                name: name.clone(),
+                generation,
+                certificates: Arc::clone(&certificates),
+                service: Rc::clone(&service),
+                dns: Arc::clone(&dns),
+                account_lock: Rc::clone(&account_lock),
+            };
+            tasks
+                .entry(name)
+                .or_insert_with(|| actix_rt::spawn(Box::pin(renewer.run())));
+        }
+        sleep(SHORTEST_POLL).await;
     }
 }
 
-/// How many files in the folder of the certificates were written within [`WEEK`]. Each node stores
-/// each certificate.
-fn issued_lately(folder: &std::path::Path) -> usize {
-    let since = UNIX_EPOCH + Duration::from_millis(crate::wall().0).saturating_sub(WEEK);
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Returns the names whose certificates are to be kept valid.
+fn names_to_renew(certificates: &Certificates, service: &Service) -> BTreeSet<String> {
+    let mut names = certificates.names();
+
+    // Only DNS-01 can prove a wildcard, so a new one needs a domain at the owner's name servers.
+    if names.iter().any(|name| is_wildcard(name))
+        && let Ok(settings) = service.owner_settings()
+        && settings.domains.is_empty()
+    {
+        names.retain(|name| !is_wildcard(name) || certificates.issued(name).is_some());
+    }
+    names
+}
+
+/// Counts the files in `folder` that were written within the last [`WEEK`]. Every node stores every
+/// certificate, so this estimates how many the authority has issued to the owner. Blocks.
+fn count_recently_issued(folder: &Path) -> usize {
+    let week_ago = UNIX_EPOCH + Duration::from_millis(crate::wall().0).saturating_sub(WEEK);
+    let Ok(files) = fs::read_dir(folder) else {
+        return 0;
+    };
     files
-        .filter(|file| {
-            file.metadata()
-                .and_then(|metadata| metadata.modified())
-                .is_ok_and(|time| time > since)
-        })
+        .filter_map(|file| file.ok()?.metadata().ok()?.modified().ok())
+        .filter(|modified| *modified > week_ago)
         .count()
+}
+
+/// How the wait for a certificate that is due has ended.
+enum Turn {
+    /// This node has to order the certificate.
+    Order,
+    /// This node has copied the certificate from another node.
+    Copied,
 }
 
 /// Gets the certificate of one name, and renews it.
@@ -193,132 +223,160 @@ struct Renewer {
     certificates: Arc<Certificates>,
     service: Rc<Service>,
     dns: Arc<Dns>,
-    /// Held while the node's account is looked up or made.
-    account: Rc<Mutex<()>>,
+    /// Held while the node's account is looked up or created.
+    account_lock: Rc<Mutex<()>>,
 }
 
 impl Renewer {
+    /// Gets a new certificate whenever the current one is missing or due. Never returns.
     async fn run(self) {
         let name = self.name.as_str();
         let mut pause = FIRST_PAUSE;
         let mut has_dns_failed = false;
         if self.service.settings.is_locked {
-            sleep(MEETING).await;
+            sleep(FIRST_DELAY).await;
         }
+
         loop {
-            while !self.until_due().is_zero() {
+            while !self.time_until_due().is_zero() {
                 pause = FIRST_PAUSE;
-                sleep(self.until_due().min(LONGEST_PAUSE)).await;
+                sleep(self.time_until_due().min(LONGEST_PAUSE)).await;
             }
-            if !self.wait_for_turn().await {
+            if let Turn::Copied = self.wait_for_turn().await {
                 continue;
             }
+
             // After a failure the two challenges take turns, because the authority may not see what
             // this node sees.
             let by_dns = is_wildcard(name)
-                || !has_dns_failed && has_challenges_delegated(&self.service, name).await;
+                || (!has_dns_failed && has_challenges_delegated(&self.service, name).await);
             tracing::info!(
                 name,
                 by_dns,
                 directory = self.certificates.settings.directory,
                 "requesting a certificate"
             );
-            let renewed = self.renew(by_dns).await;
-            has_dns_failed = by_dns && renewed.is_err();
-            let valid_until = self
-                .certificates
-                .issued(name)
-                .map(|issued| rfc3339(issued.until));
-            if let Err(fault) = renewed {
-                if matches!(&fault, AcmeError::Authority(instant_acme::Error::Api(problem)) if problem.status == Some(429))
-                {
-                    pause = LONGEST_PAUSE;
+            let result = self.renew(by_dns).await;
+            has_dns_failed = by_dns && result.is_err();
+
+            match result {
+                Ok(()) => {
+                    tracing::info!(name, valid_until = self.valid_until(), "got a certificate");
                 }
-                tracing::error!(
-                    name,
-                    valid_until,
-                    "cannot get a certificate: {fault}; retrying in {} s",
-                    pause.as_secs()
-                );
-                self.certificates.change(name, |slot| {
-                    slot.paused_until = Some(Instant::now() + pause);
-                    slot.is_overdue = true;
-                });
-                pause = (pause * 4).min(LONGEST_PAUSE);
-            } else {
-                tracing::info!(name, valid_until, "got a certificate");
+                Err(error) => {
+                    if error.is_rate_limit() {
+                        pause = LONGEST_PAUSE;
+                    }
+                    self.record_failure(&error, pause);
+                    pause = (pause * 4).min(LONGEST_PAUSE);
+                }
             }
         }
     }
 
-    /// Returns true when this node is to order, and false when it has taken another node's
-    /// certificate.
-    async fn wait_for_turn(&self) -> bool {
-        let mut start = Instant::now();
+    /// Logs a failed order, and keeps this node from ordering again for `pause`.
+    fn record_failure(&self, error: &AcmeError, pause: Duration) {
+        tracing::error!(
+            name = self.name,
+            valid_until = self.valid_until(),
+            "cannot get a certificate: {error}; retrying in {} s",
+            pause.as_secs()
+        );
+        self.certificates.change(&self.name, |slot| {
+            slot.paused_until = Some(Instant::now() + pause);
+            slot.is_overdue = true;
+        });
+    }
+
+    /// Returns when the certificate in use expires, as text for the log.
+    fn valid_until(&self) -> Option<String> {
+        let issued = self.certificates.issued(&self.name)?;
+        Some(rfc3339(issued.until))
+    }
+
+    /// Polls the owner's other nodes until one of them has a newer certificate to copy, or until it
+    /// is this node's turn to order one.
+    async fn wait_for_turn(&self) -> Turn {
+        let mut waiting_since = Instant::now();
         loop {
             let is_provable = !is_wildcard(&self.name)
                 || has_challenges_delegated(&self.service, &self.name).await;
             let answers = sharing::ask_all(&self.service, &self.question(None)).await;
-            let theirs = answers
-                .iter()
-                .filter_map(|(answer, _)| Issued::read(answer.pem.clone()?).ok());
-            let newest = theirs
-                .filter(|issued| issued.generation == self.generation)
-                .max_by_key(|issued| issued.until);
-            if let Some(issued) =
-                newest.filter(|new| self.unexposed().is_none_or(|own| new.until > own.until))
-            {
+
+            if let Some(issued) = self.find_newer_certificate(&answers) {
                 tracing::info!(
                     name = self.name,
                     valid_until = rfc3339(issued.until),
                     "got a certificate from another node"
                 );
                 self.install(issued).await;
-                return false;
+                return Turn::Copied;
             }
+
             if !is_provable {
-                if self.certificates.change(&self.name, |slot| {
-                    std::mem::replace(&mut slot.is_overdue, true)
-                }) == Some(false)
-                {
-                    tracing::warn!(
-                        name = self.name,
-                        "the name servers cannot prove this wildcard; `gossip-cdn doctor` says \
-                         what is missing"
-                    );
-                }
-                sleep(LONGEST_LOOK).await;
-                start = Instant::now();
+                self.record_unprovable();
+                sleep(LONGEST_POLL).await;
+                waiting_since = Instant::now();
                 continue;
             }
-            let goes_first = |(answer, ranks_first): &(Answer, bool)| {
-                answer.is_ordering
-                    || *ranks_first && !answer.is_paused && start.elapsed() < TAKEOVER
-            };
-            if !self.certificates.is_paused(&self.name)
-                && !answers.iter().any(goes_first)
-                && !self.must_leave_orders_to_sites().await
-            {
-                return true;
+
+            let waited = waiting_since.elapsed();
+            let must_wait = self.certificates.is_paused(&self.name)
+                || answers.iter().any(|peer| goes_first(peer, waited))
+                || self.is_preview_over_limit().await;
+            if !must_wait {
+                return Turn::Order;
             }
-            sleep((start.elapsed() / 10).clamp(LOOK, LONGEST_LOOK)).await;
+            // The longer the wait lasts, the less often the node asks.
+            sleep((waiting_since.elapsed() / 10).clamp(SHORTEST_POLL, LONGEST_POLL)).await;
         }
     }
 
-    async fn must_leave_orders_to_sites(&self) -> bool {
-        let is_preview = self
-            .service
-            .sites
-            .find(|| Some(self.name.clone()))
-            .is_some_and(|name| name.preview.is_some());
-        let folder = self.certificates.folder.clone();
-        is_preview
-            && !is_wildcard(&self.name)
-            && spawn_blocking(move || issued_lately(&folder) >= MAX_FOR_PREVIEWS)
-                .await
-                .unwrap_or(true)
+    /// Returns the certificate of the current generation in `answers` that expires last, unless
+    /// this node's own lasts at least as long.
+    fn find_newer_certificate(&self, answers: &[PeerAnswer]) -> Option<Issued> {
+        let newest = answers
+            .iter()
+            .filter_map(|peer| Issued::parse(peer.answer.pem.clone()?).ok())
+            .filter(|issued| issued.generation == self.generation)
+            .max_by_key(|issued| issued.until)?;
+        match self.trusted_certificate() {
+            Some(current) if current.until >= newest.until => None,
+            _ => Some(newest),
+        }
     }
 
+    /// Marks the certificate of a wildcard that cannot be proved as overdue, and warns once.
+    fn record_unprovable(&self) {
+        let was_overdue = self.certificates.change(&self.name, |slot| {
+            std::mem::replace(&mut slot.is_overdue, true)
+        });
+        if was_overdue == Some(false) {
+            tracing::warn!(
+                name = self.name,
+                "the name servers cannot prove this wildcard; `gossip-cdn doctor` says what is \
+                 missing"
+            );
+        }
+    }
+
+    /// Returns whether the name is that of a single preview, and so many certificates were issued
+    /// lately that the rest of the authority's limit must be left to sites.
+    async fn is_preview_over_limit(&self) -> bool {
+        let site_name = self.service.sites.find(|| Some(self.name.clone()));
+        let is_preview = site_name.is_some_and(|name| name.preview.is_some());
+        if !is_preview || is_wildcard(&self.name) {
+            return false;
+        }
+
+        let folder = self.certificates.folder.clone();
+        spawn_blocking(move || count_recently_issued(&folder) >= MAX_FOR_PREVIEWS)
+            .await
+            .unwrap_or(true)
+    }
+
+    /// Returns the question about this name for other nodes, with the digest of a pending
+    /// `challenge` if they are to answer one.
     fn question(&self, challenge: Option<Vec<u8>>) -> Question {
         Question {
             name: self.name.clone(),
@@ -327,164 +385,182 @@ impl Renewer {
         }
     }
 
-    /// The certificate in use, unless a node that is no longer trusted has its key.
-    fn unexposed(&self) -> Option<Arc<Issued>> {
+    /// Returns the certificate in use, unless a node that is no longer trusted has its key.
+    fn trusted_certificate(&self) -> Option<Arc<Issued>> {
         self.certificates
             .issued(&self.name)
             .filter(|issued| !issued.generation.is_exposed_in(self.generation))
     }
 
-    fn until_due(&self) -> Duration {
-        Duration::from_millis(
-            self.unexposed()
-                .map_or(0, |issued| issued.due.0.saturating_sub(crate::wall().0)),
-        )
+    /// Returns how long it is until a new certificate is needed; zero if one is needed now.
+    fn time_until_due(&self) -> Duration {
+        match self.trusted_certificate() {
+            Some(issued) => Duration::from_millis(issued.due.0.saturating_sub(crate::wall().0)),
+            None => Duration::ZERO,
+        }
     }
 
+    /// Starts using a certificate, and saves it to its file.
     async fn install(&self, issued: Issued) {
         let pem = issued.pem.clone().into_bytes();
         self.certificates.change(&self.name, |slot| {
             slot.issued = Some(Arc::new(issued));
             slot.is_overdue = false;
         });
-        if let Err(fault) = keep(self.certificates.file(&self.name), pem).await {
+
+        if let Err(error) = save_secret(self.certificates.file(&self.name), pem).await {
             tracing::error!(
                 "the new certificate is in use, but could not be saved and will be lost on \
-                 restart: {fault}"
+                 restart: {error}"
             );
         }
     }
 
+    /// Orders and installs a certificate. In the meantime, other nodes see that this node is
+    /// ordering one.
     async fn renew(&self, by_dns: bool) -> Result<(), AcmeError> {
         self.certificates
             .change(&self.name, |slot| slot.is_ordering = true);
-        let pem = calls::with_client(|client| Box::pin(self.order(client, by_dns))).await;
-        let renewed = match pem.and_then(|pem| Issued::read(pem).map_err(AcmeError::Unusable)) {
-            Ok(issued) => {
-                self.install(issued).await;
-                if self.until_due().is_zero() {
-                    Err(AcmeError::Clock)
-                } else {
-                    Ok(())
-                }
-            }
-            Err(error) => Err(error),
-        };
+        let result = Box::pin(self.order_and_install(by_dns)).await;
         self.certificates.change(&self.name, |slot| {
-            (slot.is_ordering, slot.proof) = (false, None)
+            slot.is_ordering = false;
+            slot.proof = None;
         });
-        renewed
+        result
     }
 
-    /// Orders a certificate. Returns its key and its chain, as PEM.
+    /// Orders a certificate and starts using it. Fails if the new certificate is already due.
+    async fn order_and_install(&self, by_dns: bool) -> Result<(), AcmeError> {
+        let pem = calls::with_client(|client| Box::pin(self.order(client, by_dns))).await?;
+        let issued = Issued::parse(pem).map_err(AcmeError::Unusable)?;
+        self.install(issued).await;
+
+        if self.time_until_due().is_zero() {
+            return Err(AcmeError::Clock);
+        }
+        Ok(())
+    }
+
+    /// Orders a certificate. Returns the label of its generation, followed by its key and its chain
+    /// as PEM.
     async fn order(&self, client: Box<dyn HttpClient>, by_dns: bool) -> Result<String, AcmeError> {
         let names = [Identifier::Dns(self.name.clone())];
-        let mut order = self
-            .account(client)
-            .await?
-            .new_order(&NewOrder::new(&names))
-            .await?;
+        let account = self.account(client).await?;
+        let mut order = account.new_order(&NewOrder::new(&names)).await?;
         self.prove(&mut order, by_dns).await?;
+
         let key = order.finalize().await?;
-        Ok(self.generation.label() + &key + &order.poll_certificate(&POLLING).await?)
+        let chain = order.poll_certificate(&POLLING).await?;
+        Ok(self.generation.label() + &key + &chain)
     }
 
-    /// The account of this node's key. The authority makes one if it knows none (RFC 8555 section
-    /// 7.3.1).
+    /// Returns this node's account at the authority, and creates the account key if it is missing.
+    /// The authority creates an account for a key that it does not know (RFC 8555 section 7.3.1).
     async fn account(&self, client: Box<dyn HttpClient>) -> Result<Account, AcmeError> {
-        let _lock = self.account.lock().await;
+        let _lock = self.account_lock.lock().await;
         let file = self.certificates.folder.join("account.key");
-        if !file
-            .try_exists()
-            .map_err(|error| AcmeError::File(file.clone(), error))?
-        {
-            keep(
-                file.clone(),
-                Key::generate_pkcs8()?.1.secret_pkcs8_der().to_vec(),
-            )
-            .await?;
+        let file_error = |error| AcmeError::File(file.clone(), error);
+
+        if !file.try_exists().map_err(file_error)? {
+            let (_key, der) = Key::generate_pkcs8()?;
+            save_secret(file.clone(), der.secret_pkcs8_der().to_vec()).await?;
         }
-        let der = fs::read(&file).map_err(|error| AcmeError::File(file.clone(), error))?;
+        let der = fs::read(&file).map_err(file_error)?;
         let key = Key::from_pkcs8_der(der.as_slice().into())
-            .map_err(|error| AcmeError::File(file, io::Error::other(error)))?;
-        let key = (key, rustls::pki_types::PrivateKeyDer::Pkcs8(der.into()));
-        Ok(Account::builder_with_http(client)
-            .create_from_key(key, self.certificates.settings.directory.clone())
-            .await?
-            .0)
+            .map_err(|error| file_error(io::Error::other(error)))?;
+
+        let directory = self.certificates.settings.directory.clone();
+        let (account, _credentials) = Account::builder_with_http(client)
+            .create_from_key((key, PrivateKeyDer::Pkcs8(der.into())), directory)
+            .await?;
+        Ok(account)
     }
 
-    /// Shows the authority that the name leads to this node or another of its owner, unless it
-    /// remembers that.
+    /// Proves to the authority that the name leads to a node of this owner, with DNS-01 or
+    /// TLS-ALPN-01, and waits for its verdict. No challenge is needed if the authority remembers an
+    /// earlier proof.
     async fn prove(&self, order: &mut Order, by_dns: bool) -> Result<(), AcmeError> {
         let kind = if by_dns {
             ChallengeType::Dns01
         } else {
             ChallengeType::TlsAlpn01
         };
-        let unconfirmed = if by_dns {
-            AcmeError::UnconfirmedByDns
-        } else {
-            AcmeError::Unconfirmed
-        };
-        let _published;
+
+        // The name servers serve the challenge until this guard is dropped.
+        let _dns_challenge;
         let mut authorizations = order.authorizations();
-        if let Some(mut asked) = authorizations
-            .next()
-            .await
-            .transpose()?
-            .filter(|asked| asked.status == AuthorizationStatus::Pending)
+        if let Some(mut authorization) = authorizations.next().await.transpose()?
+            && authorization.status == AuthorizationStatus::Pending
         {
-            let mut challenge = asked
+            let mut challenge = authorization
                 .challenge(kind.clone())
                 .ok_or(AcmeError::NoChallenge(kind))?;
             if by_dns {
-                _published = self
-                    .dns
-                    .publish(&self.service, challenge.key_authorization().dns_value())
-                    .await;
+                let text = challenge.key_authorization().dns_value();
+                _dns_challenge = self.dns.publish(&self.service, text).await;
             } else {
-                let question = self.question(Some(
-                    challenge.key_authorization().digest().as_ref().to_vec(),
-                ));
-                self.certificates.answer(&question);
-                sharing::ask_all(&self.service, &question).await;
+                let digest = challenge.key_authorization().digest().as_ref().to_vec();
+                self.share_tls_challenge(digest).await;
             }
             challenge.set_ready().await?;
         }
-        let polled = order.poll_ready(&POLLING).await;
-        if matches!(polled, Ok(OrderStatus::Ready)) {
-            return Ok(());
-        }
+
+        let fallback_reason = match order.poll_ready(&POLLING).await {
+            Ok(OrderStatus::Ready) => return Ok(()),
+            Ok(_) => "no reason given".to_owned(),
+            Err(error) => error.to_string(),
+        };
         // The order may only say that it has failed. The challenge says why.
-        if let Some(mut asked) = order.authorizations().next().await.transpose()?
-            && let Some(problem) = asked
-                .refresh()
-                .await?
-                .challenges
-                .iter()
-                .find_map(|challenge| challenge.error.as_ref())
-        {
-            return Err(unconfirmed(problem.to_string()));
+        let reason = challenge_error(order).await?.unwrap_or(fallback_reason);
+        if by_dns {
+            Err(AcmeError::UnconfirmedByDns(reason))
+        } else {
+            Err(AcmeError::Unconfirmed(reason))
         }
-        Err(unconfirmed(polled.map_or_else(
-            |error| error.to_string(),
-            |_| "no reason given".to_owned(),
-        )))
+    }
+
+    /// Prepares this node and all other nodes of the owner to answer a TLS-ALPN-01 challenge,
+    /// because the authority may connect to any of them.
+    async fn share_tls_challenge(&self, digest: Vec<u8>) {
+        let question = self.question(Some(digest));
+        self.certificates.answer(&question);
+        sharing::ask_all(&self.service, &question).await;
     }
 }
 
-/// Replaces a file with one that only this user can read. After a crash it has the old or the new
-/// bytes.
-async fn keep(file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeError> {
-    let to = file.clone();
-    let written = spawn_blocking(move || {
-        to.parent().map_or(Ok(()), fs::create_dir_all)?;
-        replace(&to, &to.with_extension("new"), &secret).map(drop)
-    });
-    written
-        .await
-        .map_err(io::Error::other)
+/// Returns whether this node must leave the order to `peer`, after having waited for `waited`.
+fn goes_first(peer: &PeerAnswer, waited: Duration) -> bool {
+    if peer.answer.is_ordering {
+        return true;
+    }
+    peer.ranks_higher && !peer.answer.is_paused && waited < TAKEOVER
+}
+
+/// Asks the authority why a challenge of `order` has failed. Returns `None` if it names no error.
+async fn challenge_error(order: &mut Order) -> Result<Option<String>, AcmeError> {
+    let mut authorizations = order.authorizations();
+    let Some(mut authorization) = authorizations.next().await.transpose()? else {
+        return Ok(None);
+    };
+    let challenges = &authorization.refresh().await?.challenges;
+    let problem = challenges
+        .iter()
+        .find_map(|challenge| challenge.error.as_ref());
+    Ok(problem.map(ToString::to_string))
+}
+
+/// Replaces `file` with one that only this user can read. After a crash, the file has either the
+/// old or the new bytes.
+async fn save_secret(file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeError> {
+    let path = file.clone();
+    let write = move || {
+        if let Some(folder) = path.parent() {
+            fs::create_dir_all(folder)?;
+        }
+        replace(&path, &path.with_extension("new"), &secret).map(drop)
+    };
+    let result = spawn_blocking(write).await.map_err(io::Error::other);
+    result
         .flatten()
         .map_err(|error| AcmeError::File(file, error))
 }

@@ -10,6 +10,7 @@
 //! 4. A node with `--peers` that listens on all IPv4 addresses also listens on IPv6 if its peers
 //!    may need that.
 
+use std::io;
 use std::net::{
     IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket,
 };
@@ -26,7 +27,7 @@ use crate::config::NodeConfig;
 use crate::enrolment::known_members;
 
 /// How often a starting node checks whether the network is up.
-const NETWORK: Duration = Duration::from_secs(2);
+const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Addresses that are reserved for documentation (RFC 5737, RFC 3849), so only a default route
 /// leads to them.
 const UNROUTED: [&str; 2] = ["198.51.100.1:9", "[2001:db8::1]:9"];
@@ -35,53 +36,58 @@ const UNROUTED: [&str; 2] = ["198.51.100.1:9", "[2001:db8::1]:9"];
 pub(super) struct Advertised {
     /// The base URL.
     pub(super) url: String,
-    /// The node has found no address, and advertises the loopback address instead.
+    /// Whether the node has found no address, and advertises the loopback address instead.
     pub(super) is_unknown: bool,
 }
 
-/// The nodes that a starting node will call.
+/// The nodes that a starting node will contact.
 pub(super) struct Contacts {
     /// Their base URLs.
     urls: Vec<String>,
+    /// Whether the starting node belongs to a closed network, or will do so.
     is_locked: bool,
 }
 
 impl Contacts {
-    /// `store` is the node's data folder, unless that is new or not open yet.
-    pub(super) fn of(config: &NodeConfig, store: Option<&Store>) -> Result<Self, StartError> {
+    /// Gathers the contacts from the configuration and the store. `store` is `None` if the data
+    /// folder is new or not open yet.
+    pub(super) fn gather(config: &NodeConfig, store: Option<&Store>) -> Result<Self, StartError> {
         let credentials = store.and_then(|store| store.identity().node_credentials);
         let is_locked = config.locks() || !config.peers.is_empty() || credentials.is_some();
+
         let mut urls = config.bootstraps_in_use(is_locked).to_vec();
-        urls.extend(config.peers.iter().map(|peer| format!("http://{peer}")));
-        urls.extend(
-            config
-                .join
-                .iter()
-                .flatten()
-                .flat_map(|invitation| &invitation.entrances)
-                .map(|entrance| entrance.address.clone()),
-        );
-        let members = store.map(known_members).transpose()?.unwrap_or_default();
-        if members.is_empty() {
-            urls.extend(
-                credentials
-                    .into_iter()
-                    .flat_map(|credentials| credentials.entrances)
-                    .map(|entrance| entrance.address),
-            );
+        for peer in &config.peers {
+            urls.push(format!("http://{peer}"));
         }
-        urls.extend(
-            members
-                .into_iter()
-                .filter(|member| member.state != MemberState::Forgotten)
-                .map(|member| member.address),
-        );
+        if let Some(Ok(invitation)) = &config.join {
+            for entrance in &invitation.entrances {
+                urls.push(entrance.address.clone());
+            }
+        }
+
+        let members = match store {
+            Some(store) => known_members(store)?,
+            None => Vec::new(),
+        };
+        // The nodes through which this one joined count only until it has met a member.
+        if members.is_empty()
+            && let Some(credentials) = credentials
+        {
+            for entrance in credentials.entrances {
+                urls.push(entrance.address);
+            }
+        }
+        for member in members {
+            if member.state != MemberState::Forgotten {
+                urls.push(member.address);
+            }
+        }
         Ok(Self { urls, is_locked })
     }
 
-    /// Returns a listener that the contacts can reach: the given one, or one on all interfaces
-    /// instead of the default.
-    pub(super) async fn listener(
+    /// Returns a listener that the contacts can reach: either `listener` itself, or a new one on
+    /// the same port of all interfaces.
+    pub(super) async fn make_reachable(
         &self,
         config: &NodeConfig,
         listener: TcpListener,
@@ -90,22 +96,18 @@ impl Contacts {
         let may_widen = self.is_locked && config.listen.is_none();
         let urls = self.urls.clone();
         let advertise = config.advertise.clone();
-        // The system's name lookup can block.
-        let chosen =
-            spawn_blocking(move || wildcard_for(&urls, listening, may_widen, advertise.as_deref()));
-        let mut ip = chosen
-            .await
-            .map_err(std::io::Error::other)??
-            .unwrap_or(listening.ip());
+        let mut ip =
+            blocking(move || choose_listen_ip(&urls, listening, may_widen, advertise.as_deref()))
+                .await??;
+
+        // Heartbeats on the local network require an IPv4 listener.
         if ip == Ipv4Addr::UNSPECIFIED && !config.peers.is_empty() && config.lan.is_none() {
             let peers = config.peers.clone();
-            if spawn_blocking(move || may_need_ipv6(&peers))
-                .await
-                .map_err(std::io::Error::other)?
-            {
+            if blocking(move || may_need_ipv6(&peers)).await? {
                 ip = Ipv6Addr::UNSPECIFIED.into();
             }
         }
+
         if ip == listening.ip() {
             return Ok(listener);
         }
@@ -114,206 +116,256 @@ impl Contacts {
     }
 }
 
-/// Whether this machine has IPv6, and the peers have no IPv4 address. Names that do not resolve yet
-/// are judged by the machine's routes. Blocks.
+/// Runs `work` on the blocking pool, because the system's name lookup can block.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    spawn_blocking(work).await.map_err(io::Error::other)
+}
+
+/// Returns whether this machine has IPv6, and the peers have no IPv4 address. If no name resolves
+/// yet, the peers are assumed to have none if this machine has no IPv4 default route. Blocks.
 fn may_need_ipv6(peers: &[String]) -> bool {
-    let found = Vec::from_iter(peers.iter().flat_map(|peer| resolve(peer)));
-    let lacks_ipv4 = if found.is_empty() {
-        route_to(&UNROUTED, true).is_none()
+    let addresses: Vec<_> = peers.iter().flat_map(|peer| resolve(peer)).collect();
+    let lacks_ipv4 = if addresses.is_empty() {
+        let ipv4_only = true;
+        default_route(ipv4_only).is_none()
     } else {
-        found.iter().all(SocketAddr::is_ipv6)
+        addresses.iter().all(SocketAddr::is_ipv6)
     };
     lacks_ipv4 && UdpSocket::bind("[::]:0").is_ok()
 }
 
-/// The wildcard address on which the node must listen, so that the nodes at `urls` can reach it.
-/// `None` if it can stay where it is listening.
-fn wildcard_for(
+/// Returns the IP address on which the node must listen so that the nodes at `urls` can reach it.
+/// If `may_widen` is set, a loopback address may be replaced by all interfaces. Blocks.
+///
+/// Fails if the node would advertise a loopback address to another machine.
+fn choose_listen_ip(
     urls: &[String],
     listening: SocketAddr,
     may_widen: bool,
     advertise: Option<&str>,
-) -> Result<Option<IpAddr>, StartError> {
-    let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
-    // A name that does not resolve yet counts as another machine.
-    let remote = || {
-        urls.iter()
-            .map(|url| (url, resolve(url)))
-            .filter(|(_, found)| !found.iter().any(is_on_this_machine))
-    };
-    let setting = match advertise {
-        Some(url) => is_loopback_url(url).then(|| format!("--advertise {url}")),
-        None => (is_loopback(&listening) && !may_widen).then(|| format!("--listen {listening}")),
-    };
-    // A machine without a route may run on loopback, for example to read a backup.
-    if let Some(setting) = setting
-        && let Some((url, _)) =
-            remote().find(|(_, found)| found.iter().any(|address| towards(*address).is_some()))
-    {
-        let remedy = match advertise {
-            Some(_) => "advertise an address that it can reach, or remove the flag",
-            None => {
-                "use --listen 0.0.0.0:7701, or set --advertise to an address that is forwarded to \
-                 this node"
-            }
-        };
-        return Err(StartError::Config(format!(
-            "{setting} is a loopback address, so {url} could not reach this node; {remedy}"
-        )));
+) -> Result<IpAddr, StartError> {
+    let is_loopback = listening.ip().to_canonical().is_loopback();
+    match advertise {
+        Some(url) if is_loopback_url(url) => refuse_other_machines(
+            urls,
+            &format!("--advertise {url}"),
+            "advertise an address that it can reach, or remove the flag",
+        )?,
+        None if is_loopback && !may_widen => refuse_other_machines(
+            urls,
+            &format!("--listen {listening}"),
+            "use --listen 0.0.0.0:7701, or set --advertise to an address that is forwarded to \
+             this node",
+        )?,
+        _ => {}
     }
-    let first = (may_widen && is_loopback(&listening))
-        .then(|| remote().next())
-        .flatten();
-    let is_ipv6_only =
-        |found: &[SocketAddr]| !found.is_empty() && found.iter().all(SocketAddr::is_ipv6);
-    Ok(first.map(|(_, found)| {
-        if is_ipv6_only(&found) {
-            Ipv6Addr::UNSPECIFIED.into()
-        } else {
-            Ipv4Addr::UNSPECIFIED.into()
+
+    if is_loopback && may_widen {
+        for url in urls {
+            let addresses = resolve(url);
+            if is_other_machine(&addresses) {
+                return Ok(wildcard_for(&addresses));
+            }
         }
-    }))
+    }
+    Ok(listening.ip())
 }
 
-/// Whether a URL names loopback by itself. Other names may mean something else on other machines.
+/// Fails if one of `urls` leads to another machine, which could not reach the loopback address in
+/// `setting`. Blocks.
+fn refuse_other_machines(urls: &[String], setting: &str, remedy: &str) -> Result<(), StartError> {
+    for url in urls {
+        let addresses = resolve(url);
+        // A machine without a route may run on loopback, for example to read a backup.
+        if is_other_machine(&addresses) && addresses.iter().any(has_route) {
+            return Err(StartError::Config(format!(
+                "{setting} is a loopback address, so {url} could not reach this node; {remedy}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the wildcard address on which to listen for a host with these `addresses`. It is that of
+/// IPv4, unless the host is known to have only IPv6.
+fn wildcard_for(addresses: &[SocketAddr]) -> IpAddr {
+    if !addresses.is_empty() && addresses.iter().all(SocketAddr::is_ipv6) {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
+    }
+}
+
+/// Returns whether the host of a URL is `localhost`, a loopback address or a wildcard address.
+/// Other names are not resolved, because they may mean something else on other machines.
 fn is_loopback_url(url: &str) -> bool {
     let url: Uri = url.parse().unwrap_or_default();
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost"
-        || host
-            .parse()
-            .is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback() || ip.is_unspecified())
+    match host.parse::<IpAddr>() {
+        Ok(ip) => ip.to_canonical().is_loopback() || ip.is_unspecified(),
+        Err(_) => host == "localhost",
+    }
 }
 
 /// Chooses the address to advertise. If that needs a route to other nodes, waits for one: names may
 /// not resolve yet after a power cut.
-pub(super) async fn advertised(
+pub(super) async fn choose_advertised(
     config: &NodeConfig,
     listening: SocketAddr,
     contacts: Contacts,
 ) -> Result<Advertised, StartError> {
-    if config.advertise.is_some() || !listening.ip().is_unspecified() {
+    if let Some(url) = &config.advertise {
         return Ok(Advertised {
-            url: config
-                .advertise
-                .clone()
-                .unwrap_or_else(|| format!("http://{listening}")),
+            url: url.clone(),
             is_unknown: false,
         });
     }
-    let Contacts {
-        urls: mut others,
-        is_locked,
-    } = contacts;
-    others.extend(config.lan.map(|lan| lan.to_string()));
-    if others.is_empty() && !is_locked {
+    if !listening.ip().is_unspecified() {
+        return Ok(Advertised {
+            url: format!("http://{listening}"),
+            is_unknown: false,
+        });
+    }
+
+    let mut hosts = contacts.urls;
+    if let Some(lan) = config.lan {
+        hosts.push(lan.to_string());
+    }
+    if hosts.is_empty() && !contacts.is_locked {
         return Err(StartError::Config(format!(
             "--listen {listening} is a wildcard address, and without a bootstrap node or --lan \
              the node cannot detect its own address: set it with --advertise"
         )));
     }
-    let is_ipv4 = listening.is_ipv4();
-    let routed = if others.is_empty() {
-        None
-    } else {
-        Some(wait_for_route(others, is_ipv4).await?)
+
+    let detected = detect_own_ip(hosts, listening.is_ipv4()).await?;
+    let ip = match detected {
+        Some(ip) => ip,
+        None if listening.is_ipv4() => Ipv4Addr::LOCALHOST.into(),
+        None => Ipv6Addr::LOCALHOST.into(),
     };
-    // Nodes on other machines may join later, and they cannot use a loopback address.
-    let found = routed
-        .filter(|ip| !ip.is_loopback())
-        .or_else(|| default_route(is_ipv4))
-        .or(routed);
-    let loopback = if is_ipv4 {
-        IpAddr::from(Ipv4Addr::LOCALHOST)
-    } else {
-        Ipv6Addr::LOCALHOST.into()
-    };
-    let address = SocketAddr::new(found.unwrap_or(loopback), listening.port());
-    tracing::info!(%address, "listening on all interfaces; chose an address to advertise to other nodes (--advertise sets another)");
+    let address = SocketAddr::new(ip, listening.port());
+    tracing::info!(
+        %address,
+        "listening on all interfaces; chose an address to advertise to other nodes (--advertise \
+         sets another)"
+    );
     Ok(Advertised {
         url: format!("http://{address}"),
-        is_unknown: found.is_none(),
+        is_unknown: detected.is_none(),
     })
 }
 
-/// The address of this machine that leads to the internet, if it has a default route.
-pub(crate) fn default_route(is_ipv4: bool) -> Option<IpAddr> {
-    route_to(&UNROUTED, is_ipv4)
+/// Returns the local address from which this machine reaches `hosts`, and waits if it has no route
+/// to them. Without hosts, returns the address of the default route, if there is one.
+async fn detect_own_ip(hosts: Vec<String>, ipv4_only: bool) -> io::Result<Option<IpAddr>> {
+    if hosts.is_empty() {
+        return Ok(default_route(ipv4_only));
+    }
+    let ip = wait_for_route(hosts, ipv4_only).await?;
+
+    // Nodes on other machines may join later, and they cannot use a loopback address.
+    if ip.is_loopback()
+        && let Some(outward_ip) = default_route(ipv4_only)
+    {
+        return Ok(Some(outward_ip));
+    }
+    Ok(Some(ip))
 }
 
-/// Waits until [`route_to`] finds a route.
-async fn wait_for_route(others: Vec<String>, is_ipv4: bool) -> Result<IpAddr, StartError> {
-    let mut is_logged = false;
+/// Returns the local address from which this machine reaches the internet, or `None` if it has no
+/// default route.
+pub(crate) fn default_route(ipv4_only: bool) -> Option<IpAddr> {
+    route_to(&UNROUTED, ipv4_only)
+}
+
+/// Waits until this machine has a route to one of `hosts`, and returns the route's local address.
+async fn wait_for_route(hosts: Vec<String>, ipv4_only: bool) -> io::Result<IpAddr> {
+    let mut has_warned = false;
     loop {
-        let asked = others.clone();
-        // The system's name lookup can block.
-        let found = spawn_blocking(move || route_to(&asked, is_ipv4)).await;
-        if let Some(ip) = found.map_err(std::io::Error::other)? {
+        let destinations = hosts.clone();
+        if let Some(ip) = blocking(move || route_to(&destinations, ipv4_only)).await? {
             return Ok(ip);
         }
-        if !is_logged {
+        if !has_warned {
             tracing::warn!(
                 "no route to {} yet, so the address to advertise is unknown; waiting for a route \
                  (--advertise sets the address)",
-                others.join(" or ")
+                hosts.join(" or ")
             );
-            is_logged = true;
+            has_warned = true;
         }
-        tokio::time::sleep(NETWORK).await;
+        tokio::time::sleep(ROUTE_CHECK_INTERVAL).await;
     }
 }
 
-/// The address of this machine that leads to the first of these hosts. It is loopback only if no
-/// other route exists.
-fn route_to(hosts: &[impl AsRef<str>], is_ipv4: bool) -> Option<IpAddr> {
-    let addresses = hosts
-        .iter()
-        .flat_map(|host| resolve(host.as_ref()))
-        .filter(|address| !is_ipv4 || address.is_ipv4());
-    let mut routes = addresses.filter_map(towards);
-    let first = routes.next()?;
-    Some(if first.is_loopback() {
-        routes.find(|ip| !ip.is_loopback()).unwrap_or(first)
-    } else {
-        first
-    })
+/// Returns the local address of the first route to one of `hosts`. The result is a loopback address
+/// only if no other route exists. Blocks.
+fn route_to(hosts: &[impl AsRef<str>], ipv4_only: bool) -> Option<IpAddr> {
+    let mut first_loopback = None;
+    for destination in hosts.iter().flat_map(|host| resolve(host.as_ref())) {
+        if ipv4_only && destination.is_ipv6() {
+            continue;
+        }
+        let Some(ip) = local_ip_towards(destination) else {
+            continue;
+        };
+        if !ip.is_loopback() {
+            return Some(ip);
+        }
+        first_loopback = first_loopback.or(Some(ip));
+    }
+    first_loopback
 }
 
-/// The addresses of a base URL or an authority, whose port is 80 unless it names another. Blocks.
+/// Resolves a base URL or a `host[:port]`. The default port is 80. Returns no addresses if the name
+/// does not resolve. Blocks.
 pub(crate) fn resolve(url: &str) -> Vec<SocketAddr> {
-    let authority = url
-        .split_once("://")
-        .map_or(url, |(_, authority)| authority);
+    let authority = match url.split_once("://") {
+        Some((_scheme, authority)) => authority,
+        None => url,
+    };
     let has_port = authority
         .rsplit_once(':')
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let found = if has_port {
+    let resolved = if has_port {
         authority.to_socket_addrs()
     } else {
         format!("{authority}:80").to_socket_addrs()
     };
-    found.into_iter().flatten().collect()
+    resolved.map(Iterator::collect).unwrap_or_default()
 }
 
-/// The address of this machine that leads to `destination`.
-fn towards(destination: SocketAddr) -> Option<IpAddr> {
-    // Connecting a datagram socket sends nothing, but makes the system choose the local address for
-    // that destination.
-    let socket = UdpSocket::bind(if destination.is_ipv4() {
+/// Returns the local address from which this machine reaches `destination`, or `None` if it has no
+/// route there.
+fn local_ip_towards(destination: SocketAddr) -> Option<IpAddr> {
+    let wildcard = if destination.is_ipv4() {
         "0.0.0.0:0"
     } else {
         "[::]:0"
-    })
-    .ok()?;
+    };
+    // Connecting a datagram socket sends nothing, but makes the system choose the local address for
+    // that destination.
+    let socket = UdpSocket::bind(wildcard).ok()?;
     socket.connect(destination).ok()?;
-    socket
-        .local_addr()
-        .ok()
-        .map(|address| address.ip().to_canonical())
+    Some(socket.local_addr().ok()?.ip().to_canonical())
 }
 
-/// The system reaches an address of its own from that same address, or from loopback.
+fn has_route(destination: &SocketAddr) -> bool {
+    local_ip_towards(*destination).is_some()
+}
+
+/// Returns whether a host with these `addresses` is another machine. A name that does not resolve
+/// yet has no addresses, and counts as another machine.
+fn is_other_machine(addresses: &[SocketAddr]) -> bool {
+    !addresses.iter().any(is_on_this_machine)
+}
+
 fn is_on_this_machine(address: &SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
-    ip.is_loopback() || towards(*address).is_some_and(|local| local == ip || local.is_loopback())
+    if ip.is_loopback() {
+        return true;
+    }
+    // The system reaches an address of its own from that same address, or from loopback.
+    local_ip_towards(*address).is_some_and(|local| local == ip || local.is_loopback())
 }

@@ -24,11 +24,12 @@ pub struct Announcement {
     pub folder: PathBuf,
 }
 
-/// Makes the announcement once, however often it is asked to. The default one announces nothing.
+/// Announces a node at most once. The default value announces nothing.
 #[derive(Default)]
 pub(crate) struct Announcer(Option<Box<dyn FnOnce(SocketAddr, NodeId)>>);
 
 impl Announcer {
+    /// Returns an announcer that passes the announcement to `print`.
     pub(crate) fn new(config: NodeConfig, print: impl FnOnce(Announcement) + 'static) -> Self {
         Self(Some(Box::new(move |address, id| {
             let console = console_url(&config, address);
@@ -42,6 +43,7 @@ impl Announcer {
         })))
     }
 
+    /// Announces the node to the operator and to systemd, unless that has already been done.
     pub(crate) fn announce(&mut self, address: SocketAddr, id: NodeId) {
         let Some(announce) = self.0.take() else {
             return;
@@ -56,23 +58,25 @@ impl Announcer {
     }
 }
 
-/// The URL at which a browser most likely reaches a node that listens at `address`.
+/// Returns the URL at which a browser most likely reaches a node that listens on `address`.
 fn console_url(config: &NodeConfig, address: SocketAddr) -> String {
-    let certified = config
-        .acme
-        .as_ref()
-        .and_then(|acme| acme.names.first())
-        .map(|name| format!("https://{name}"));
-    if let Some(url) = config.public_url.clone().or(certified) {
+    if let Some(url) = &config.public_url {
+        return url.clone();
+    }
+    if let Some(url) = config.https_url() {
         return url;
     }
     if !address.ip().is_unspecified() {
         return format!("http://{address}");
     }
-    match (&config.advertise, default_route(address.is_ipv4())) {
-        (Some(url), _) => url.clone(),
-        (None, Some(ip)) => format!("http://{}", SocketAddr::new(ip, address.port())),
-        (None, None) => format!("http://localhost:{}", address.port()),
+
+    // A browser cannot connect to a wildcard address.
+    if let Some(url) = &config.advertise {
+        return url.clone();
+    }
+    match default_route(address.is_ipv4()) {
+        Some(ip) => format!("http://{}", SocketAddr::new(ip, address.port())),
+        None => format!("http://localhost:{}", address.port()),
     }
 }
 

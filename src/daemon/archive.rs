@@ -23,15 +23,14 @@ use tokio::task::spawn_blocking;
 /// How many messages are read from one view of the store.
 const PAGE: usize = 1000;
 
-/// Writes the missing files now, and again whenever `joined` changes. Ends with the driver.
+/// Writes the missing files now, and again whenever `joined` signals that the node has joined
+/// another history. Returns when the driver has ended.
 pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<()>) {
     loop {
         let store = store.clone();
         let dir = dir.clone();
-        if let Err(error) = spawn_blocking(move || save_missing(&store, &dir))
-            .await
-            .unwrap_or_else(|error| Err(error.into()))
-        {
+        let saved = spawn_blocking(move || save_missing(&store, &dir)).await;
+        if let Err(error) = saved.map_err(io::Error::from).flatten() {
             tracing::warn!(
                 "cannot save the messages of an earlier history to a file: {error}; the node will \
                  try again at its next start"
@@ -45,10 +44,12 @@ pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<
 
 /// Writes the missing files of the histories that the node has left. Blocks.
 pub(crate) fn save_missing(store: &Store, dir: &Path) -> io::Result<()> {
-    let left = store.logs_set_aside().map_err(io::Error::other)?;
-    left.into_iter()
-        .filter(|(_, size)| size.messages > 0)
-        .try_for_each(|(founding, _)| save(store, dir, founding))
+    for (founding, size) in store.logs_set_aside().map_err(io::Error::other)? {
+        if size.messages > 0 {
+            save(store, dir, founding)?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes the file of one history, unless it exists. Blocks.
@@ -57,31 +58,39 @@ pub(crate) fn save(store: &Store, dir: &Path, founding: Founding) -> io::Result<
     if path.try_exists()? {
         return Ok(());
     }
+
     let unfinished = dir.join("tmp").join("messages.jsonl");
     let mut file = BufWriter::new(File::create(&unfinished)?);
     let messages = write_messages(store, founding, &mut file)?;
     if messages == 0 {
         return fs::remove_file(unfinished);
     }
+
     publish(&file.into_inner()?, &unfinished, &path)?;
-    tracing::warn!(history = %founding.id, messages, file = %path.display(), "this node has left a message history, and saved its messages");
+    tracing::warn!(
+        history = %founding.id,
+        messages,
+        file = %path.display(),
+        "this node has left a message history, and saved its messages"
+    );
     Ok(())
 }
 
-/// Returns how many messages it wrote.
+/// Writes the messages of one history to `file`, as one line of JSON each. Returns their number.
 fn write_messages(store: &Store, founding: Founding, file: &mut impl Write) -> io::Result<u64> {
     let me = store.identity().id;
     let mut after = 0;
     let mut count = 0;
     loop {
-        let page = store.log_of(founding.id).and_then(|history| {
-            history.map_or(Ok(Vec::new()), |history| history.page(after, PAGE))
-        });
-        let page = page.map_err(io::Error::other)?;
+        let page = match store.log_of(founding.id).map_err(io::Error::other)? {
+            Some(history) => history.page(after, PAGE).map_err(io::Error::other)?,
+            None => Vec::new(),
+        };
         let Some((last, _)) = page.last() else {
             return Ok(count);
         };
         after = last.index;
+
         for (place, message) in page {
             serde_json::to_writer(&mut *file, &describe(message, Some(place), me))?;
             file.write_all(b"\n")?;

@@ -8,6 +8,8 @@
 //! 3. Keys in the file are the flag names, with `_` instead of `-`. A repeatable flag is a list in
 //!    the file.
 
+mod bootstraps;
+mod checks;
 mod demo;
 mod disks;
 mod dns;
@@ -15,46 +17,40 @@ mod flags;
 mod hosts;
 mod join;
 mod lan;
+mod limits;
 mod peers;
 mod rates;
 mod remote_tier;
 mod root_key;
 mod secret;
+mod tls;
+mod warnings;
 
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-pub use demo::DemoConfig;
-pub use flags::NodeArgs;
-use flags::read_file;
 use gossip_cdn_dns::DnsConfig;
-use gossip_cdn_platform::admin_key::AdminKey;
-use gossip_cdn_protocol::log::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::admission::Invitation;
-use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
-use gossip_cdn_protocol::model::member::{MAX_ADDRESS, MAX_NAME, is_base_url, is_node_name};
-use gossip_cdn_protocol::model::object;
+use gossip_cdn_protocol::model::layout::{CopyCount, PlacementConfig};
+use gossip_cdn_protocol::model::member::{MAX_NAME, is_node_name};
 use gossip_cdn_schema::setup::Setup;
-use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::logging::LogFormat;
-use gossip_cdn_server::timeout::{CLIENT_IDLE, ClientTimeout};
+use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::transport::TrustedProxies;
-use gossip_cdn_service::Settings;
-use gossip_cdn_service::auth::{FAILED_LOGINS, LinkAliases, RootKey};
+use gossip_cdn_service::auth::FAILED_LOGINS;
 use gossip_cdn_store::{Pace, Reserve};
-pub use lan::LanSetting;
-use rustls::pki_types::DnsName;
 
+use self::checks::check_names;
+pub use self::demo::DemoConfig;
+pub use self::flags::NodeArgs;
+pub use self::lan::LanSetting;
 pub use self::remote_tier::{Provider, RemoteTierConfig};
 pub use self::root_key::{ConfiguredKey, ROOT_KEY_HELP};
 pub use self::secret::Secrets;
-use crate::acme::{self, AcmeSettings};
-use crate::address::Advertised;
+use crate::acme::AcmeSettings;
 
 /// Default address of the bootstrap node.
 pub const BOOTSTRAP: &str = "http://127.0.0.1:7700";
@@ -64,30 +60,8 @@ pub const CLUSTER: &str = "gossip-cdn";
 /// Where a node listens by default, unless it is locked and knows of a node on another machine.
 pub(crate) const LISTEN: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7701);
-/// Default limit of a blob's size: 64 GiB.
-const MAX_BLOB: Size = Size(64 << 30);
-/// Highest limit of a blob's size: 1 PiB. A guess; it keeps sums of sizes far from overflowing.
-const MAX_BLOB_MOST: Size = Size(1 << 50);
-const MAX_UPLOADS: usize = 256;
-/// Each upload uses a connection and perhaps an open file. With more of them, the process runs out
-/// of descriptors first.
-const MAX_UPLOADS_MOST: usize = 10_000;
-/// The default limit of a locked node. Half of them may be idle, which takes roughly 100 MiB.
-const MAX_CONNECTIONS: usize = 8192;
-const MAX_CONNECTIONS_LEAST: usize = 16;
-const MAX_CONNECTIONS_MOST: usize = 1 << 24;
-/// Default memory for the database's pages: enough for the upper levels of its trees at a million
-/// records.
-const CACHE: Size = Size(64 << 20);
-const CACHE_LEAST: Size = Size(1 << 20);
-const CACHE_MOST: Size = Size(1 << 40);
 /// Default time from the start of one scrub to the start of the next.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(30 * 24 * 3600);
-const WORKERS_MOST: usize = 256;
-/// Longest cluster name, in bytes: it travels in every message.
-const CLUSTER_MOST: usize = 100;
-/// Longest time that a client may stall, in seconds.
-const CLIENT_IDLE_MOST: u64 = 3600;
 
 /// A setting that cannot be used: one sentence that names the flag and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -99,8 +73,8 @@ pub struct ConfigError(String);
 pub struct NodeConfig {
     /// The name under which people see the node.
     pub name: String,
-    /// Whether the operator has chosen that name. Only then does it tell that the node replaces
-    /// another one.
+    /// Whether the operator has chosen that name. Only a chosen name can show that the node
+    /// replaces another one.
     pub is_name_given: bool,
     /// Where to listen, if the operator has chosen that; port 0 takes a free one.
     pub listen: Option<SocketAddr>,
@@ -108,8 +82,9 @@ pub struct NodeConfig {
     pub data: Option<PathBuf>,
     /// Base URLs of bootstrap nodes; empty with `--no-bootstrap`.
     pub bootstrap: Vec<String>,
-    /// Nothing says which bootstrap nodes to use. A node of a closed network then uses none.
-    pub bootstrap_unsaid: bool,
+    /// Whether `bootstrap` is only the default. A node of a closed network then uses no bootstrap
+    /// node.
+    pub is_bootstrap_default: bool,
     /// Whether to found a closed network, if the node belongs to none.
     pub closed: bool,
     /// The invitation to a closed network, or why `--join` cannot be used. A node that has joined
@@ -125,16 +100,16 @@ pub struct NodeConfig {
     pub public_url: Option<String>,
     /// The files of the certificate for clients, and of its key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The certificates that the node gets by itself instead. Without either, clients speak plain
+    /// The certificates that the node gets by itself instead. Without either, clients can use plain
     /// HTTP only.
     pub acme: Option<AcmeSettings>,
     /// For how long browsers are to use only HTTPS for sites and origins.
     pub hsts: Option<Duration>,
     /// Where to listen for plain HTTP, only to redirect it to HTTPS.
     pub redirect_from: Option<SocketAddr>,
-    /// Its name server, and where visitors reach it.
+    /// The node's name server, and the addresses at which visitors reach the node.
     pub dns: DnsConfig,
-    /// The cluster.
+    /// The name of the cluster.
     pub cluster: String,
     /// The group or broadcast address of heartbeats on the local network; none are exchanged if
     /// `None`.
@@ -161,11 +136,11 @@ pub struct NodeConfig {
     pub plain_keys: bool,
     /// Whether the operator has declared that the disks of all nodes are encrypted.
     pub encrypted_disks: bool,
-    /// What to apply at the start.
+    /// The content of the setup file to apply at the start.
     pub setup: Option<Setup>,
     /// Whether the node replaces its key.
     pub new_key: bool,
-    /// Largest blob taken, in bytes.
+    /// Largest blob that the node accepts, in bytes.
     pub max_blob: u64,
     /// Most uploads at the same time.
     pub max_uploads: usize,
@@ -195,7 +170,7 @@ pub struct NodeConfig {
     pub cache_bytes: usize,
     /// Threads that serve HTTP; one for each processor if `None`.
     pub workers: Option<usize>,
-    /// Whether it keeps statistics of its traffic.
+    /// Whether the node keeps statistics of its traffic.
     pub has_statistics: bool,
     /// Format of the log.
     pub log_format: LogFormat,
@@ -215,225 +190,115 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
-    /// Merges the layers. `by_hand` gets the name of a flag's field and says whether the flag came
-    /// from the command line rather than from the environment.
-    pub fn resolve(flags: NodeArgs, by_hand: impl Fn(&str) -> bool) -> Result<Self, ConfigError> {
-        let file = flags
-            .config
-            .as_deref()
-            .map(read_file)
-            .transpose()?
-            .unwrap_or_default();
-        let closed = flags.closed || file.closed;
-        let remote_tier = flags
-            .remote_tier
-            .as_deref()
-            .or(file.remote_tier.as_deref())
-            .map(RemoteTierConfig::new)
-            .transpose()?;
+    /// Merges flags, environment variables and the configuration file, and validates the result.
+    ///
+    /// `flags` holds both flags and variables. `is_on_command_line` gets the name of one of its
+    /// fields, and returns whether that value came from a flag.
+    pub fn resolve(
+        flags: NodeArgs,
+        is_on_command_line: impl Fn(&str) -> bool,
+    ) -> Result<Self, ConfigError> {
+        let file = match &flags.config {
+            Some(path) => flags::read_file(path)?,
+            None => NodeArgs::default(),
+        };
+        let args = flags.clone().merge(file.clone());
+
+        let remote_tier = args.remote_tier.as_deref().map(RemoteTierConfig::new);
+        let remote_tier = remote_tier.transpose()?;
         let key = root_key::find(&flags.key_variables, &file, remote_tier.is_some())?;
-        let join = flags
-            .join
-            .as_ref()
-            .or(file.join.as_ref())
-            .map(|given| join::read(given));
+        let join = args.join.as_deref().map(join::read);
         let secrets = secret::find(&flags.secret_variables, &file)?;
-        let warnings = warnings(&flags, &by_hand, &file, key.is_some());
-        let bootstrap = bootstraps(&flags, &by_hand, &file)?;
-        let rates = rates::read(&flags, &file)?;
-        let dns = dns::read(&flags, &file, rates.dns)?;
-        let cluster = flags.cluster.or(file.cluster);
-        let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
-        if lan.is_some() && cluster.is_none() {
-            return Err(ConfigError(
-                "--lan requires --cluster, so that unrelated nodes on the local network do not \
-                 join"
-                    .into(),
-            ));
-        }
-        let max_blob = flags.max_blob.or(file.max_blob).unwrap_or(MAX_BLOB);
-        let max_uploads = flags
-            .max_uploads
-            .or(file.max_uploads)
-            .unwrap_or(MAX_UPLOADS);
-        let client_idle = flags
-            .client_idle
-            .or(file.client_idle)
-            .unwrap_or(CLIENT_IDLE.as_secs());
-        let scrub_interval = flags
-            .scrub_interval
-            .or(file.scrub_interval)
-            .map_or(SCRUB_INTERVAL, |span| span.0);
-        let cache = within(
-            "--cache",
-            flags.cache.or(file.cache).unwrap_or(CACHE),
-            CACHE_LEAST,
-            CACHE_MOST,
-        )?;
-        let workers = flags.workers.or(file.workers);
-        hosts::refuse_origins([flags.origin, flags.mirror, file.origin, file.mirror])?;
-        let hosts = hosts::read(stronger(flags.host, file.host))?;
-        let name = flags.name.or(file.name);
-        let listen = flags.listen.or(file.listen);
+        let warnings = warnings::find(&flags, &is_on_command_line, &file, key.is_some());
+        let bootstraps = bootstraps::read(&flags, &is_on_command_line, &file)?;
+        let rates = rates::read(&args.rate)?;
+        let dns = dns::read(&args, rates.dns)?;
+        let lan = lan::read(&args)?;
+        let cache_bytes = limits::cache_bytes(&args)?;
+        hosts::refuse_origins(&args)?;
+        hosts::check(&args.host)?;
+
         let config = Self {
-            is_name_given: name.is_some(),
-            name: node_name(name)?,
-            listen,
+            is_name_given: args.name.is_some(),
+            name: node_name(args.name.as_deref())?,
+            listen: args.listen,
             secrets,
-            peers: peers::read(
-                &stronger(flags.peers, file.peers),
-                listen.unwrap_or(LISTEN).port(),
-            )?,
-            data: flags.data.or(file.data),
-            bootstrap_unsaid: bootstrap.is_none(),
-            bootstrap: bootstrap.unwrap_or_else(|| vec![BOOTSTRAP.into()]),
-            closed,
+            peers: peers::read(&args.peers, args.listen.unwrap_or(LISTEN).port())?,
+            is_bootstrap_default: bootstraps.is_none(),
+            bootstrap: bootstraps.unwrap_or_else(|| vec![BOOTSTRAP.into()]),
+            closed: args.closed,
             join,
-            advertise: flags.advertise.or(file.advertise).map(|url| base(&url)),
-            public_url: flags.public_url.or(file.public_url).map(|url| base(&url)),
-            certificate: match (
-                flags.tls_cert.or(file.tls_cert),
-                flags.tls_key.or(file.tls_key),
-            ) {
-                (Some(certificate), Some(key)) => Some((certificate, key)),
-                (None, None) => None,
-                _ => {
-                    return Err(ConfigError(
-                        "--tls-cert and --tls-key must be used together: give both, or neither"
-                            .into(),
-                    ));
-                }
-            },
-            acme: acme_settings(
-                flags.acme || file.acme,
-                stronger(flags.tls_name, file.tls_name),
-                flags.acme_directory.or(file.acme_directory),
-            )?,
-            hsts: flags.hsts.or(file.hsts).map(|span| span.0),
-            redirect_from: flags.redirect_from.or(file.redirect_from),
+            advertise: args.advertise.as_deref().map(trim_url),
+            public_url: args.public_url.as_deref().map(trim_url),
+            certificate: tls::certificate_files(&args)?,
+            acme: tls::acme_settings(&args)?,
+            hsts: args.hsts.map(|span| span.0),
+            redirect_from: args.redirect_from,
             dns,
-            cluster: cluster.unwrap_or_else(|| CLUSTER.into()),
             lan,
-            found: flags.found || file.found || closed,
+            found: args.found || args.closed,
             relay_rate: rates.relay,
-            voters: within(
-                "--voters",
-                flags.voters.or(file.voters).unwrap_or(MAX_VOTERS),
-                1,
-                MAX_VOTERS,
-            )?,
-            votes: !(flags.no_vote || file.no_vote),
-            hosts,
-            allow_origin: stronger(flags.allow_origin, file.allow_origin)
-                .iter()
-                .map(|url| base(url))
-                .collect(),
+            voters: limits::voters(&args)?,
+            votes: !args.no_vote,
+            allow_origin: args.allow_origin.iter().map(|url| trim_url(url)).collect(),
             key,
-            buckets: stronger(flags.s3_bucket, file.s3_bucket)
-                .iter()
-                .flat_map(|names| names.split_whitespace())
-                .map(Into::into)
-                .collect(),
-            public_blobs: flags.public_blobs || file.public_blobs,
-            plain_keys: flags.plain_keys || file.plain_keys,
-            encrypted_disks: flags.encrypted_disks || file.encrypted_disks,
-            setup: flags
-                .apply
-                .as_deref()
-                .or(file.apply.as_deref())
-                .map(secret::read_setup)
-                .transpose()?,
-            new_key: flags.new_key,
-            max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
-            max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
-            max_connections: flags
-                .max_connections
-                .or(file.max_connections)
-                .map(|most| {
-                    within(
-                        "--max-connections",
-                        most,
-                        MAX_CONNECTIONS_LEAST,
-                        MAX_CONNECTIONS_MOST,
-                    )
-                })
-                .transpose()?,
-            failed_logins: flags
-                .failed_logins
-                .or(file.failed_logins)
-                .unwrap_or(FAILED_LOGINS),
-            trusted_proxies: trusted_proxies(&stronger(flags.trusted_proxy, file.trusted_proxy))?,
-            client_timeout: ClientTimeout {
-                idle: Duration::from_secs(within(
-                    "--client-idle",
-                    client_idle,
-                    1,
-                    CLIENT_IDLE_MOST,
-                )?),
-                rate: rates.min_upload,
-            },
-            reserve: flags
-                .reserve
-                .or(file.reserve)
-                .map_or(Reserve::Usual, |size| Reserve::Bytes(size.0)),
-            space: flags.space.or(file.space).map(|size| size.0),
-            disks: disks::read(&stronger(flags.disk, file.disk), remote_tier.is_some())?,
+            buckets: bucket_names(&args.s3_bucket),
+            public_blobs: args.public_blobs,
+            plain_keys: args.plain_keys,
+            encrypted_disks: args.encrypted_disks,
+            setup: args.apply.as_deref().map(secret::read_setup).transpose()?,
+            new_key: args.new_key,
+            max_blob: limits::max_blob(&args)?,
+            max_uploads: limits::max_uploads(&args)?,
+            max_connections: limits::max_connections(&args)?,
+            failed_logins: args.failed_logins.unwrap_or(FAILED_LOGINS),
+            trusted_proxies: trusted_proxies(&args.trusted_proxy)?,
+            client_timeout: limits::client_timeout(&args, rates.min_upload)?,
+            reserve: limits::reserve(&args),
+            space: args.space.map(|size| size.0),
+            disks: disks::read(&args.disk, remote_tier.is_some())?,
             remote_tier,
-            placement: PlacementConfig {
-                copies: flags.copies.or(file.copies).or(Some(CopyCount::USUAL)),
-                zone: flags.zone.or(file.zone),
-                repair_rate: rates.repair,
-            },
-            retention: flags.keep_tombstones.or(file.keep_tombstones).map_or_else(
-                Retention::default,
-                |span| Retention {
-                    tombstones: span.0,
-                    ..Retention::default()
-                },
-            ),
-            scrub: Pace {
-                interval: Some(scrub_interval).filter(|interval| !interval.is_zero()),
-                rate: rates.scrub,
-            },
-            cache_bytes: usize::try_from(cache.0).map_err(|_| {
-                ConfigError(
-                    "--cache exceeds this machine's address space: use a smaller value".into(),
-                )
-            })?,
-            workers: workers
-                .map(|workers| within("--workers", workers, 1, WORKERS_MOST))
-                .transpose()?,
-            has_statistics: !(flags.no_statistics || file.no_statistics),
-            log_format: flags.log_format.or(file.log_format).unwrap_or_default(),
-            log: flags.log.or(file.log).unwrap_or_else(|| "info".into()),
+            placement: placement(&args, rates.repair),
+            retention: retention(&args),
+            scrub: scrub_pace(&args, rates.scrub),
+            cache_bytes,
+            workers: limits::workers(&args)?,
+            data: args.data,
+            cluster: args.cluster.unwrap_or_else(|| CLUSTER.into()),
+            hosts: args.host,
+            has_statistics: !args.no_statistics,
+            log_format: args.log_format.unwrap_or_default(),
+            log: args.log.unwrap_or_else(|| "info".into()),
             warnings,
             demo_console: None,
         };
-        config.check().map(|()| config)
+        config.check()?;
+        Ok(config)
     }
 
-    /// Whether the configuration locks the node. A node of a closed network is locked in any case.
+    /// Returns whether the configuration locks the node. A node of a closed network is locked in
+    /// any case.
     pub fn locks(&self) -> bool {
         self.key.is_some() || self.closed || self.join.is_some() || self.secrets.is_some()
     }
 
-    /// The data folder of a node that listens on that port.
+    /// Returns the data folder of a node that listens on `port`.
     pub(crate) fn folder(&self, port: u16) -> PathBuf {
         self.data
             .clone()
             .unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")))
     }
 
-    /// The bootstrap nodes that the operator has named, without the default one.
+    /// Returns the bootstrap nodes that the operator has named, without the default one.
     pub fn named_bootstraps(&self) -> &[String] {
-        if self.bootstrap_unsaid {
+        if self.is_bootstrap_default {
             &[]
         } else {
             &self.bootstrap
         }
     }
 
-    /// The bootstrap nodes to contact. A locked node does not use the default one.
+    /// Returns the bootstrap nodes to contact. A locked node does not use the default one.
     pub(crate) fn bootstraps_in_use(&self, is_locked: bool) -> &[String] {
         if is_locked {
             self.named_bootstraps()
@@ -442,197 +307,89 @@ impl NodeConfig {
         }
     }
 
-    /// Whether a locked node with these settings would begin a network of its own if its data
-    /// folder were empty.
-    fn founds_if_empty(&self) -> bool {
-        self.peers.is_empty()
-            && self.join.is_none()
-            && (self.locks() || self.named_bootstraps().is_empty())
+    /// Returns whether a locked node with these settings would create a network of its own if its
+    /// data folder were empty.
+    pub(crate) fn founds_if_empty(&self) -> bool {
+        let joins_others = !self.peers.is_empty() || self.join.is_some();
+        let uses_open_network = !self.locks() && !self.named_bootstraps().is_empty();
+        !joins_others && !uses_open_network
     }
 
-    fn root_key(&self) -> Option<&RootKey> {
-        self.key.as_ref()?.root.as_ref()
-    }
-
-    /// Checks what a range alone cannot express.
-    fn check(&self) -> Result<(), ConfigError> {
-        if self
-            .data
-            .as_ref()
-            .is_some_and(|data| data.as_os_str().is_empty())
-        {
-            return Err(ConfigError("--data is empty: specify a folder".into()));
-        }
-        check_names(&self.cluster, &self.hosts)?;
-        if let Some(name) = self
-            .buckets
-            .iter()
-            .find(|name| !object::is_bucket_name(name))
-        {
-            return Err(ConfigError(format!(
-                "--s3-bucket (S3_BUCKET) {name:?}: {}",
-                object::ObjectError::Bucket
-            )));
-        }
-        if self
-            .placement
-            .zone
-            .as_ref()
-            .is_some_and(|zone| !(1..=MAX_ZONE).contains(&zone.len()))
-        {
-            return Err(ConfigError(format!(
-                "--zone must be a name of 1 to {MAX_ZONE} bytes: choose another"
-            )));
-        }
-        if self.certificate.is_some() && self.acme.is_some() {
-            return Err(ConfigError(
-                "--tls-name and --acme obtain certificates, and --tls-cert provides one: use only \
-                 one way"
-                    .into(),
-            ));
-        }
-        if self.redirect_from.is_some() && self.certificate.is_none() && self.acme.is_none() {
-            return Err(ConfigError(
-                "--redirect-from leads to HTTPS, which needs --acme, --tls-name or --tls-cert: \
-                 add one"
-                    .into(),
-            ));
-        }
-        if self.closed && self.join.is_some() {
-            return Err(ConfigError(
-                "--closed creates a network, and --join joins one: use only one of them".into(),
-            ));
-        }
-        if self.closed && !self.peers.is_empty() {
-            return Err(ConfigError(
-                "--closed creates a network alone, and --peers names other nodes: remove --closed"
-                    .into(),
-            ));
-        }
-        if self.secrets.is_some() && self.join.is_some() {
-            return Err(ConfigError(
-                "a node with the network secret needs no invitation: remove --join \
-                 (GOSSIP_CDN_JOIN)"
-                    .into(),
-            ));
-        }
-        for (flag, url) in self
-            .bootstrap
-            .iter()
-            .map(|url| ("--bootstrap", url))
-            .chain(self.advertise.iter().map(|url| ("--advertise", url)))
-        {
-            if !url.starts_with("http://") || !is_base_url(url) {
-                return Err(ConfigError(format!(
-                    "{flag} {url:?} is not a valid node URL: use a base URL of up to {MAX_ADDRESS} bytes such as http://10.0.0.7:7701"
-                )));
-            }
-        }
-        let pages = self.allow_origin.iter().map(|url| ("--allow-origin", url));
-        for (flag, url) in pages.chain(self.public_url.iter().map(|url| ("--public-url", url))) {
-            if !is_base_url(url) {
-                return Err(ConfigError(format!(
-                    "{flag} {url:?} is not an origin: use scheme, host and port without a path, such as https://example.org"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// The settings of the public routes. `closed`: the node belongs to a closed network.
-    pub(crate) fn http_settings(
-        &self,
-        advertised: &Advertised,
-        closed: bool,
-        admin_key: Option<AdminKey>,
-    ) -> Settings {
-        Settings {
-            name: self.name.clone(),
-            address: advertised.url.clone(),
-            is_address_unknown: advertised.is_unknown,
-            public_url: self.public_url.clone(),
-            // The authority validates a name on port 443, so that port leads to the node.
-            https_url: self
-                .acme
-                .as_ref()
-                .and_then(|acme| acme.names.first())
-                .map(|name| format!("https://{name}")),
-            cluster: self.cluster.clone(),
-            limits: gossip_cdn_service::blobs::Limits {
-                max_blob: self.max_blob,
-                max_uploads: self.max_uploads,
-            },
-            admin_key,
-            link_aliases: LinkAliases::default(),
-            joining: Default::default(),
-            max_requests: self
-                .max_connections
-                .or_else(|| closed.then(default_max_connections))
-                .map(|most| most / 2),
-            failed_logins: self.failed_logins,
-            is_locked: closed,
-            peers: self.peers.clone(),
-            has_configured_secret: self.secrets.is_some(),
-            founds_if_empty: closed && self.founds_if_empty(),
-            is_exposed: !closed
-                && self
-                    .listen
-                    .is_some_and(|listen| !listen.ip().to_canonical().is_loopback()),
-            public_blobs: self.public_blobs,
-            root_key: self.root_key().cloned(),
-            buckets: self.buckets.clone(),
-            plain_keys: self.plain_keys,
-            encrypted_disks: self.encrypted_disks,
-            unapplied: if self.setup.is_some() {
-                crate::setup::closed_gate()
-            } else {
-                Default::default()
-            },
-            client_timeout: self.client_timeout,
-            own_names: hosts::own(self, &advertised.url),
-            demo_console: self.demo_console.clone(),
-        }
+    /// Returns the HTTPS URL of the node's first `--tls-name`, if it has one. The authority
+    /// validates a name on port 443, so that port leads to the node.
+    pub(crate) fn https_url(&self) -> Option<String> {
+        let name = self.acme.as_ref()?.names.first()?;
+        Some(format!("https://{name}"))
     }
 }
 
-/// The given name, or else the machine's host name. An unusual host name does not keep the node
-/// from starting.
-fn node_name(given: Option<String>) -> Result<String, ConfigError> {
+/// Validates the value of `--name`. Without one, returns the machine's host name, or `unnamed` if
+/// that is not a valid name for a node.
+fn node_name(given: Option<&str>) -> Result<String, ConfigError> {
     match given {
-        Some(name) if is_node_name(&name) => Ok(name),
+        Some(name) if is_node_name(name) => Ok(name.to_owned()),
         Some(name) => Err(ConfigError(format!(
             "--name {name:?} is not valid: use 1 to {MAX_NAME} ASCII letters, digits, '-', '_' or \
              '.'"
         ))),
-        None => Ok(rustix::system::uname()
-            .nodename()
-            .to_str()
-            .ok()
-            .filter(|name| is_node_name(name))
-            .unwrap_or("unnamed")
-            .to_owned()),
+        None => match rustix::system::uname().nodename().to_str() {
+            Ok(host_name) if is_node_name(host_name) => Ok(host_name.to_owned()),
+            _ => Ok("unnamed".to_owned()),
+        },
     }
 }
 
-/// Leaves half of the file descriptors for the files that connections read and write.
-fn default_max_connections() -> usize {
-    let half = crate::open_files::limit().and_then(|limit| usize::try_from(limit / 2).ok());
-    half.map_or(MAX_CONNECTIONS, |half| {
-        half.clamp(MAX_CONNECTIONS_LEAST, MAX_CONNECTIONS)
-    })
+/// Splits the values of `--s3-bucket` at white space.
+fn bucket_names(values: &[String]) -> Vec<String> {
+    let names = values.iter().flat_map(|value| value.split_whitespace());
+    names.map(str::to_owned).collect()
 }
 
-fn trusted_proxies(ranges: &[String]) -> Result<TrustedProxies, ConfigError> {
-    let parse = |range: &String| {
-        range
+/// Parses the address ranges of `--trusted-proxy`.
+fn trusted_proxies(values: &[String]) -> Result<TrustedProxies, ConfigError> {
+    let mut ranges = Vec::new();
+    for value in values {
+        let range = value
             .parse()
-            .map_err(|why| ConfigError(format!("--trusted-proxy {range:?} is not valid: {why}")))
+            .map_err(|why| ConfigError(format!("--trusted-proxy {value:?} is not valid: {why}")))?;
+        ranges.push(range);
+    }
+    Ok(TrustedProxies(ranges))
+}
+
+/// Returns the settings of replica placement, from `--copies` and `--zone`.
+fn placement(args: &NodeArgs, repair_rate: u64) -> PlacementConfig {
+    PlacementConfig {
+        copies: Some(args.copies.unwrap_or(CopyCount::USUAL)),
+        zone: args.zone.clone(),
+        repair_rate,
+    }
+}
+
+/// Returns the default retention of the log, with the time of `--keep-tombstones` if that is set.
+fn retention(args: &NodeArgs) -> Retention {
+    match args.keep_tombstones {
+        Some(span) => Retention {
+            tombstones: span.0,
+            ..Retention::default()
+        },
+        None => Retention::default(),
+    }
+}
+
+/// Returns how often and how fast the scrub runs. An interval of zero turns automatic scrubs off.
+fn scrub_pace(args: &NodeArgs, rate: u64) -> Pace {
+    let interval = match args.scrub_interval {
+        Some(span) if span.0.is_zero() => None,
+        Some(span) => Some(span.0),
+        None => Some(SCRUB_INTERVAL),
     };
-    ranges
-        .iter()
-        .map(parse)
-        .collect::<Result<_, _>>()
-        .map(TrustedProxies)
+    Pace { interval, rate }
+}
+
+/// Removes white space around a base URL and slashes at its end, so that URLs can be compared.
+fn trim_url(url: &str) -> String {
+    url.trim().trim_end_matches('/').into()
 }
 
 /// A bootstrap node, and the log of its process.
@@ -665,171 +422,14 @@ impl BootstrapConfig {
     }
 }
 
-/// Warnings about secrets that other users of the machine can read, and about variables that do not
-/// lock the node.
-fn warnings(
-    flags: &NodeArgs,
-    by_hand: impl Fn(&str) -> bool,
-    file: &NodeArgs,
-    has_key: bool,
-) -> Vec<String> {
-    let has_invitation = |layer: &NodeArgs| {
-        layer
-            .join
-            .as_deref()
-            .and_then(join::invitation_in)
-            .is_some()
-    };
-    let is_readable = |path: &&PathBuf| {
-        std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0)
-    };
-    let readable =
-        flags.config.as_ref().filter(is_readable).filter(|_| {
-            file.root_secret.is_some() || file.secret.is_some() || has_invitation(file)
-        });
-    let listed = "other users of this machine can see the invitation in the process list; pass it \
-                  to --join in a file instead";
-    let warnings = [
-        readable.map(|path| {
-            format!(
-                "{} contains a secret, and all users of this machine can read it; run chmod o-r \
-                 on it",
-                path.display()
-            )
-        }),
-        (by_hand("join") && has_invitation(flags)).then(|| listed.to_owned()),
-        (flags.key_variables.has_demo_key && !has_key)
-            .then(|| "ignoring AWS_ACCESS_KEY_ID: the demo's key cannot be a root key".to_owned()),
-        flags
-            .key_variables
-            .names()
-            .filter(|_| !has_key)
-            .map(|names| {
-                format!(
-                    "with --remote-tier, the node takes no root key from {names}; to set one, use \
-                     GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET"
-                )
-            }),
-    ];
-    warnings.into_iter().flatten().collect()
-}
-
-/// The bootstrap nodes from the strongest layer that has `bootstrap` or `no_bootstrap`; `None` if
-/// none has.
-fn bootstraps(
-    flags: &NodeArgs,
-    by_hand: impl Fn(&str) -> bool,
-    file: &NodeArgs,
-) -> Result<Option<Vec<String>>, ConfigError> {
-    let layer = |hand: bool| {
-        let urls = if by_hand("bootstrap") == hand {
-            flags.bootstrap.as_slice()
-        } else {
-            &[]
-        };
-        (urls, flags.no_bootstrap && by_hand("no_bootstrap") == hand)
-    };
-    let in_file = (file.bootstrap.as_slice(), file.no_bootstrap);
-    for (urls, none) in [layer(true), layer(false), in_file] {
-        match (urls.is_empty(), none) {
-            (false, true) => {
-                return Err(ConfigError(
-                    "--bootstrap and --no-bootstrap contradict each other: use only one of them"
-                        .into(),
-                ));
-            }
-            (false, false) => return Ok(Some(urls.iter().map(|url| base(url)).collect())),
-            (true, true) => return Ok(Some(Vec::new())),
-            (true, false) => {}
-        }
-    }
-    Ok(None)
-}
-
-/// The certificates that the node is to get by itself.
-fn acme_settings(
-    is_wanted: bool,
-    names: Vec<String>,
-    directory: Option<String>,
-) -> Result<Option<AcmeSettings>, ConfigError> {
-    if !is_wanted && names.is_empty() {
-        return directory.map_or(Ok(None), |_| {
-            Err(ConfigError(
-                "--acme-directory requires --tls-name or --acme: give one of them".into(),
-            ))
-        });
-    }
-    if let Some(name) = names
-        .iter()
-        .find(|name| DnsName::try_from(name.as_str()).is_err())
-    {
-        return Err(ConfigError(format!(
-            "--tls-name {name:?} is not a host name: use one such as cdn.example.org"
-        )));
-    }
-    let directory = directory.unwrap_or_else(|| acme::DIRECTORY.into());
-    if !directory
-        .parse::<awc::http::Uri>()
-        .is_ok_and(|url| url.scheme_str() == Some("https"))
-    {
-        return Err(ConfigError(format!(
-            "--acme-directory {directory:?} is not an https:// URL: use one such as {}",
-            acme::DIRECTORY
-        )));
-    }
-    Ok(Some(AcmeSettings {
-        names: names.iter().map(|name| hosts::normal(name)).collect(),
-        directory,
-    }))
-}
-
-/// Checks the name of the cluster and those of hosts.
-fn check_names(cluster: &str, hosts: &[String]) -> Result<(), ConfigError> {
-    if cluster.is_empty() || cluster.len() > CLUSTER_MOST || cluster.chars().any(char::is_control) {
-        return Err(ConfigError(format!(
-            "--cluster must be a name of 1 to {CLUSTER_MOST} bytes on one line: choose another"
-        )));
-    }
-    match hosts
-        .iter()
-        .find(|host| !is_base_url(&format!("http://{host}")))
-    {
-        Some(host) => Err(ConfigError(format!(
-            "--host {host:?} is not a host name: use one such as cdn.example.org"
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// A base URL without a slash at its end, so that URLs can be compared.
-fn base(url: &str) -> String {
-    url.trim().trim_end_matches('/').into()
-}
-
-/// Lists are not merged: a list in the stronger layer replaces the other.
-fn stronger(flags: Vec<String>, file: Vec<String>) -> Vec<String> {
-    if flags.is_empty() { file } else { flags }
-}
-
-fn within<T: PartialOrd + Copy + fmt::Display>(
-    flag: &str,
-    value: T,
-    least: T,
-    most: T,
-) -> Result<T, ConfigError> {
-    if (least..=most).contains(&value) {
-        return Ok(value);
-    }
-    Err(ConfigError(format!(
-        "{flag} is {value} but must be between {least} and {most}: change it"
-    )))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use clap::{CommandFactory, FromArgMatches, Parser};
 
     use super::*;
+    use crate::acme;
 
     #[derive(Parser)]
     struct Cli {
@@ -890,7 +490,7 @@ mod tests {
             (config.workers, config.log_format, config.log.as_str()),
             (Some(3), LogFormat::Json, "debug")
         );
-        assert_eq!(config.max_uploads, MAX_UPLOADS);
+        assert_eq!(config.max_uploads, limits::MAX_UPLOADS);
     }
 
     #[test]
@@ -951,9 +551,16 @@ mod tests {
 
     #[test]
     fn every_key_of_the_file_is_a_flag() {
-        let toml = "listen = \"127.0.0.1:1\"\ndata = \"d\"\nbootstrap = [\"http://b:1/\"]\nno_bootstrap = false\nadvertise = \"http://a:1\"\npublic_url = \"https://p\"\n\
-                    cluster = \"c\"\nclosed = true\ntls_cert = \"c\"\ntls_key = \"k\"\nlan = true\nfound = true\nvoters = 3\nhost = [\"h\"]\nallow_origin = [\"https://o\"]\nmax_blob = 1\nmax_uploads = 1\nmax_connections = 16\nfailed_logins = 0\ntrusted_proxy = [\"::1\"]\nclient_idle = 5\nreserve = 0\nscrub_interval = \"7d\"\nrate = [\"scrub=1MiB\", \"min-upload=0\"]\ncache = \"1MiB\"\n\
-                    no_vote = true\nworkers = 1\nlog_format = \"pretty\"\nlog = \"warn\"\n";
+        let toml = "listen = \"127.0.0.1:1\"\ndata = \"d\"\nbootstrap = [\"http://b:1/\"]\n\
+                    no_bootstrap = false\nadvertise = \"http://a:1\"\n\
+                    public_url = \"https://p\"\ncluster = \"c\"\nclosed = true\n\
+                    tls_cert = \"c\"\ntls_key = \"k\"\nlan = true\nfound = true\nvoters = 3\n\
+                    host = [\"h\"]\nallow_origin = [\"https://o\"]\nmax_blob = 1\n\
+                    max_uploads = 1\nmax_connections = 16\nfailed_logins = 0\n\
+                    trusted_proxy = [\"::1\"]\nclient_idle = 5\nreserve = 0\n\
+                    scrub_interval = \"7d\"\nrate = [\"scrub=1MiB\", \"min-upload=0\"]\n\
+                    cache = \"1MiB\"\nno_vote = true\nworkers = 1\nlog_format = \"pretty\"\n\
+                    log = \"warn\"\n";
         let config = with_file(toml, "").unwrap();
         assert_eq!(config.bootstrap, ["http://b:1"]);
         assert_eq!(config.reserve, Reserve::Bytes(0));

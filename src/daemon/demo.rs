@@ -2,8 +2,8 @@
 //! with them.
 //!
 //! 1. The nodes are ordinary nodes, each with its own data folder and port. The demo only starts
-//!    and stops them, and cuts their [uplinks](gossip_cdn_runtime::uplink). Whatever else happens
-//!    is their own doing.
+//!    and stops them, and cuts their [uplinks](gossip_cdn_runtime::uplink). The nodes do everything
+//!    else by themselves.
 //! 2. The controls are routes of a separate server, which stays up when nodes are stopped. No node
 //!    has these routes.
 //! 3. A restart with the same folder continues where the demo stopped, with all nodes running and
@@ -79,24 +79,27 @@ pub async fn run(config: DemoConfig, announce: impl FnOnce(&Addresses)) -> Resul
         }
         Err(error) => Err(error.into()),
     };
+
     console.stop(false).await;
     network.stop().await;
     result
 }
 
+/// Starts all servers of the demo, and creates its `site`, if it has one.
 async fn start_network(
     network: &mut Network,
     site: Option<SiteSettings>,
 ) -> Result<Addresses, StartError> {
     let addresses = network.start().await?;
     if let Some(site) = site {
-        create_site(addresses.nodes[0].1, &site, addresses.nodes.len()).await?;
+        let (_name, first_node) = &addresses.nodes[0];
+        create_site(*first_node, &site, addresses.nodes.len()).await?;
     }
     Ok(addresses)
 }
 
-/// Applies one control after the other. A signal takes effect between two, so that no node is left
-/// half started.
+/// Applies one control after the other, until `shutdown` resolves or a node fails. A signal takes
+/// effect only between two controls, so that no node is left half started.
 async fn apply_controls(
     network: &mut Network,
     mut requests: mpsc::Receiver<ControlRequest>,
@@ -110,16 +113,13 @@ async fn apply_controls(
             error = network.failed() => return Err(error.into()),
             Some(request) = requests.recv() => request,
         };
+        let result = Box::pin(network.apply(request.control)).await;
         // The client may have left.
-        drop(
-            request
-                .reply
-                .send(Box::pin(network.apply(request.control)).await),
-        );
+        drop(request.reply.send(result));
     }
 }
 
-/// Answers the console's questions, also while a control is under way.
+/// Answers the console's requests for the state of the demo, even while a control is under way.
 async fn answer_views(roster: Roster, mut requests: mpsc::Receiver<ViewRequest>) {
     let mut observer = Observer::new(roster);
     while let Some(reply) = requests.recv().await {
@@ -128,22 +128,19 @@ async fn answer_views(roster: Roster, mut requests: mpsc::Receiver<ViewRequest>)
     }
 }
 
-/// Creates the site `cache` as a client would, and returns when so many nodes serve it.
+/// Creates the site `cache` at `node` as a client would, and retries until `node_count` nodes serve
+/// it.
 async fn create_site(
     node: SocketAddr,
     site: &SiteSettings,
-    nodes: usize,
+    node_count: usize,
 ) -> Result<(), StartError> {
     let client = awc::Client::builder().disable_timeout().finish();
+    let url = format!("http://{node}/-/sites/cache");
     for _ in 0..SITE_ATTEMPTS {
-        if let Ok(mut response) = client
-            .put(format!("http://{node}/-/sites/cache"))
-            .send_json(site)
-            .await
-            && response
-                .json::<RolloutResponse>()
-                .await
-                .is_ok_and(|rollout| rollout.confirmed >= nodes)
+        if let Ok(mut response) = client.put(&url).send_json(site).await
+            && let Ok(rollout) = response.json::<RolloutResponse>().await
+            && rollout.confirmed >= node_count
         {
             return Ok(());
         }

@@ -36,7 +36,7 @@ use self::state_file::StateFile;
 use crate::config::{NodeConfig, Secrets};
 use crate::{Announcer, StartError};
 
-/// A start whose store is not open yet.
+/// The state of a starting node until its store is open.
 struct Opening<'a> {
     config: &'a NodeConfig,
     dir: &'a Path,
@@ -47,7 +47,8 @@ struct Opening<'a> {
     fresh_key: [u8; 32],
 }
 
-/// Opens the folder. While the node waits for its peers, it answers on the listener.
+/// Opens the store in the data folder `dir`. If its database is damaged, tries to set it aside and
+/// join again as a new node. While the node waits for its peers, it answers on `listener`.
 pub(super) async fn open(
     config: &NodeConfig,
     dir: &Path,
@@ -56,13 +57,15 @@ pub(super) async fn open(
     announcer: &mut Announcer,
 ) -> Result<(Store, Writer), StartError> {
     if !dir.exists() {
-        // An unmounted disk looks the same.
+        // This is logged because the cause may be a disk that is not mounted.
         tracing::info!(dir = %dir.display(), "no data folder was found; starting as a new node");
     }
+    // An earlier start may have crashed while it was setting a damaged database aside.
     set_aside::resume(dir).map_err(|source| OpenError::Io {
         path: dir.to_owned(),
         source,
     })?;
+
     let mut opening = Opening {
         config,
         dir,
@@ -71,33 +74,41 @@ pub(super) async fn open(
         announcer,
         fresh_key: clock::entropy()?,
     };
-    let opened = match Box::pin(opening.open()).await {
+    let (store, writer) = match Box::pin(opening.open()).await {
         Err(StartError::Store(error @ OpenError::Database { .. })) => {
             Box::pin(opening.set_aside(error)).await?;
-            Box::pin(opening.open()).await
+            Box::pin(opening.open()).await?
         }
-        opened => opened,
-    }?;
-    check_credentials(config, &opened.0.identity())?;
-    disks::attach(config, &opened.0).await?;
-    Ok(opened)
+        result => result?,
+    };
+
+    check_credentials(config, &store.identity())?;
+    disks::attach(config, &store).await?;
+    Ok((store, writer))
 }
 
 impl Opening<'_> {
+    /// Decides which network the node belongs to, and opens its store accordingly.
     async fn open(&mut self) -> Result<(Store, Writer), StartError> {
         let config = self.config;
         let earlier = self.earlier_owner().await?;
         let entry = match &config.secrets {
             Some(secrets) => Some(self.entry_with_secret(secrets, earlier.as_ref()).await?),
-            None => entry(config, Store::is_new(self.dir))?,
+            None => entry_without_secret(config, Store::is_new(self.dir))?,
         };
-        let founds = entry.as_ref().map_or(
-            config.found || config.named_bootstraps().is_empty(),
-            |entry| matches!(entry, Enrolment::Found(_)),
-        );
-        if founds && earlier.is_some() {
+
+        let creates_network = match &entry {
+            Some(entry) => matches!(entry, Enrolment::Found(_)),
+            None => config.found || config.named_bootstraps().is_empty(),
+        };
+        if creates_network && earlier.is_some() {
             return Err(disks::refusal_to_found());
         }
+
+        // A key or a secret may be in the environment by accident, so neither is enough to move a
+        // folder out of an open network.
+        let has_key_or_secret = config.key.is_some() || config.secrets.is_some();
+        let may_leave_open_network = config.closed || matches!(config.join, Some(Ok(_)));
         let options = Options {
             cluster: config.cluster.clone(),
             cache_bytes: config.cache_bytes,
@@ -106,60 +117,72 @@ impl Opening<'_> {
             fresh_key: self.fresh_key,
             new_key: config.new_key,
             entry,
-            refuses_open_folder: (config.key.is_some() || config.secrets.is_some())
-                && !config.closed
-                && !matches!(config.join, Some(Ok(_))),
+            refuses_open_folder: has_key_or_secret && !may_leave_open_network,
         };
-        let opened = open_store(config, self.dir, options).await?;
-        self.end_waiting(&opened.0.identity())?;
-        Ok(opened)
+        let (store, writer) = open_store(config, self.dir, options).await?;
+        self.end_waiting(&store.identity())?;
+        Ok((store, writer))
     }
 
+    /// Decides how a node that has a network secret enters its network. A new node with peers waits
+    /// here until it has found the network, or has created one with them.
+    ///
+    /// `earlier` is the former owner of the node's disks, if the data folder is empty but they are
+    /// not.
     async fn entry_with_secret(
         &mut self,
         secrets: &Secrets,
         earlier: Option<&Owner>,
     ) -> Result<Enrolment, StartError> {
-        let secret = secrets.current.clone();
+        let secret = &secrets.current;
         let has_peers = !self.config.peers.is_empty();
         let is_new =
             Store::is_new(self.dir) || matches!(self.state_file.state(), JoinState::Waiting(_));
-        let in_network = |network| {
-            Some(Plan {
-                network,
-                voters: Vec::new(),
-            })
-        };
-        let (plan, entrances) = match secret.network_of_guest() {
-            Some(_) if is_new && !has_peers => {
+        let earlier_network = earlier.and_then(|owner| owner.network);
+        let can_rejoin = has_peers && earlier_network.is_some();
+
+        let mut configured = Box::new(Configured {
+            secret: secret.clone(),
+            old_secret: secrets.old.clone(),
+            plan: None,
+            entrances: Vec::new(),
+        });
+        if let Some(network) = secret.network_of_guest() {
+            // A guest's secret names its network, but not the addresses of any members.
+            if is_new && !has_peers {
                 return Err(StartError::Config(
                     "the secret of a guest needs --peers: set the list that `gossip-cdn secret` \
                      prints"
                         .into(),
                 ));
             }
-            Some(network) => (in_network(network), Vec::new()),
-            None if earlier.is_some_and(|owner| !has_peers || owner.network.is_none()) => {
-                return Err(disks::refusal_to_found());
-            }
-            None if !has_peers => (in_network(new_network_id()?), Vec::new()),
-            None if !is_new => (None, Vec::new()),
-            None => {
-                let waiting = self.begin_waiting()?;
-                self.fresh_key = waiting.key.to_bytes();
-                let (plan, entrances) = match earlier.and_then(|owner| owner.network) {
-                    Some(network) => self.await_network(network, &secret).await?,
-                    None => self.find_network(waiting, &secret).await?,
-                };
-                (Some(plan), entrances)
-            }
-        };
-        Ok(Enrolment::Configured(Box::new(Configured {
-            secret,
-            old_secret: secrets.old.clone(),
-            plan,
-            entrances,
-        })))
+            configured.plan = Some(plan_without_voters(network));
+        } else if earlier.is_some() && !can_rejoin {
+            // The node could only create a new network, but its disks belong to an existing one.
+            return Err(disks::refusal_to_found());
+        } else if !has_peers {
+            // A node without peers creates a network alone, if its folder is new.
+            configured.plan = Some(plan_without_voters(new_network_id()?));
+        } else if is_new {
+            // If an earlier start has already waited, the peers know the node by that key.
+            let waiting = self.begin_waiting()?;
+            self.fresh_key = waiting.key.to_bytes();
+            let (plan, entrances) = match earlier_network {
+                Some(network) => self.await_network(network, secret).await?,
+                None => self.find_network(waiting, secret).await?,
+            };
+            configured.plan = Some(plan);
+            configured.entrances = entrances;
+        }
+        Ok(Enrolment::Configured(configured))
+    }
+}
+
+/// Returns the plan of a node that does not create `network` together with other nodes.
+fn plan_without_voters(network: NetworkId) -> Plan {
+    Plan {
+        network,
+        voters: Vec::new(),
     }
 }
 
@@ -167,15 +190,17 @@ fn new_network_id() -> Result<NetworkId, StartError> {
     Ok(NetworkId::new(crate::wall().0, clock::entropy()?))
 }
 
-/// The other members of a closed network that the node has met. The old identity of a restored node
-/// is not one of them while it has only the entry of incarnation 0 that the restore has made.
+/// Returns the other members of a closed network that the node has met.
 pub(super) fn known_members(store: &Store) -> Result<Vec<Member>, StartError> {
     let me = store.identity().id;
     let mut members = store.members().map_err(StartError::Unreadable)?;
+    // A restore adds the old identity of the node with incarnation 0, although the two never met.
     members.retain(|member| member.id != me && member.proof.is_some() && member.incarnation > 0);
     Ok(members)
 }
 
+/// Opens the store on the blocking pool. If a locked node finds the folder of an open network, the
+/// error explains its choices.
 async fn open_store(
     config: &NodeConfig,
     dir: &Path,
@@ -185,12 +210,11 @@ async fn open_store(
     let opened = spawn_blocking(move || Store::open(&dir, options))
         .await
         .map_err(std::io::Error::other)?;
-    let source = config
-        .key
-        .as_ref()
-        .map_or("the network secret".to_owned(), |key| {
-            format!("the key in {}", key.source)
-        });
+
+    let source = match &config.key {
+        Some(key) => format!("the key in {}", key.source),
+        None => "the network secret".to_owned(),
+    };
     match opened {
         Err(error @ OpenError::OpenNetwork) => Err(StartError::Config(format!(
             "{source} locks this node, but {error}; choose an empty folder with --data, or remove \
@@ -201,36 +225,43 @@ async fn open_store(
     }
 }
 
-/// How a node without the secret enters a closed network, if at all.
-fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
-    let invitation = match (&config.join, &config.key) {
-        (Some(Ok(invitation)), _) => Some(invitation.clone()),
-        (Some(Err(error)), _) if is_new => return Err(StartError::Config(error.to_string())),
-        (Some(_), _) => None,
-        (None, _) if is_new && !config.peers.is_empty() => {
-            let remedy = "set GOSSIP_CDN_SECRET to what `gossip-cdn secret` prints at a member, \
-                          or to a new one for a new network";
-            return Err(StartError::Config(format!(
-                "--peers needs the network secret: {remedy}"
-            )));
-        }
-        (None, Some(key)) if is_new && !config.closed && !config.named_bootstraps().is_empty() => {
-            return Err(StartError::Config(format!(
-                "the key in {} locks this node, but --bootstrap leads to a network that anybody \
-                 can join; remove --bootstrap to create a private network, use --peers or --join \
-                 to join one, or remove the key",
-                key.source
-            )));
-        }
-        (None, _) if config.locks() => {
-            return Ok(Some(Enrolment::Found(OwnerKey::of_founder(
-                clock::entropy()?,
-                new_network_id()?,
-            ))));
-        }
-        (None, _) => None,
-    };
-    Ok(invitation.map(Enrolment::Invited))
+/// Decides how a node without a network secret enters a closed network: by its invitation, or by
+/// creating one. Returns `None` if the configuration asks for neither. `is_new` says whether the
+/// data folder is new.
+fn entry_without_secret(
+    config: &NodeConfig,
+    is_new: bool,
+) -> Result<Option<Enrolment>, StartError> {
+    match &config.join {
+        Some(Ok(invitation)) => return Ok(Some(Enrolment::Invited(invitation.clone()))),
+        Some(Err(error)) if is_new => return Err(StartError::Config(error.to_string())),
+        // The node may have joined already, and then needs no invitation.
+        Some(Err(_)) => return Ok(None),
+        None => {}
+    }
+
+    if is_new && !config.peers.is_empty() {
+        let remedy = "set GOSSIP_CDN_SECRET to what `gossip-cdn secret` prints at a member, or to \
+                      a new one for a new network";
+        return Err(StartError::Config(format!(
+            "--peers needs the network secret: {remedy}"
+        )));
+    }
+    let would_join_open_network = is_new && !config.closed && !config.named_bootstraps().is_empty();
+    if would_join_open_network && let Some(key) = &config.key {
+        return Err(StartError::Config(format!(
+            "the key in {} locks this node, but --bootstrap leads to a network that anybody can \
+             join; remove --bootstrap to create a private network, use --peers or --join to join \
+             one, or remove the key",
+            key.source
+        )));
+    }
+
+    if !config.locks() {
+        return Ok(None);
+    }
+    let owner_key = OwnerKey::of_founder(clock::entropy()?, new_network_id()?);
+    Ok(Some(Enrolment::Found(owner_key)))
 }
 
 /// Refuses a `--join` that cannot be used, unless the node has joined already. Warns if the node
@@ -243,13 +274,12 @@ fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), Sta
                     .into(),
             ));
         }
-        return config
-            .join
-            .clone()
-            .transpose()
-            .map(|_| ())
-            .map_err(|error| StartError::Config(error.to_string()));
+        if let Some(Err(error)) = &config.join {
+            return Err(StartError::Config(error.to_string()));
+        }
+        return Ok(());
     };
+
     if !identity.is_admitted() {
         tracing::warn!(
             "this node's key has changed, and the network does not recognise the new key: restart \

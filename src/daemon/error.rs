@@ -42,37 +42,41 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether the same start may succeed later without a change by the operator: when the disk has
-    /// room or can be read again, or the network is up.
+    /// Returns whether the error may be temporary, so that the same start may succeed later: when
+    /// the disk has room or can be read again, or the network is up.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Listen(error) => error.kind() == ErrorKind::AddrNotAvailable,
-            Self::Store(OpenError::Io { source, .. }) => !is_mistake(source),
+            Self::Store(OpenError::Io { source, .. }) => !needs_operator(source),
             Self::Store(error) => matches!(error, OpenError::Disk { .. }),
             Self::Disks(error) => error.may_pass(),
             Self::Lan(_, error) => error.kind() != ErrorKind::Unsupported,
             Self::System(_) | Self::Unreadable(_) => true,
-            Self::Bootstrap(fault) => fault.may_pass(),
+            Self::Bootstrap(error) => error.may_pass(),
             Self::Ports(_) | Self::Config(_) => false,
         }
     }
 }
 
-/// Whether an error of a file is one that only the operator can correct, as opposed to a fault of
-/// the disk.
-fn is_mistake(error: &std::io::Error) -> bool {
-    use ErrorKind::{
-        AlreadyExists, InvalidFilename, IsADirectory, NotADirectory, NotFound, PermissionDenied,
-        ReadOnlyFilesystem,
-    };
+/// Returns whether only the operator can correct a file error, as opposed to a failure of the disk
+/// that may be temporary.
+fn needs_operator(error: &std::io::Error) -> bool {
+    let kind = error.kind();
     let is_wrong_path = matches!(
-        error.kind(),
-        AlreadyExists | InvalidFilename | IsADirectory | NotADirectory | NotFound
+        kind,
+        ErrorKind::AlreadyExists
+            | ErrorKind::InvalidFilename
+            | ErrorKind::IsADirectory
+            | ErrorKind::NotADirectory
+            | ErrorKind::NotFound
     );
-    let is_wrong_content = error.raw_os_error().is_none() && error.kind() != ErrorKind::StorageFull;
-    is_wrong_path
-        || is_wrong_content
-        || matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem)
+    let is_forbidden = matches!(
+        kind,
+        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
+    );
+    // An error that does not come from the operating system is about the content of a file.
+    let is_wrong_content = error.raw_os_error().is_none() && kind != ErrorKind::StorageFull;
+    is_wrong_path || is_forbidden || is_wrong_content
 }
 
 /// Why a running node ended by itself.

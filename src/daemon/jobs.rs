@@ -9,14 +9,8 @@ use std::panic::AssertUnwindSafe;
 use actix_rt::ArbiterHandle;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::status::JobState;
-use gossip_cdn_service::admin::disks::release_inherited_files;
-use gossip_cdn_service::jobs::{JobStates, expire_covered_blocks};
-use gossip_cdn_store::{Scrub, Scrubber, Store, Trimmer};
-
-use crate::config::NodeConfig;
-use crate::{StartError, wall};
+use gossip_cdn_service::jobs::JobStates;
 
 /// The thread of the jobs, and their states.
 #[derive(Debug, Clone)]
@@ -33,8 +27,9 @@ impl Jobs {
         }
     }
 
-    /// Jobs on another thread, whose states appear with these.
-    pub(crate) fn on(&self, arbiter: ArbiterHandle) -> Self {
+    /// Returns a handle that starts jobs on another thread, and records their states in the same
+    /// table.
+    pub(crate) fn on_thread(&self, arbiter: ArbiterHandle) -> Self {
         Self {
             arbiter,
             states: self.states.clone(),
@@ -52,6 +47,7 @@ impl Jobs {
         self.spawn_boxed(name, Box::new(move || make().boxed_local()));
     }
 
+    /// Runs a job on the thread of the jobs, and records whether it finishes or panics.
     fn spawn_boxed(
         &self,
         name: &'static str,
@@ -59,6 +55,7 @@ impl Jobs {
     ) {
         self.states.set(name, JobState::Running);
         let states = self.states.clone();
+
         let supervise = async move || {
             let job = AssertUnwindSafe(async move { make().await });
             if job.catch_unwind().await.is_ok() {
@@ -71,45 +68,14 @@ impl Jobs {
                 states.set(name, JobState::Failed);
             }
         };
-        let spawned = self
+        let is_spawned = self
             .arbiter
             .spawn_fn(move || drop(actix_rt::spawn(supervise())));
         debug_assert!(
-            spawned,
+            is_spawned,
             "the thread of the jobs ends only when the node has stopped"
         );
     }
-}
-
-/// Starts the background jobs of the store. Returns the handle of the scrub.
-pub(crate) fn spawn_store_jobs(
-    jobs: &Jobs,
-    store: &Store,
-    driver: &Handle,
-    config: &NodeConfig,
-) -> Result<Scrub, StartError> {
-    let (scrubber, scrub) =
-        Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
-    jobs.spawn("scrub", move || scrubber.run());
-    let trimmer = Trimmer::new(store.clone());
-    jobs.spawn("trim", move || trimmer.run());
-    let dropping = store.clone();
-    let timekeeper = driver.clone();
-    jobs.spawn("dropped-objects", move || {
-        dropping.watch_dropped(move || timekeeper.reached_time())
-    });
-    let watched = store.clone();
-    jobs.spawn("block-files", move || watched.watch_disks());
-    let inheriting = store.clone();
-    let driver = driver.clone();
-    jobs.spawn("inherited-files", move || {
-        release_inherited_files(inheriting, driver)
-    });
-    let expiring = store.clone();
-    jobs.spawn("overwritten-blocks", move || {
-        expire_covered_blocks(expiring)
-    });
-    Ok(scrub)
 }
 
 #[cfg(test)]

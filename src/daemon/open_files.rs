@@ -12,13 +12,12 @@ pub(super) fn raise() -> Option<u64> {
     if limit.current == limit.maximum {
         return limit.current;
     }
-    match setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: limit.maximum,
-            maximum: limit.maximum,
-        },
-    ) {
+
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
+    match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(error) => {
             tracing::warn!(%error, "cannot raise the open file limit");
@@ -27,7 +26,7 @@ pub(super) fn raise() -> Option<u64> {
     }
 }
 
-/// The current limit; `None` if there is none.
+/// Returns the current limit, or `None` if there is none.
 pub(super) fn limit() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }

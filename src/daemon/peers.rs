@@ -24,12 +24,12 @@ use crate::address::resolve;
 
 /// Most addresses of one name that are called.
 const MAX_ADDRESSES: usize = 64;
-/// How often a running node looks whether it misses a peer.
-const LOOK: Duration = Duration::from_secs(2);
-/// How often it greets them anyway, because a name may have got another address.
-const REFRESH: Duration = Duration::from_secs(30);
+/// How often a running node checks that its peers are live members.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often it greets its peers in any case, because a name may resolve to a new address.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What the peers have said in one round.
+/// The peers' answers to one round of greetings.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
     pub(crate) standings: Vec<Standing>,
@@ -37,7 +37,7 @@ pub(crate) struct Answers {
     pub(crate) missing: Vec<String>,
 }
 
-/// Greets all peers at once.
+/// Greets all peers concurrently, and returns their answers.
 pub(crate) async fn greet_all(
     peers: &[String],
     greeter: &Greeter,
@@ -51,41 +51,57 @@ pub(crate) async fn greet_all(
     all
 }
 
+/// Greets all addresses of one peer concurrently. The peer counts as missing unless all its IPv4
+/// addresses or all its IPv6 addresses answer.
 async fn greet(peer: &str, greeter: &Greeter, credential: &Credential) -> Answers {
     let name = peer.to_owned();
     // The system's name lookup can block.
-    let addresses = spawn_blocking(move || resolve(&name))
+    let mut addresses = spawn_blocking(move || resolve(&name))
         .await
         .unwrap_or_default();
-    let call =
-        async |address: SocketAddr| (address.is_ipv4(), greeter.greet(address, credential).await);
-    let results = join_all(addresses.into_iter().take(MAX_ADDRESSES).map(call)).await;
-    let has_answered = |family: bool| {
-        let mut of_family = results
-            .iter()
-            .filter(|(is_ipv4, _)| *is_ipv4 == family)
-            .peekable();
-        of_family.peek().is_some() && of_family.all(|(_, result)| result.is_ok())
-    };
-    let errors = results
+    addresses.truncate(MAX_ADDRESSES);
+
+    let calls = addresses
         .iter()
-        .filter_map(|(_, result)| result.as_ref().err());
-    let why = match errors.max_by_key(|error| **error != CallError::Unreachable) {
+        .map(|address| greeter.greet(*address, credential));
+    let results = join_all(calls).await;
+
+    let mut standings = Vec::new();
+    let mut errors = Vec::new();
+    let mut ipv4_answered = Vec::new();
+    let mut ipv6_answered = Vec::new();
+    for (address, result) in addresses.iter().zip(results) {
+        match address {
+            SocketAddr::V4(_) => ipv4_answered.push(result.is_ok()),
+            SocketAddr::V6(_) => ipv6_answered.push(result.is_ok()),
+        }
+        match result {
+            Ok(standing) => standings.push(standing),
+            Err(error) => errors.push(error),
+        }
+    }
+
+    let all_answered = |family: &[bool]| !family.is_empty() && !family.contains(&false);
+    let missing = if all_answered(&ipv4_answered) || all_answered(&ipv6_answered) {
+        Vec::new()
+    } else {
+        vec![format!("{peer} ({})", why_missing(&errors))]
+    };
+    Answers { standings, missing }
+}
+
+/// Explains why a peer is missing, given the errors of the calls to its addresses.
+fn why_missing(errors: &[CallError]) -> String {
+    // Any other error says more than `Unreachable`.
+    let specific = errors
+        .iter()
+        .rfind(|error| **error != CallError::Unreachable);
+    match specific.or(errors.last()) {
         None => "the name does not resolve".to_owned(),
         Some(CallError::Unreachable | CallError::AnotherNode(_)) => "no answer".to_owned(),
         Some(CallError::Busy) => "not ready to answer".to_owned(),
         Some(CallError::Refused(why) | CallError::Malformed(why)) => why.clone(),
         Some(CallError::Incompatible(error)) => error.to_string(),
-    };
-    let missing = Vec::from_iter(
-        (!has_answered(true) && !has_answered(false)).then(|| format!("{peer} ({why})")),
-    );
-    Answers {
-        standings: results
-            .into_iter()
-            .filter_map(|(_, result)| result.ok())
-            .collect(),
-        missing,
     }
 }
 
@@ -99,71 +115,74 @@ pub(crate) struct Seeds {
 }
 
 impl Seeds {
-    /// Runs for ever.
+    /// Greets the peers again and again: often while one of them is not a live member, and rarely
+    /// otherwise. Never returns.
     pub(crate) async fn run(self, greeter: Greeter) {
-        let mut logged = Vec::new();
+        let mut missing = Vec::new();
         loop {
             // The core does not answer while the store is being reopened.
             let Ok(Some(presence)) = self.driver.look(|node, _| Presence::of(node)).await else {
-                sleep(LOOK).await;
+                sleep(CHECK_INTERVAL).await;
                 continue;
             };
-            let Answers { standings, missing } = greet_all(
-                &self.peers,
-                &greeter,
-                &Credential::Member(Box::new(presence)),
-            )
-            .await;
-            let met: Option<Vec<NodeId>> =
-                join_all(standings.into_iter().map(|standing| self.take(standing)))
-                    .await
-                    .into_iter()
-                    .collect();
-            if missing != logged && !missing.is_empty() {
-                tracing::info!("cannot meet these peers: {}", missing.join(", "));
+            let credential = Credential::Member(Box::new(presence));
+            let answers = greet_all(&self.peers, &greeter, &credential).await;
+
+            let standings = answers.standings.into_iter();
+            let ids = join_all(standings.map(|standing| self.on_answer(standing))).await;
+            // This is `None` unless every peer that has answered is a member.
+            let members: Option<Vec<NodeId>> = ids.into_iter().collect();
+
+            if !answers.missing.is_empty() && answers.missing != missing {
+                tracing::info!("cannot meet these peers: {}", answers.missing.join(", "));
             }
-            logged = missing;
-            let until = Instant::now() + REFRESH;
-            sleep(LOOK).await;
-            while logged.is_empty() && Instant::now() < until && self.are_alive(met.clone()).await {
-                sleep(LOOK).await;
+            missing = answers.missing;
+
+            match members {
+                Some(members) if missing.is_empty() => self.wait_while_alive(members).await,
+                _ => sleep(CHECK_INTERVAL).await,
             }
         }
     }
 
-    /// Acts on an answer. Returns the peer's id if it is a member.
-    async fn take(&self, standing: Standing) -> Option<NodeId> {
-        let older = match standing {
+    /// Handles a peer's answer to a greeting. A member of this network is introduced to the core,
+    /// and its id is returned. An older network with the same secret is reported.
+    async fn on_answer(&self, standing: Standing) -> Option<NodeId> {
+        match standing {
             Standing::Member(presence, _) if presence.network == self.network.id => {
-                return self
-                    .driver
-                    .meet(presence.claim)
-                    .await
-                    .ok()?
-                    .ok()
-                    .map(|member| member.id);
+                if let Ok(Ok(member)) = self.driver.meet(presence.claim).await {
+                    return Some(member.id);
+                }
             }
-            Standing::Member(presence, _) => presence
-                .is_older_than(self.network)
-                .then_some(presence.network)?,
-            Standing::Stopped { network, older } => {
-                (network == self.network.id).then_some(older)?
+            Standing::Member(presence, _) if presence.is_older_than(self.network) => {
+                self.older_network.send_replace(Some(presence.network));
             }
-            Standing::Newcomer(_) => return None,
-        };
-        self.older_network.send_replace(Some(older));
+            // Another node of this network has already met the older one.
+            Standing::Stopped { network, older } if network == self.network.id => {
+                self.older_network.send_replace(Some(older));
+            }
+            Standing::Member(..) | Standing::Stopped { .. } | Standing::Newcomer(_) => {}
+        }
         None
     }
 
-    async fn are_alive(&self, members: Option<Vec<NodeId>>) -> bool {
-        let Some(members) = members else { return false };
-        let look = self.driver.look(move |node, _| {
+    /// Waits until one of `members` is no longer alive, but at most until the next refresh is due.
+    async fn wait_while_alive(&self, members: Vec<NodeId>) {
+        let next_refresh = Instant::now() + REFRESH_INTERVAL;
+        sleep(CHECK_INTERVAL).await;
+        while Instant::now() < next_refresh && self.are_alive(members.clone()).await {
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether the core considers all these members alive.
+    async fn are_alive(&self, members: Vec<NodeId>) -> bool {
+        let answer = self.driver.look(move |node, _| {
             members.iter().all(|id| {
-                node.membership()
-                    .member(*id)
-                    .is_some_and(|member| member.state == MemberState::Alive)
+                let member = node.membership().member(*id);
+                member.is_some_and(|member| member.state == MemberState::Alive)
             })
         });
-        look.await.unwrap_or(false)
+        answer.await.unwrap_or(false)
     }
 }

@@ -4,13 +4,16 @@
 #[cfg(feature = "object-store")]
 mod client;
 
+#[cfg(feature = "object-store")]
+use gossip_cdn_store::RemoteTierError;
 use gossip_cdn_store::Store;
 
 use super::StartError;
 use crate::config::RemoteTierConfig;
 use crate::jobs::Jobs;
 
-/// Attaches the remote tier, and runs its calls and its offloader as jobs.
+/// Attaches the remote tier to the store, if one is configured. Fails if none is, but the store has
+/// used one before.
 #[cfg_attr(
     not(feature = "object-store"),
     expect(unused_variables, reason = "this build refuses --remote-tier")
@@ -22,30 +25,9 @@ pub(super) async fn attach(
 ) -> Result<(), StartError> {
     #[cfg(feature = "object-store")]
     if let Some(config) = config {
-        use gossip_cdn_store::RemoteTierError;
-
-        let refused = |fault| {
-            let hint = format!(
-                "; check the bucket and the {} variables",
-                config.provider.variables()
-            );
-            let hint = if matches!(fault, RemoteTierError::Failed(_)) {
-                &hint
-            } else {
-                ""
-            };
-            StartError::Config(format!("--remote-tier: {fault}{hint}"))
-        };
-        let (remote_tier, calls) = client::BucketTier::new(config)
-            .map_err(|error| refused(RemoteTierError::Failed(error.to_string())))?;
-        jobs.spawn("object-store", move || calls.run());
-        let offloader = store
-            .attach(std::sync::Arc::new(remote_tier))
-            .await
-            .map_err(refused)?;
-        jobs.spawn("offload", move || offloader.run());
-        return Ok(());
+        return connect(config, store, jobs).await;
     }
+
     if store.usage().remote.is_some() {
         return Err(StartError::Config(
             "this node's blobs are kept in an external object store: specify its URL with \
@@ -54,6 +36,35 @@ pub(super) async fn attach(
         ));
     }
     Ok(())
+}
+
+/// Connects the store to the object store, and starts the jobs that send the requests and that
+/// offload files.
+#[cfg(feature = "object-store")]
+async fn connect(config: &RemoteTierConfig, store: &Store, jobs: &Jobs) -> Result<(), StartError> {
+    let (remote_tier, calls) = client::BucketTier::new(config)
+        .map_err(|error| start_error(config, &RemoteTierError::Failed(error.to_string())))?;
+    jobs.spawn("object-store", move || calls.run());
+
+    let offloader = store
+        .attach(std::sync::Arc::new(remote_tier))
+        .await
+        .map_err(|error| start_error(config, &error))?;
+    jobs.spawn("offload", move || offloader.run());
+    Ok(())
+}
+
+/// Turns an error of the remote tier into one for the operator, with a hint if a request has
+/// failed.
+#[cfg(feature = "object-store")]
+fn start_error(config: &RemoteTierConfig, error: &RemoteTierError) -> StartError {
+    if matches!(error, RemoteTierError::Failed(_)) {
+        let prefix = config.provider.variable_prefix();
+        return StartError::Config(format!(
+            "--remote-tier: {error}; check the bucket and the {prefix} variables"
+        ));
+    }
+    StartError::Config(format!("--remote-tier: {error}"))
 }
 
 #[cfg(test)]

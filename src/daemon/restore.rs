@@ -28,7 +28,7 @@ use gossip_cdn_service::readiness::joining::{JoinState, Restore};
 use gossip_cdn_store::{DiskSetting, Imported, OpenError, Restoration, Snapshot, Store, make_dir};
 
 use crate::archive;
-use crate::enrolment::state_file::{DRAFT_NAME, StateFile};
+use crate::enrolment::state_file::{DRAFT_NAME, StateFile, is_backup};
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
@@ -84,103 +84,107 @@ pub struct Restored {
     pub is_damaged: bool,
 }
 
-/// Prepares the data folder. Blocks.
-pub fn restore(
-    RestoreArgs {
-        backup,
-        data,
-        disk,
-        local,
-        previous,
-        ..
-    }: RestoreArgs,
-) -> Result<Restored, RestoreError> {
-    if is_backup(&data) {
+/// A data folder that has the data of the old node, and still needs a new identity.
+struct Draft {
+    restoration: Restoration,
+    old_id: NodeId,
+    /// The notes for the operator so far.
+    notes: Vec<String>,
+    /// How many files have damaged or missing contents.
+    damaged: u64,
+}
+
+/// Prepares a data folder for a new node, from a backup or from the copy that is already in it.
+/// Blocks.
+pub fn restore(args: RestoreArgs) -> Result<Restored, RestoreError> {
+    let data = &args.data;
+    if is_backup(data) {
         return Err(RestoreError::Usage(format!(
             "{} is a backup; choose a new folder with --data",
             data.display()
         )));
     }
-    let (restoration, old_id, mut notes, damaged) = match backup {
-        Some(backup) => {
-            let (
-                restoration,
-                Manifest {
-                    node,
-                    name,
-                    time,
-                    unreadable,
-                    ..
-                },
-                imported,
-            ) = import(
-                &backup,
-                (&data, &Vec::from_iter(disk.iter().map(setting))),
-                local,
-                previous,
-            )?;
-            let mut notes = vec![format!(
-                "read the backup of {name} (node {node}) from {time}"
-            )];
-            if unreadable > 0 && !previous && backup.join(PREVIOUS).exists() {
-                notes.push(
-                    "that backup is incomplete; --previous restores an earlier one".to_owned(),
-                );
-            }
-            (restoration, node, notes, imported.damaged + unreadable)
-        }
-        None if Store::is_new(&data) => {
-            return Err(RestoreError::Usage(format!(
-                "{} is not a data folder",
-                data.display()
-            )));
-        }
-        None if has_partial_import(&data)? => {
-            return Err(RestoreError::Usage(format!(
-                "{} has an unfinished restore of a backup; repeat that one",
-                data.display()
-            )));
-        }
-        None => {
-            let restoration = Restoration::of_copy(&data, clock::entropy()?)?;
-            let old_id = restoration.store().identity().id;
-            (restoration, old_id, Vec::new(), 0)
-        }
+    let draft = match &args.backup {
+        Some(backup) => draft_from_backup(backup, &args)?,
+        None => draft_from_copy(data)?,
     };
-    let store = renew(restoration, old_id, &data)?;
+    let store = give_new_identity(draft.restoration, draft.old_id, data)?;
+
+    let mut notes = draft.notes;
     notes.push(format!(
         "restored {} files and buckets into {}, as the new node {}",
         store.usage().live_blobs,
         data.display(),
         store.identity().id
     ));
-    if damaged > 0 {
+    let is_damaged = draft.damaged > 0;
+    if is_damaged {
         notes.push(format!(
             "the contents of {} are damaged or missing in the backup. The node will fetch them \
              from other nodes if it can; `gossip-cdn ls --lost` will list the rest",
-            counted(damaged, "file")
+            counted(draft.damaged, "file")
         ));
     }
-    notes.extend(next_steps(&store)?.into_iter().map(str::to_owned));
-    Ok(Restored {
+    notes.extend(next_steps(&store)?.map(str::to_owned));
+    Ok(Restored { notes, is_damaged })
+}
+
+/// Fills the data folder from the folder `backup`.
+fn draft_from_backup(backup: &Path, args: &RestoreArgs) -> Result<Draft, RestoreError> {
+    let disks: Vec<_> = args.disk.iter().map(setting).collect();
+    let (restoration, manifest, imported) =
+        import(backup, &args.data, &disks, args.local, args.previous)?;
+
+    let mut notes = vec![format!(
+        "read the backup of {} (node {}) from {}",
+        manifest.name, manifest.node, manifest.time
+    )];
+    if manifest.unreadable > 0 && !args.previous && backup.join(PREVIOUS).exists() {
+        notes.push("that backup is incomplete; --previous restores an earlier one".to_owned());
+    }
+    Ok(Draft {
+        restoration,
+        old_id: manifest.node,
         notes,
-        is_damaged: damaged > 0,
+        damaged: imported.damaged + manifest.unreadable,
     })
 }
 
-/// Whether `gossip-cdn backup` has written that folder.
-pub(crate) fn is_backup(dir: &Path) -> bool {
-    dir.join(LOCK).exists() || dir.join(MANIFEST).exists()
+/// Opens the copy of a node's data folder in `data`, for `--in-place`.
+fn draft_from_copy(data: &Path) -> Result<Draft, RestoreError> {
+    if Store::is_new(data) {
+        return Err(RestoreError::Usage(format!(
+            "{} is not a data folder",
+            data.display()
+        )));
+    }
+    if has_partial_import(data)? {
+        return Err(RestoreError::Usage(format!(
+            "{} has an unfinished restore of a backup; repeat that one",
+            data.display()
+        )));
+    }
+
+    let restoration = Restoration::of_copy(data, clock::entropy()?)?;
+    Ok(Draft {
+        old_id: restoration.store().identity().id,
+        restoration,
+        notes: Vec::new(),
+        damaged: 0,
+    })
 }
 
-/// Whether the restore of a backup into that folder was interrupted before it had copied all files.
+/// Returns whether the restore of a backup into `data` was interrupted before it had copied all
+/// files.
 fn has_partial_import(data: &Path) -> io::Result<bool> {
     let state = StateFile::read(data)?.state();
+    // The old id is recorded only after the import has ended.
     Ok(matches!(state, JoinState::Restoring(restore) if restore.old_ids.is_empty()))
 }
 
-/// Claims a folder for a backup. It must be new or empty, or have an interrupted restore.
-fn claim(data: &Path) -> Result<(), RestoreError> {
+/// Creates the data folder, and marks it as being restored. If the folder exists, it must be empty
+/// or have an interrupted restore.
+fn begin_restoring(data: &Path) -> Result<(), RestoreError> {
     make_dir(data)?;
     let state_file = StateFile::read(data)?;
     if !matches!(state_file.state(), JoinState::Restoring(_)) {
@@ -194,13 +198,17 @@ fn claim(data: &Path) -> Result<(), RestoreError> {
             }
         }
     }
+
     fs::set_permissions(data, Permissions::from_mode(0o700))?;
     Ok(state_file.set_state(JoinState::Restoring(Restore::default()))?)
 }
 
+/// Verifies a backup, and copies its database and its files into `data` and onto `disks`.
+/// `is_local` and `is_previous` are the flags `--local` and `--previous`.
 fn import(
     backup: &Path,
-    (data, disks): (&Path, &[DiskSetting]),
+    data: &Path,
+    disks: &[DiskSetting],
     is_local: bool,
     is_previous: bool,
 ) -> Result<(Restoration, Manifest, Imported), RestoreError> {
@@ -208,12 +216,12 @@ fn import(
     let _lock = lock(backup)?;
     let manifest = read_manifest(backup, is_previous)?;
     let dump = open_dump(backup, &manifest).map_err(unreadable)?;
-    claim(data)?;
+    begin_restoring(data)?;
+
     let source = |hash| match File::open(piece_path(backup, hash)) {
+        Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        opened => opened
-            .map(Some)
-            .map_err(|error| io::Error::other(unreadable(error))),
+        Err(error) => Err(io::Error::other(unreadable(error))),
     };
     let (restoration, imported) = Restoration::of_dump(
         (data, disks),
@@ -227,30 +235,29 @@ fn import(
     Ok((restoration, manifest, imported))
 }
 
-/// Keeps `gossip-cdn backup` from changing the folder. Read-only media may not support locks, and
-/// need none.
+/// Keeps `gossip-cdn backup` from changing the folder until the returned file is dropped. Fails
+/// only if a backup is being written: read-only media may not support locks, and need none.
 fn lock(backup: &Path) -> Result<Option<File>, RestoreError> {
-    let file = File::open(backup.join(LOCK)).ok();
-    if matches!(
-        file.as_ref().map(File::try_lock_shared),
-        Some(Err(TryLockError::WouldBlock))
-    ) {
+    let Ok(file) = File::open(backup.join(LOCK)) else {
+        return Ok(None);
+    };
+    if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
         return Err(RestoreError::Usage(format!(
             "a backup is being written to {}; wait until it has ended",
             backup.display()
         )));
     }
-    Ok(file)
+    Ok(Some(file))
 }
 
+/// Reads the manifest of the last backup, or of the one before if `is_previous`. If there is none
+/// that this release can use, the error says what the folder is instead.
 fn read_manifest(backup: &Path, is_previous: bool) -> Result<Manifest, RestoreError> {
-    let found = Manifest::parse(fs::read(backup.join(if is_previous {
-        PREVIOUS
-    } else {
-        MANIFEST
-    })))
-    .map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
-    let why = match found {
+    let file_name = if is_previous { PREVIOUS } else { MANIFEST };
+    let manifest = Manifest::parse(fs::read(backup.join(file_name)))
+        .map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
+
+    let why = match manifest {
         Some(manifest) if manifest.format == Snapshot::FORMAT => return Ok(manifest),
         Some(Manifest {
             format, release, ..
@@ -273,38 +280,50 @@ fn read_manifest(backup: &Path, is_previous: bool) -> Result<Manifest, RestoreEr
     Err(RestoreError::Usage(format!("{} {why}", backup.display())))
 }
 
-/// Opens the dump of the database, and verifies it.
+/// Opens the dump of the database, and verifies its hash.
 fn open_dump(backup: &Path, manifest: &Manifest) -> io::Result<File> {
     let mut dump = File::open(piece_path(backup, manifest.database))?;
-    if blake3::Hasher::new().update_reader(&dump)?.finalize() != manifest.database.0 {
+    let hash = blake3::Hasher::new().update_reader(&dump)?.finalize();
+    if hash != manifest.database.0 {
         return Err(io::Error::other(
             "its copy of the database is corrupt; use another backup",
         ));
     }
-    dump.rewind().map(|()| dump)
+    dump.rewind()?;
+    Ok(dump)
 }
 
-/// Makes the folder that of a new node, which may start.
-fn renew(restoration: Restoration, old_id: NodeId, data: &Path) -> Result<Store, RestoreError> {
+/// Gives the restored folder the key and the id of a new node, and marks it as ready to start.
+fn give_new_identity(
+    restoration: Restoration,
+    old_id: NodeId,
+    data: &Path,
+) -> Result<Store, RestoreError> {
     let store = restoration.store();
     let state_file = StateFile::read(data)?;
-    // A copied folder may be that of a node which was still joining.
-    let before = state_file.state();
+
+    // A node that was alone must leave its history, because only its old id could vote there.
     let history_to_leave = if is_alone(store)? {
         store.remembered()?.founding
     } else {
         None
     };
+
+    // A copied folder may be that of a node which was still joining.
+    let before = state_file.state();
     let mut restore = before.restore().cloned().unwrap_or_default();
     restore.old_ids = [before.old_ids(), &[old_id]].concat();
     restore.founds |= history_to_leave.is_some();
     restore.lacks_records |= matches!(before, JoinState::Waiting(_) | JoinState::Copying);
     state_file.set_state(JoinState::Restoring(restore.clone()))?;
+
     if let Some(founding) = history_to_leave {
         archive::save_missing(store, data)?;
         archive::save(store, data, founding)?;
     }
-    let store = restoration.finish(history_to_leave.is_none())?;
+    let keeps_history = history_to_leave.is_none();
+    let store = restoration.finish(keeps_history)?;
+
     if store.identity().node_credentials.is_some() {
         AdminKey::load_or_create(data, store.identity().id)?;
         LinkAliases::inherit(data)?;
@@ -313,14 +332,16 @@ fn renew(restoration: Restoration, old_id: NodeId, data: &Path) -> Result<Store,
     Ok(store)
 }
 
+/// Returns whether the store knows no member, apart from forgotten ones.
 fn is_alone(store: &Store) -> Result<bool, StoreError> {
-    Ok(store
-        .members()?
+    let members = store.members()?;
+    Ok(members
         .iter()
         .all(|member| member.state == MemberState::Forgotten))
 }
 
-fn next_steps(store: &Store) -> Result<Vec<&'static str>, StoreError> {
+/// Returns two notes for the operator: how to start the restored node, and when it will serve.
+fn next_steps(store: &Store) -> Result<[&'static str; 2], StoreError> {
     let identity = store.identity();
     let start = if identity.node_credentials.is_none() || identity.is_admitted() {
         "start the node on that folder, with its usual settings"
@@ -336,9 +357,9 @@ fn next_steps(store: &Store) -> Result<Vec<&'static str>, StoreError> {
                  accepts keys that were revoked since, and its writes replace theirs. With \
                  --peers it waits for a member; if all are lost, run `gossip-cdn data recover \
                  --yes`";
-    Ok(if is_alone(store)? {
-        vec![start, alone]
+    if is_alone(store)? {
+        Ok([start, alone])
     } else {
-        vec![start, recover]
-    })
+        Ok([start, recover])
+    }
 }

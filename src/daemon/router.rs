@@ -25,7 +25,8 @@ use gossip_cdn_sites::{ForOrigin, Sites};
 use crate::acme::sharing;
 use crate::https::Https;
 
-/// Middleware. Sites come before the APIs, because no request to their names may reach one.
+/// The middleware that passes each request to its handler. Sites come before the APIs, because no
+/// request to a site's name may reach an API.
 pub(super) async fn route(
     guards: Data<Guards>,
     worker: Data<cache::Worker>,
@@ -34,9 +35,8 @@ pub(super) async fn route(
     request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> actix_web::Result<ServiceResponse> {
-    if gossip::caller_of(request.request()).is_some()
-        && request.app_data::<Uplink>().is_some_and(Uplink::is_cut)
-    {
+    let is_from_node = gossip::caller_of(request.request()).is_some();
+    if is_from_node && request.app_data::<Uplink>().is_some_and(Uplink::is_cut) {
         // The caller counts this status as no answer, like that of a proxy whose node is down.
         return Ok(request.error_response(Problem::new(
             StatusCode::BAD_GATEWAY,
@@ -45,19 +45,24 @@ pub(super) async fn route(
         )));
     }
     if let Some(call) = gossip::owner_call_of(request.request()) {
-        return Box::pin(serve_own_node(call, worker, &sites, &https, request)).await;
+        return Box::pin(serve_owner_call(call, worker, &sites, &https, request)).await;
     }
-    if request.conn_data::<Relayed>().is_some() && !is_between_nodes(request.request()) {
+    if request.conn_data::<Relayed>().is_some() && !may_be_relayed(request.request()) {
         return Ok(request.error_response(Problem::new(
             StatusCode::FORBIDDEN,
             "relayed",
             "A relay carries only requests between members.",
         )));
     }
-    // Other nodes name this one by its address, whatever that is.
-    let site =
-        site_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none());
-    // A name such as `blog.localhost` may also be that of a bucket in the S3 API.
+
+    // Other nodes use this node's address as the host name, even if a site has the same name.
+    let site = if is_from_node {
+        None
+    } else {
+        site_of(request.request())
+    };
+    // In the S3 API, `/readyz` is an ordinary path. A site takes precedence, because a name such as
+    // `blog.localhost` may be that of both a site and a bucket.
     if is_readiness_check(request.request()) && (site.is_some() || !s3::is_s3(request.request())) {
         http::note_kind(request.request());
         return http::admit(request, next).await;
@@ -65,19 +70,18 @@ pub(super) async fn route(
     if let Some(name) = site {
         return Box::pin(serve_visitor(request, &name, &sites, &worker, &https)).await;
     }
-    if let Some(asked) = s3::MinioRequest::of(request.request()) {
-        let answer = Box::pin(asked.answer(request.request())).await;
-        return Ok(request.into_response(answer));
+    if let Some(minio_request) = s3::MinioRequest::of(request.request()) {
+        let response = Box::pin(minio_request.answer(request.request())).await;
+        return Ok(request.into_response(response));
     }
-    // No browser has the TLS key of a node.
-    if gossip::caller_of(request.request()).is_none() {
+
+    // The checks of the host name protect browsers, and no browser has the TLS key of a node.
+    if !is_from_node {
         if let Err(problem) = guard::check_host(request.head()) {
             return Ok(request.error_response(problem));
         }
-        if let Some(name) = guards
-            .hosts
-            .unreserved_name(request.head())
-            .filter(|_| request.path() != "/healthz")
+        if let Some(name) = guards.hosts.unreserved_name(request.head())
+            && request.path() != "/healthz"
         {
             return Box::pin(serve_undeclared_name(&name, &guards, request, next)).await;
         }
@@ -85,6 +89,7 @@ pub(super) async fn route(
     serve_api(&guards, request, next).await
 }
 
+/// Serves a request to one of the two APIs, and applies the CORS rules of its bucket, if any.
 async fn serve_api(
     guards: &Guards,
     request: ServiceRequest,
@@ -99,26 +104,30 @@ async fn serve_api(
             "This host name needs its own connection.",
         )));
     }
+
     let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else {
         return dispatch(guards, request, next).await;
     };
-    let mut answer = match *request.method() {
-        Method::OPTIONS => ServiceResponse::new(request.into_parts().0, cors.preflight()),
-        // The native API takes no writes from other origins, so this is an unsigned request of an
+    let mut response = if request.method() == Method::OPTIONS {
+        ServiceResponse::new(request.into_parts().0, cors.preflight())
+    } else if !request.method().is_safe() && guards.origins.check(request.head()).is_err() {
+        // The native API accepts no writes from other origins, so this is an unsigned request of an
         // S3 client.
-        _ if !request.method().is_safe() && guards.origins.check(request.head()).is_err() => {
-            s3::serve(request).await?
-        }
-        _ => Box::pin(dispatch(guards, request, next)).await?,
+        s3::serve(request).await?
+    } else {
+        Box::pin(dispatch(guards, request, next)).await?
     };
-    cors.apply(answer.headers_mut());
-    Ok(answer)
+    cors.apply(response.headers_mut());
+    Ok(response)
 }
 
-/// Answers under a host name that is not declared for the API, so that a site could get it. A node
-/// with sites refuses, because a site's script could later read what the console has stored there.
-/// Any other node notes the name if the client has a key, so that the first site does not cut that
-/// client off.
+/// Handles an API request under a host name that is not declared for the API, and that a site could
+/// therefore take later.
+///
+/// A node that hosts sites refuses the request, because a site's script could then read what the
+/// console has stored in the browser under that name. Any other node serves the request. If the
+/// client has a key, the node records the name, so that the first site does not cut that client
+/// off.
 async fn serve_undeclared_name(
     name: &str,
     guards: &Guards,
@@ -138,18 +147,19 @@ async fn serve_undeclared_name(
             request.error_response(guard::misdirected(why))
         });
     }
-    let answer = serve_api(guards, request, next).await?;
-    // A presigned URL counts. A shared link does not, because its holder could send it under any
-    // name.
-    let has_own_key = is_s3 || matches!(client_of(answer.request()), Client::Key(_));
-    if has_own_key && let Some(key) = key_of(answer.request()) {
+
+    let response = serve_api(guards, request, next).await?;
+    // A presigned URL counts as a key. A shared link does not, because its holder could send it
+    // under any name.
+    let has_own_key = is_s3 || matches!(client_of(response.request()), Client::Key(_));
+    if has_own_key && let Some(key) = key_of(response.request()) {
         Box::pin(service.note_used_host(name, &key)).await;
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Answers what only the nodes of one owner ask each other.
-async fn serve_own_node(
+/// Serves a call that only the nodes of one owner may make to each other.
+async fn serve_owner_call(
     call: OwnerCall,
     worker: Data<cache::Worker>,
     sites: &Sites,
@@ -160,7 +170,8 @@ async fn serve_own_node(
     let service = request.extract::<Data<Service>>().await?;
     let body = request.extract::<Payload>().await?;
     let (request, _) = request.into_parts();
-    let answer = match peers.admit(call, &request) {
+
+    let result = match peers.admit(call, &request) {
         Ok(caller) => match call {
             OwnerCall::Cache => {
                 cache::answer_as_home(worker, &request, caller, &|site, name| {
@@ -177,13 +188,11 @@ async fn serve_own_node(
         },
         Err(refusal) => Err(refusal),
     };
-    Ok(ServiceResponse::new(
-        request,
-        answer.unwrap_or_else(HttpResponse::from_error),
-    ))
+    let response = result.unwrap_or_else(HttpResponse::from_error);
+    Ok(ServiceResponse::new(request, response))
 }
 
-/// What the host name of a request leads to, if a site has it.
+/// Returns the site that has the host name of a request, if there is one.
 fn site_of(request: &HttpRequest) -> Option<SiteName> {
     request
         .app_data::<Data<Service>>()?
@@ -191,6 +200,7 @@ fn site_of(request: &HttpRequest) -> Option<SiteName> {
         .find(|| guard::host_name(request.head()))
 }
 
+/// Serves a request under a site's host name, with the redirect to HTTPS, CORS and HSTS.
 async fn serve_visitor(
     mut request: ServiceRequest,
     name: &SiteName,
@@ -203,25 +213,29 @@ async fn serve_visitor(
     note(&request, |details| {
         details.counted_for = Some(Subject::Site(name.record.name.clone()))
     });
+
     let redirect = https.redirect(&request);
     let is_preflight = request.method() == Method::OPTIONS && redirect.is_none();
-    let mut answer = match redirect {
+    let mut response = match redirect {
         Some(redirect) => redirect,
         None => http::serve_visitor(&request, body, name, sites, worker).await,
     };
+
     // An origin has its own rules for CORS, and only the site knows which paths lead to one.
     let is_for_origin = request.extensions().contains::<ForOrigin>();
     if !is_for_origin && let Some(cors) = s3::Cors::of(&request) {
         if is_preflight {
-            answer = cors.preflight();
+            response = cors.preflight();
         }
-        cors.apply(answer.headers_mut());
+        cors.apply(response.headers_mut());
     }
-    https.add_hsts(&request, &mut answer);
+    https.add_hsts(&request, &mut response);
+
     // `into_response` would drop the response's error, from which the error page is made.
-    Ok(ServiceResponse::new(request, answer))
+    Ok(ServiceResponse::new(request, response))
 }
 
+/// Passes a request to the S3 API, or checks its host and origin and passes it to the native API.
 async fn dispatch(
     guards: &Guards,
     request: ServiceRequest,
@@ -231,44 +245,51 @@ async fn dispatch(
         return s3::serve(request).await;
     }
     http::note_kind(request.request());
-    // DNS rebinding gains nothing at a locked node, because the attacker's page has no key.
+
     let is_locked = request
         .app_data::<Data<Service>>()
         .is_some_and(|service| service.settings.is_locked);
-    if let Err(problem) = if is_locked {
+    let checked = if is_locked {
+        // Any host name is safe here: with DNS rebinding, the attacker's page still has no key.
         guards.origins.check(request.head())
     } else {
         guards.check(request.head())
-    } {
+    };
+    if let Err(problem) = checked {
         return Ok(request.error_response(problem));
     }
     http::admit(request, next).await
 }
 
-/// Whether a request is one that members send to each other. A relay must not open the clients'
-/// APIs of a hidden node.
-fn is_between_nodes(request: &HttpRequest) -> bool {
-    let (Some(service), Some(caller)) = (
-        request.app_data::<Data<Service>>(),
-        gossip::caller_of(request),
-    ) else {
+/// Returns whether a request may arrive through a relay. Only the requests that members send to
+/// each other may, because a relay must not expose the APIs of a hidden node to clients.
+fn may_be_relayed(request: &HttpRequest) -> bool {
+    let Some(service) = request.app_data::<Data<Service>>() else {
         return false;
     };
-    let trusts = || service.trusts(caller).ok().flatten();
+    let Some(caller) = gossip::caller_of(request) else {
+        return false;
+    };
+    if site_of(request).is_some() {
+        return false;
+    }
+    if s3::is_s3(request) {
+        return s3::may_be_forwarded(request) && matches!(service.trusts(caller), Ok(Some(true)));
+    }
+
     match (request.method(), request.path()) {
-        _ if site_of(request).is_some() => false,
-        _ if s3::is_s3(request) => s3::may_be_forwarded(request) && trusts() == Some(true),
         // These routes check the caller themselves, and let a newcomer show its admission.
         (&Method::POST, path) => path
             .strip_prefix("/gossip/")
             .is_some_and(|name| gossip::route_names().any(|route| route == name)),
-        (&Method::GET, "/-/status" | "/readyz") => trusts().is_some(),
+        // Every member may ask for these, whether or not it is trusted.
+        (&Method::GET, "/-/status" | "/readyz") => matches!(service.trusts(caller), Ok(Some(_))),
         _ => false,
     }
 }
 
-/// Load balancers check a node under the name that they serve, or under any other. The answer has
-/// no secret.
+/// Returns whether a request reads `/readyz`. That works under any host name, because load
+/// balancers may use any, and the response contains no secret.
 fn is_readiness_check(request: &HttpRequest) -> bool {
     request.path() == "/readyz" && matches!(*request.method(), Method::GET | Method::HEAD)
 }

@@ -13,35 +13,39 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a refusal. The operator may remove its cause while the node runs.
 const AFTER_REFUSAL: Duration = Duration::from_secs(30);
 
+/// Returns the gate that keeps the node unready until its setup file is applied.
 pub(crate) fn closed_gate() -> Gate {
     Gate::closed(|| {
-        Error::Busy(
-            1,
-            "This node has not applied its setup file yet. If that lasts, its log says why."
-                .to_owned(),
-        )
+        let retry_after_seconds = 1;
+        let reason =
+            "This node has not applied its setup file yet. If that lasts, its log says why.";
+        Error::Busy(retry_after_seconds, reason.to_owned())
     })
 }
 
-/// Runs the job, which ends when the setup is applied.
+/// Tries to apply the setup file until it succeeds, and then lets the node become ready.
 pub(crate) async fn run(service: Service, setup: Setup) {
-    let mut logged = String::new();
+    let mut last_reason = String::new();
     loop {
         let error = match Box::pin(apply_once(&service, &setup)).await {
             Ok(changes) => {
-                break tracing::info!(changes = changes.join("; "), "the setup file is applied");
+                tracing::info!(changes = changes.join("; "), "the setup file is applied");
+                service.settings.unapplied.open();
+                return;
             }
             Err(error) => error,
         };
-        let (_, _, why) = error.describe();
+
+        let (_kind, _code, reason) = error.describe();
         if is_refusal(&error) {
-            tracing::error!("cannot apply the setup file; correct it, and restart the node: {why}");
+            tracing::error!(
+                "cannot apply the setup file; correct it, and restart the node: {reason}"
+            );
             tokio::time::sleep(AFTER_REFUSAL).await;
-        } else if why != logged {
-            tracing::info!("waiting to apply the setup file: {why}");
-            logged = why;
+        } else if reason != last_reason {
+            tracing::info!("waiting to apply the setup file: {reason}");
+            last_reason = reason;
         }
         tokio::time::sleep(PAUSE).await;
     }
-    service.settings.unapplied.open();
 }

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use actix_web::web::Data;
 use gossip_cdn_platform::admin_key;
 use gossip_cdn_platform::tls::OwnKey;
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::PeerContext;
 use gossip_cdn_runtime::peers::own_key;
 use gossip_cdn_runtime::relays::{self, Relay};
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::serve::{ChooseTls, Tunnels, http2};
 use gossip_cdn_store::Store;
+use rustls::ServerConfig;
 use rustls::server::{CertificateType, ClientHello};
 use tokio::sync::{Mutex, mpsc};
 
@@ -19,63 +21,87 @@ use crate::acme::Certificates;
 /// The most relayed connections that wait for a worker of the server.
 const MAX_RELAYED_WAITING: usize = 64;
 
-/// Answers nodes with this node's key, and other clients with the certificate for them, if there is
-/// one. Only nodes and the command line offer to take a key in place of a certificate. HTTP/2 is
-/// offered only under the names of sites and origins, because the APIs keep some state for each
-/// connection.
+/// The certificates that a node shows to clients. At most one of the two sources is configured.
+#[derive(Clone)]
+pub(crate) struct ClientCertificates {
+    /// The certificate of `--tls-cert`.
+    pub(crate) provided: Option<Arc<Certificate>>,
+    /// The certificates that the node obtains by itself.
+    pub(crate) acme: Option<Arc<Certificates>>,
+}
+
+impl ClientCertificates {
+    /// Returns the TLS configuration for a client, or `None` if there is no certificate for it.
+    fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
+        match &self.provided {
+            Some(certificate) => Some(certificate.config()),
+            None => self.acme.as_ref()?.config(hello),
+        }
+    }
+
+    /// Returns when the first certificate expires, or `None` if the node is not meant to have any.
+    pub(crate) fn expiry(&self) -> Option<WallTime> {
+        match &self.provided {
+            Some(certificate) => Some(certificate.expiry()),
+            None => self.acme.as_ref()?.expiry(),
+        }
+    }
+}
+
+/// Returns the function that chooses the TLS configuration for each connection.
+///
+/// Other nodes and the command line get this node's raw public key. Only they offer to accept one.
+/// All other clients get a certificate, if there is one for them.
 pub(super) fn chooser(
     store: &Store,
     peers: Data<PeerContext>,
-    certificate: Option<Arc<Certificate>>,
-    renewed: Option<Arc<Certificates>>,
-    is_for_visitors: impl Fn(&str) -> bool + Send + Sync + 'static,
+    certificates: ClientCertificates,
+    is_site_name: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> ChooseTls {
-    let at_start = store.identity().secret;
-    let mut as_relay = own_key(store).server();
-    as_relay.alpn_protocols = vec![relays::PROTOCOL.to_vec()];
-    let [for_nodes, for_admin, as_relay] = [
-        own_key(store).server(),
-        OwnKey::new(move || at_start).server(),
-        as_relay,
-    ]
-    .map(Arc::new);
-    Arc::new(move |hello: &ClientHello<'_>, from| {
-        let is_node = hello
+    let for_nodes = Arc::new(own_key(store).server());
+    // The admin key names the key that the node had at its start, even if that changes later.
+    let key_at_start = store.identity().secret;
+    let for_admin = Arc::new(OwnKey::new(move || key_at_start).server());
+    let mut for_relaying = own_key(store).server();
+    for_relaying.alpn_protocols = vec![relays::PROTOCOL.to_vec()];
+    let for_relaying = Arc::new(for_relaying);
+
+    Arc::new(move |hello: &ClientHello<'_>, client_address| {
+        let accepts_raw_key = hello
             .server_cert_types()
             .is_some_and(|types| types.contains(&CertificateType::RawPublicKey));
-        let offers = |protocol: &[u8]| {
-            hello
-                .alpn()
-                .is_some_and(|mut names| names.any(|name| name == protocol))
-        };
-        let for_client = || {
-            let mut config = certificate
-                .as_deref()
-                .map(Certificate::config)
-                .or_else(|| renewed.as_ref()?.config(hello))?;
-            if offers(http2::PROTOCOL) && hello.server_name().is_some_and(&is_for_visitors) {
-                Arc::make_mut(&mut config)
-                    .alpn_protocols
-                    .insert(0, http2::PROTOCOL.to_vec());
+        if !accepts_raw_key && let Some(mut config) = certificates.config(hello) {
+            // Only sites get HTTP/2, because the APIs keep some state for each connection.
+            if offers(hello, http2::PROTOCOL) && hello.server_name().is_some_and(&is_site_name) {
+                let protocols = &mut Arc::make_mut(&mut config).alpn_protocols;
+                protocols.insert(0, http2::PROTOCOL.to_vec());
             }
-            Some(config)
+            return Some(config);
+        }
+
+        if !peers.shakes_hands(client_address) {
+            return None;
+        }
+        let config = if offers(hello, admin_key::PROTOCOL) {
+            &for_admin
+        } else if offers(hello, relays::PROTOCOL) {
+            &for_relaying
+        } else {
+            &for_nodes
         };
-        let special = [
-            (admin_key::PROTOCOL, &for_admin),
-            (relays::PROTOCOL, &as_relay),
-        ]
-        .into_iter()
-        .find(|(protocol, _)| offers(protocol));
-        let with_key = special.map_or(&for_nodes, |(_, config)| config);
-        (!is_node)
-            .then(for_client)
-            .flatten()
-            .or_else(|| peers.shakes_hands(from).then(|| Arc::clone(with_key)))
+        Some(Arc::clone(config))
     })
 }
 
-/// The server's part in relaying, and the sender that brings it the connections from this node's
-/// own relays.
+/// Returns whether a client offers the application protocol (ALPN) `protocol`.
+fn offers(hello: &ClientHello<'_>, protocol: &[u8]) -> bool {
+    hello
+        .alpn()
+        .is_some_and(|mut offered| offered.any(|name| name == protocol))
+}
+
+/// Returns the server's settings for relaying, and a sender through which the server gets the
+/// connections that arrive through this node's own relays.
 pub(super) fn tunnels(
     store: &Store,
     relay: Arc<Relay>,

@@ -1,5 +1,6 @@
 //! The HTTP client with which a node posts bucket events.
 
+use std::cell::LazyCell;
 use std::time::Duration;
 
 use awc::http::header;
@@ -10,45 +11,46 @@ use gossip_cdn_service::webhooks::{WebhookMessage, deliver_events};
 
 /// How long a receiver may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Shorter than common servers keep an idle connection, so that no request meets one that is being
-/// closed.
+/// How long an idle connection is kept. Common servers keep theirs longer, so no request is sent on
+/// a connection that the server is closing.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Most bytes of a response that are read.
 const MAX_RESPONSE: usize = 64 << 10;
+/// Most connections to receivers at once.
+const MAX_CONNECTIONS: usize = 1024;
 
 /// Runs the job that delivers events.
 pub(crate) async fn run(service: Service) {
     // Loading the trusted certificates takes time, and most nodes never need them.
-    let client = std::cell::LazyCell::new(|| {
-        Client::builder()
-            .connector(
-                Connector::new()
-                    .rustls_0_23(tls::trusted_here())
-                    .conn_keep_alive(KEEP_ALIVE)
-                    .limit(1024),
-            )
-            .timeout(TIMEOUT)
-            .disable_redirects()
-            .add_default_header((
-                header::USER_AGENT,
-                concat!("gossip-cdn/", env!("CARGO_PKG_VERSION")),
-            ))
-            .finish()
-    });
+    let client = LazyCell::new(new_client);
     deliver_events(service, async |message| post(&client, message).await).await;
 }
 
-async fn post(
-    client: &Client,
-    WebhookMessage { url, headers, body }: WebhookMessage,
-) -> Result<(), String> {
-    let request = headers
-        .into_iter()
-        .fold(client.post(url), awc::ClientRequest::insert_header);
+fn new_client() -> Client {
+    let connector = Connector::new()
+        .rustls_0_23(tls::trusted_here())
+        .conn_keep_alive(KEEP_ALIVE)
+        .limit(MAX_CONNECTIONS);
+    let user_agent = concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"));
+    Client::builder()
+        .connector(connector)
+        .timeout(TIMEOUT)
+        .disable_redirects()
+        .add_default_header((header::USER_AGENT, user_agent))
+        .finish()
+}
+
+/// Posts one message to its webhook. Fails with a short reason unless the status is 2xx.
+async fn post(client: &Client, message: WebhookMessage) -> Result<(), String> {
+    let mut request = client.post(message.url);
+    for header in message.headers {
+        request = request.insert_header(header);
+    }
     let mut response = request
-        .send_body(body)
+        .send_body(message.body)
         .await
         .map_err(|error| format!("{:.200}", error.to_string()))?;
+
     // The status decides. The body is read only so that the connection can be used again.
     drop(tokio::time::timeout(KEEP_ALIVE, response.body().limit(MAX_RESPONSE)).await);
     if response.status().is_success() {

@@ -20,22 +20,28 @@ const MAX_ANSWER: usize = 1 << 20;
 
 type AcmeRequest = http1::Request<BodyWrapper<Bytes>>;
 
-struct AcmeClient(mpsc::Sender<(AcmeRequest, oneshot::Sender<Result<BytesResponse, Error>>)>);
+/// A request, and the channel for its response.
+type Call = (AcmeRequest, oneshot::Sender<Result<BytesResponse, Error>>);
+
+/// The client that instant-acme uses. It passes each request to [`with_client`].
+struct AcmeClient {
+    calls: mpsc::Sender<Call>,
+}
 
 impl HttpClient for AcmeClient {
     fn request(&self, request: AcmeRequest) -> BoxFuture<'static, Result<BytesResponse, Error>> {
-        let calls = self.0.clone();
-        let (answer, answered) = oneshot::channel();
+        let calls = self.calls.clone();
+        let (reply, response) = oneshot::channel();
         Box::pin(async move {
-            // If nothing takes calls any more, the answer is dropped too, and that is reported.
-            calls.send((request, answer)).await.ok();
-            answered.await.map_err(|gone| Error::Other(gone.into()))?
+            // If this fails, `reply` is dropped, and the next line reports the error.
+            calls.send((request, reply)).await.ok();
+            response.await.map_err(|error| Error::Other(error.into()))?
         })
     }
 }
 
-/// Runs `work` with a client that trusts the authorities of this machine. `work` must drop the
-/// client when it ends.
+/// Runs `work` with a client that trusts the certificate authorities of this machine. `work` must
+/// drop the client when it ends.
 pub(super) async fn with_client<F: Future>(
     work: impl FnOnce(Box<dyn HttpClient>) -> F,
 ) -> F::Output {
@@ -47,43 +53,47 @@ pub(super) async fn with_client<F: Future>(
         .timeout(TIMEOUT)
         .disable_redirects()
         .finish();
-    let (sender, mut calls) = mpsc::channel(1);
-    let working = work(Box::new(AcmeClient(sender)));
-    let calling = async {
-        while let Some((request, answer)) = calls.recv().await {
+
+    let (calls, mut receiver) = mpsc::channel(1);
+    let working = work(Box::new(AcmeClient { calls }));
+    let sending = async {
+        while let Some((request, reply)) = receiver.recv().await {
             // The caller may have given up.
-            answer.send(call(&client, request).await).ok();
+            reply.send(send(&client, request).await).ok();
         }
     };
-    tokio::join!(working, calling).0
+    let (output, ()) = tokio::join!(working, sending);
+    output
 }
 
-async fn call(client: &awc::Client, request: AcmeRequest) -> Result<BytesResponse, Error> {
+/// Sends a request of instant-acme with awc, and converts the response back.
+async fn send(client: &awc::Client, request: AcmeRequest) -> Result<BytesResponse, Error> {
     let (head, body) = request.into_parts();
     let failed = |why: &dyn std::fmt::Display| Error::Other(format!("{}: {why}", head.uri).into());
     let Ok(body) = body.collect().await;
+
     let method = head.method.as_str().parse().map_err(|why| failed(&why))?;
-    // awc does not repeat a request that meets a closing connection, so each request has its own.
-    let request = client.request(method, head.uri.to_string()).force_close();
-    let request = head.headers.iter().fold(request, |request, (name, value)| {
-        request.append_header((name.as_str(), value.as_bytes()))
-    });
-    let mut answer = request
+    // awc does not retry a request whose connection the server is closing, so each request gets a
+    // new connection.
+    let mut request = client.request(method, head.uri.to_string()).force_close();
+    for (name, value) in &head.headers {
+        request = request.append_header((name.as_str(), value.as_bytes()));
+    }
+
+    let mut response = request
         .send_body(body.to_bytes())
         .await
         .map_err(|why| failed(&why))?
         .timeout(TIMEOUT);
-    let body = answer
+    let response_body = response
         .body()
         .limit(MAX_ANSWER)
         .await
         .map_err(|why| failed(&why))?;
-    let response = http1::Response::builder().status(answer.status().as_u16());
-    let response = answer
-        .headers()
-        .iter()
-        .fold(response, |response, (name, value)| {
-            response.header(name.as_str(), value.as_bytes())
-        });
-    Ok(response.body(Full::new(body))?.into())
+
+    let mut converted = http1::Response::builder().status(response.status().as_u16());
+    for (name, value) in response.headers() {
+        converted = converted.header(name.as_str(), value.as_bytes());
+    }
+    Ok(converted.body(Full::new(response_body))?.into())
 }

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use super::issued::{self, Issued};
 use super::{AcmeSettings, CHALLENGE};
 
-/// The names for which a node gets certificates by itself.
+/// The certificates that a node obtains by itself, by their host names.
 pub(crate) struct Certificates {
     pub(super) settings: AcmeSettings,
-    /// Each authority has its own, so that the certificate of one for tests is not taken for a real
-    /// one.
+    /// The folder of the files. Each authority has its own, so that a certificate from a test
+    /// authority is not mistaken for a real one.
     pub(super) folder: PathBuf,
     slots: RwLock<BTreeMap<String, Slot>>,
 }
@@ -28,8 +28,9 @@ pub(crate) struct Certificates {
 #[derive(Default)]
 pub(super) struct Slot {
     pub(super) issued: Option<Arc<Issued>>,
-    /// How to answer the authority's check.
+    /// The TLS configuration that answers the pending TLS-ALPN-01 challenge.
     pub(super) proof: Option<Arc<ServerConfig>>,
+    /// Whether this node is ordering a certificate at the moment.
     pub(super) is_ordering: bool,
     /// After a failed order, the earliest time for the next one.
     pub(super) paused_until: Option<Instant>,
@@ -41,10 +42,10 @@ pub(super) struct Slot {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Question {
     pub(super) name: String,
-    /// The URL of the authority. A certificate of one for tests must not spread among nodes that
+    /// The URL of the authority. A certificate from a test authority must not spread to nodes that
     /// use a real one.
     pub(super) directory: String,
-    /// The digest with which to answer the authority's check.
+    /// The digest with which to answer a TLS-ALPN-01 challenge, if the asking node has one pending.
     pub(super) challenge: Option<Vec<u8>>,
 }
 
@@ -52,9 +53,9 @@ pub(super) struct Question {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Answer {
     pub(super) is_ordering: bool,
-    /// Whether it pauses after a failed order.
+    /// Whether the node is pausing after a failed order.
     pub(super) is_paused: bool,
-    /// Its key and its chain.
+    /// The key and the chain of the node's certificate.
     pub(super) pem: Option<String>,
 }
 
@@ -62,12 +63,13 @@ pub(super) fn is_wildcard(name: &str) -> bool {
     name.starts_with('*')
 }
 
-/// The wildcard whose certificate would be valid for a name.
+/// Returns the wildcard that covers `name`: `*.example.org` for `a.example.org`.
 fn wildcard_of(name: &str) -> String {
     format!("*{}", name.trim_start_matches(|letter| letter != '.'))
 }
 
 impl Slot {
+    /// Returns whether the name has a certificate, and its renewal has not failed.
     fn is_dependable(&self) -> bool {
         self.issued.is_some() && !self.is_overdue
     }
@@ -78,106 +80,113 @@ impl Slot {
     }
 }
 
+/// Returns the slot that serves clients who ask for `name`: the name's own, or that of its wildcard
+/// if only the wildcard has a certificate.
+fn slot_for_client<'a>(slots: &'a BTreeMap<String, Slot>, name: &str) -> Option<&'a Slot> {
+    let exact = slots.get(name);
+    if exact.is_some_and(|slot| slot.issued.is_some()) {
+        return exact;
+    }
+    match slots.get(&wildcard_of(name)) {
+        Some(wildcard) if wildcard.issued.is_some() => Some(wildcard),
+        _ => exact,
+    }
+}
+
 impl Certificates {
-    /// It has no names yet.
+    /// Returns a set without names, whose files are below the data folder `data`.
     pub(crate) fn new(settings: AcmeSettings, data: &Path) -> Arc<Self> {
-        let folder = data.join("acme").join(format!(
-            "{:.16}",
-            blake3::hash(settings.directory.as_bytes())
-                .to_hex()
-                .as_str()
-        ));
+        let authority_hash = blake3::hash(settings.directory.as_bytes()).to_hex();
+        let folder_name = format!("{:.16}", authority_hash.as_str());
         Arc::new(Self {
             settings,
-            folder,
+            folder: data.join("acme").join(folder_name),
             slots: RwLock::default(),
         })
     }
 
-    /// Sets the names besides those in the settings. A new one begins with the certificate in its
-    /// file, if there is one. A name gets none of its own while its wildcard has one that is being
-    /// kept valid.
-    pub(crate) fn set_names(&self, more: Vec<String>) {
-        let is_covered = |name: &str| {
-            !is_wildcard(name)
-                && self
-                    .slots
-                    .read()
-                    .get(&wildcard_of(name))
-                    .is_some_and(Slot::is_dependable)
-        };
-        let names: BTreeSet<String> = more
+    /// Sets the names that need a certificate, in addition to the node's own names. A new name
+    /// starts with the certificate in its file, if there is one.
+    pub(crate) fn set_names(&self, site_names: Vec<String>) {
+        let names: BTreeSet<String> = site_names
             .into_iter()
-            .filter(|name| !is_covered(name))
+            .filter(|name| !self.is_covered_by_wildcard(name))
             .chain(self.settings.names.clone())
             .collect();
-        let known = self.names();
-        let added: Vec<_> = names
-            .difference(&known)
-            .map(|name| {
-                (
-                    name.clone(),
-                    Slot {
-                        issued: self.load(name),
-                        ..Slot::default()
-                    },
-                )
-            })
-            .collect();
+
+        // Read the files before taking the lock, which every TLS handshake needs.
+        let mut added = Vec::new();
+        for name in names.difference(&self.names()) {
+            let slot = Slot {
+                issued: self.load(name),
+                ..Slot::default()
+            };
+            added.push((name.clone(), slot));
+        }
+
         let mut slots = self.slots.write();
         slots.retain(|name, _| names.contains(name));
         slots.extend(added);
+    }
+
+    /// Returns whether `name` needs no certificate of its own, because its wildcard has one that is
+    /// being kept valid.
+    fn is_covered_by_wildcard(&self, name: &str) -> bool {
+        if is_wildcard(name) {
+            return false;
+        }
+        let slots = self.slots.read();
+        slots
+            .get(&wildcard_of(name))
+            .is_some_and(Slot::is_dependable)
     }
 
     pub(super) fn names(&self) -> BTreeSet<String> {
         self.slots.read().keys().cloned().collect()
     }
 
-    /// How to answer a client; `None` while there is no certificate for it. One that names no known
-    /// host gets that of the node's first name.
+    /// Returns the TLS configuration for a client, or `None` while there is no certificate for it.
+    /// The authority gets the answer to its TLS-ALPN-01 challenge. A client that names no known
+    /// host gets the certificate of the node's first name.
     pub(crate) fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         let is_authority = hello
             .alpn()
             .is_some_and(|mut offered| offered.any(|protocol| protocol == CHALLENGE));
+
         let slots = self.slots.read();
-        let of_name = |name| match slots.get(name) {
-            Some(own) if is_authority || own.issued.is_some() => Some(own),
-            own => slots
-                .get(&wildcard_of(name))
-                .filter(|slot| slot.issued.is_some())
-                .or(own),
+        let named_slot = match hello.server_name() {
+            Some(name) if is_authority && slots.contains_key(name) => slots.get(name),
+            Some(name) => slot_for_client(&slots, name),
+            None => None,
         };
-        let slot = hello
-            .server_name()
-            .and_then(of_name)
-            .or_else(|| slots.get(self.settings.names.first()?))?;
+        let slot = match named_slot {
+            Some(slot) => slot,
+            None => slots.get(self.settings.names.first()?)?,
+        };
+
         if is_authority {
-            slot.proof.clone()
-        } else {
-            slot.issued
-                .as_ref()
-                .map(|issued| Arc::clone(&issued.config))
+            return slot.proof.clone();
         }
+        let issued = slot.issued.as_ref()?;
+        Some(Arc::clone(&issued.config))
     }
 
-    /// When the first of the certificates expires. While one is missing, this is the start of 1970,
-    /// as if it had expired.
+    /// Returns when the first of the certificates expires. A missing certificate counts as having
+    /// expired at the start of 1970.
     pub(crate) fn expiry(&self) -> Option<WallTime> {
-        // Previews work without the certificate of their wildcard.
         let slots = self.slots.read();
-        let needed = slots
+        slots
             .iter()
-            .filter(|(name, slot)| slot.is_dependable() || !is_wildcard(name));
-        needed
-            .map(|(_, slot)| {
-                slot.issued
-                    .as_ref()
-                    .map_or(WallTime(0), |issued| issued.until)
+            // Previews work without the certificate of their wildcard.
+            .filter(|(name, slot)| slot.is_dependable() || !is_wildcard(name))
+            .map(|(_, slot)| match &slot.issued {
+                Some(issued) => issued.until,
+                None => WallTime(0),
             })
             .min()
     }
 
-    /// Whether a name has a certificate that is valid at that time.
+    /// Returns whether `name` or its wildcard has a certificate that is valid at `now`.
     pub(crate) fn is_valid(&self, name: &str, now: WallTime) -> bool {
         self.has_valid(name, now) || self.has_valid(&wildcard_of(name), now)
     }
@@ -186,8 +195,8 @@ impl Certificates {
         self.issued(name).is_some_and(|issued| issued.until > now)
     }
 
-    /// Whether this node must not order a certificate for a name yet, because its last order has
-    /// failed.
+    /// Returns whether this node must not order a certificate for `name` yet, because its last
+    /// order has failed.
     pub(super) fn is_paused(&self, name: &str) -> bool {
         self.slots.read().get(name).is_some_and(Slot::is_paused)
     }
@@ -196,27 +205,26 @@ impl Certificates {
         self.slots.read().get(name)?.issued.clone()
     }
 
+    /// Applies `change` to the slot of `name`. Returns `None` if the name is unknown.
     pub(super) fn change<T>(&self, name: &str, change: impl FnOnce(&mut Slot) -> T) -> Option<T> {
         self.slots.write().get_mut(name).map(change)
     }
 
-    /// `None` unless this node gets a certificate for that name from that authority.
-    pub(super) fn answer(
-        &self,
-        Question {
-            name,
-            directory,
-            challenge,
-        }: &Question,
-    ) -> Option<Answer> {
-        if *directory != self.settings.directory {
+    /// Answers another node's question, and prepares for the challenge in it, if there is one.
+    /// Returns `None` if this node does not serve that name, or uses another authority.
+    pub(super) fn answer(&self, question: &Question) -> Option<Answer> {
+        if question.directory != self.settings.directory {
             return None;
         }
-        let proof = challenge
-            .as_ref()
-            .and_then(|digest| issued::proof(name, digest).ok());
-        self.change(name, |slot| {
-            slot.proof = proof.or(slot.proof.take());
+        let proof = match &question.challenge {
+            Some(digest) => issued::proof(&question.name, digest).ok(),
+            None => None,
+        };
+
+        self.change(&question.name, |slot| {
+            if proof.is_some() {
+                slot.proof = proof;
+            }
             Answer {
                 is_ordering: slot.is_ordering,
                 is_paused: slot.is_paused(),
@@ -225,20 +233,25 @@ impl Certificates {
         })
     }
 
-    /// The file of a name's certificate and key.
+    /// Returns the path of the file with the certificate and the key of `name`.
     pub(super) fn file(&self, name: &str) -> PathBuf {
         self.folder.join(format!("{}.pem", name.replace('*', "_")))
     }
 
+    /// Reads the certificate of `name` from its file. Returns `None` if the file is missing or
+    /// unusable.
     fn load(&self, name: &str) -> Option<Arc<Issued>> {
-        let read = fs::read_to_string(self.file(name)).and_then(Issued::read);
-        if let Some(error) = read
-            .as_ref()
-            .err()
-            .filter(|error| error.kind() != io::ErrorKind::NotFound)
-        {
-            tracing::warn!(file = %self.file(name).display(), "replacing an unusable certificate: {error}");
+        let file = self.file(name);
+        match fs::read_to_string(&file).and_then(Issued::parse) {
+            Ok(issued) => Some(Arc::new(issued)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                tracing::warn!(
+                    file = %file.display(),
+                    "replacing an unusable certificate: {error}"
+                );
+                None
+            }
         }
-        read.ok().map(Arc::new)
     }
 }

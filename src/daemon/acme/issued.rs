@@ -21,83 +21,84 @@ pub(super) struct Issued {
     pub(super) config: Arc<ServerConfig>,
     /// When to renew it.
     pub(super) due: WallTime,
-    /// When it ends.
+    /// When it expires.
     pub(super) until: WallTime,
-    /// When its key was made.
+    /// The generation in which its key was made.
     pub(super) generation: Generation,
 }
 
-/// Changes whenever a node that knew the keys of the certificates has lost the owner's trust.
+/// A period in which the keys of certificates stay secret. A new generation begins whenever a node
+/// that knew the keys has lost the owner's trust.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Generation {
     /// The fingerprint of the owner's key.
     pub(super) owner_key: u32,
+    /// How many nodes have been expelled under that key.
     pub(super) expulsions: usize,
 }
 
 impl Generation {
-    /// The line that records it before the PEM blocks, where other programs ignore it (RFC 7468
-    /// section 2).
+    /// Returns the line that records the generation before the PEM blocks, where other programs
+    /// ignore it (RFC 7468 section 2).
     pub(super) fn label(self) -> String {
         format!("Generation: {} {}\n", self.owner_key, self.expulsions)
     }
 
-    fn of(pem: &str) -> Option<Self> {
-        let (owner_key, expulsions) = pem
-            .lines()
-            .next()?
-            .strip_prefix("Generation: ")?
-            .split_once(' ')?;
+    /// Parses the line of [`Self::label`] at the start of `pem`.
+    fn parse_label(pem: &str) -> Option<Self> {
+        let label = pem.lines().next()?;
+        let (owner_key, expulsions) = label.strip_prefix("Generation: ")?.split_once(' ')?;
         Some(Self {
             owner_key: owner_key.parse().ok()?,
             expulsions: expulsions.parse().ok()?,
         })
     }
 
-    /// Whether a key of this generation must be replaced in the `present` one.
+    /// Returns whether a key of this generation must be replaced in the `present` one.
     pub(super) fn is_exposed_in(self, present: Self) -> bool {
         self.owner_key != present.owner_key || self.expulsions < present.expulsions
     }
 }
 
 impl Issued {
-    /// Reads a key and a chain of certificates.
-    pub(super) fn read(pem: String) -> io::Result<Self> {
+    /// Parses a key and a chain of certificates. The certificate is due for renewal when a third of
+    /// its lifetime is left.
+    pub(super) fn parse(pem: String) -> io::Result<Self> {
         let chain = CertificateDer::pem_slice_iter(pem.as_bytes())
             .collect::<Result<_, _>>()
             .map_err(io::Error::other)?;
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(io::Error::other)?;
         let certified =
             CertifiedKey::from_der(chain, key, &provider()).map_err(io::Error::other)?;
+
         let (from, until) = validity(&certified)?;
+        let lifetime = until.0.saturating_sub(from.0);
         Ok(Self {
-            generation: Generation::of(&pem).unwrap_or_default(),
+            generation: Generation::parse_label(&pem).unwrap_or_default(),
             pem,
             config: showing(certified, HTTP),
-            due: WallTime(until.0 - until.0.saturating_sub(from.0) / 3),
+            due: WallTime(until.0 - lifetime / 3),
             until,
         })
     }
 }
 
-/// How to answer an authority that checks the name. `digest` is the SHA-256 of the key
-/// authorization.
+/// Returns the TLS configuration that answers a TLS-ALPN-01 challenge for `name`. It has a
+/// self-signed certificate that contains `digest`, the SHA-256 of the key authorization.
 pub(super) fn proof(name: &str, digest: &[u8]) -> io::Result<Arc<ServerConfig>> {
-    let key = KeyPair::generate().map_err(io::Error::other)?;
-    let mut wanted = CertificateParams::new([name.to_owned()]).map_err(io::Error::other)?;
-    wanted
-        .custom_extensions
-        .push(CustomExtension::new_acme_identifier(digest));
-    let certificate = wanted.self_signed(&key).map_err(io::Error::other)?;
-    // `CertifiedKey::from_der` would read the certificate, and refuse its critical extension.
-    let key = provider()
+    let key_pair = KeyPair::generate().map_err(io::Error::other)?;
+    let mut params = CertificateParams::new([name.to_owned()]).map_err(io::Error::other)?;
+    let extension = CustomExtension::new_acme_identifier(digest);
+    params.custom_extensions.push(extension);
+    let certificate = params.self_signed(&key_pair).map_err(io::Error::other)?;
+
+    // `CertifiedKey::from_der` would parse the certificate, and refuse its critical extension.
+    let signing_key = provider()
         .key_provider
-        .load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+        .load_private_key(PrivateKeyDer::Pkcs8(key_pair.serialize_der().into()))
         .map_err(io::Error::other)?;
-    Ok(showing(
-        CertifiedKey::new(vec![certificate.into()], key),
-        super::CHALLENGE,
-    ))
+    let certified = CertifiedKey::new(vec![certificate.into()], signing_key);
+    Ok(showing(certified, super::CHALLENGE))
 }
 
 #[cfg(test)]
@@ -116,7 +117,7 @@ mod tests {
             rcgen::date_time_ymd(2050, 3, 1),
         );
         let certificate = wanted.self_signed(&key).unwrap().pem();
-        let issued = Issued::read(key.serialize_pem() + &certificate).unwrap();
+        let issued = Issued::parse(key.serialize_pem() + &certificate).unwrap();
         assert!(
             rfc3339(issued.due).starts_with("2050-01-30T00:00")
                 && rfc3339(issued.until).starts_with("2050-03-01T00:00")
@@ -126,7 +127,7 @@ mod tests {
             key.serialize_pem(),
             certificate,
         ] {
-            assert!(Issued::read(bad).is_err());
+            assert!(Issued::parse(bad).is_err());
         }
     }
 }

@@ -25,61 +25,67 @@ use super::certificates::{Answer, Certificates, Question};
 const MAX_MESSAGE: usize = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Asks all other live nodes of the owner. Each answer comes with whether its node ranks before
-/// this one for the name.
-pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<(Answer, bool)> {
-    let me = service.id();
-    let ask = async |target: Target| {
-        let mut response = service
-            .peers
-            .request(Method::POST, me, &target, OwnerCall::Certificates)
-            .send_json(question)
-            .await
-            .ok()?;
-        // A node that still has the old network secret answers the authority's check, but is not
-        // believed.
-        service
-            .shares_secrets(target.id?)
-            .await
-            .ok()?
-            .then_some(())?;
-        Some((
-            response.json::<Answer>().limit(MAX_MESSAGE).await.ok()?,
-            rank(&question.name, target.id?) > rank(&question.name, me),
-        ))
-    };
-    let others = if service.settings.is_locked {
-        service.own_nodes(None).await.unwrap_or_default()
-    } else {
-        Vec::new()
-    };
-    join_all(
-        others
-            .into_iter()
-            .map(|target| timeout(TIMEOUT, ask(target))),
-    )
-    .await
-    .into_iter()
-    .flatten()
-    .flatten()
-    .collect()
+/// The answer of another node about a name.
+pub(super) struct PeerAnswer {
+    pub(super) answer: Answer,
+    /// Whether that node ranks before this one as the home of the name.
+    pub(super) ranks_higher: bool,
 }
 
-/// Answers an [`OwnerCall::Certificates`] of a node that has been admitted.
+/// Sends a question to all other live nodes of the owner, and returns the answers that arrive in
+/// time. A node of an open network asks nobody.
+pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<PeerAnswer> {
+    if !service.settings.is_locked {
+        return Vec::new();
+    }
+    let others = service.own_nodes(None).await.unwrap_or_default();
+    let calls = others
+        .iter()
+        .map(|target| timeout(TIMEOUT, ask(service, target, question)));
+
+    let mut answers = Vec::new();
+    for result in join_all(calls).await {
+        if let Ok(Some(answer)) = result {
+            answers.push(answer);
+        }
+    }
+    answers
+}
+
+/// Sends a question to one node. Returns `None` if that node gives no answer that can be trusted.
+async fn ask(service: &Service, target: &Target, question: &Question) -> Option<PeerAnswer> {
+    let me = service.id();
+    let request = service
+        .peers
+        .request(Method::POST, me, target, OwnerCall::Certificates);
+    let mut response = request.send_json(question).await.ok()?;
+
+    // A node that still has the old network secret must get the question, so that it can answer the
+    // authority's challenge. But its answer is not trusted.
+    let peer = target.id?;
+    if !service.shares_secrets(peer).await.ok()? {
+        return None;
+    }
+
+    Some(PeerAnswer {
+        answer: response.json().limit(MAX_MESSAGE).await.ok()?,
+        ranks_higher: rank(&question.name, peer) > rank(&question.name, me),
+    })
+}
+
+/// Answers an [`OwnerCall::Certificates`] of a node that has been admitted. `certificates` is
+/// `None` if this node does not use ACME.
 pub(crate) async fn answer(
     body: Payload,
     certificates: Option<&Certificates>,
 ) -> Result<HttpResponse, Problem> {
     let question = read_question(body).await?;
-    let answer = certificates.and_then(|certificates| certificates.answer(&question));
-    let unknown = || {
-        Problem::new(
+    match certificates.and_then(|certificates| certificates.answer(&question)) {
+        Some(answer) => Ok(HttpResponse::Ok().json(answer)),
+        None => Err(Problem::new(
             StatusCode::NOT_FOUND,
             "no-certificate",
             "This node gets no certificate for that name from that authority.",
-        )
-    };
-    answer
-        .map(|answer| HttpResponse::Ok().json(answer))
-        .ok_or_else(unknown)
+        )),
+    }
 }

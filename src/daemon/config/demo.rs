@@ -16,7 +16,12 @@ use super::{ConfigError, NodeConfig};
 pub struct DemoConfig {
     /// Number of nodes; a demo that is resumed starts all the nodes that it had, even if they are
     /// more
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 3,
+        value_parser = clap::value_parser!(u16).range(1..=100)
+    )]
     pub nodes: u16,
     /// Port of the bootstrap node; the nodes use the following ports, and the console the one
     /// before. 0 picks free ports
@@ -44,9 +49,11 @@ impl DemoConfig {
     /// The host name for `--origin` or `--mirror`. Browsers and curl resolve it to this machine.
     pub const CACHED_NAME: &str = "cache.localhost";
 
-    /// Checks what a range alone cannot express.
+    /// Checks the URL of `--origin` or `--mirror`, and that the console and all nodes have a port.
     pub fn check(&self) -> Result<(), ConfigError> {
-        if let Some(Err(error)) = self.site().as_ref().map(gossip_cdn_sites::check) {
+        if let Some(site) = self.site()
+            && let Err(error) = gossip_cdn_sites::check(&site)
+        {
             return Err(ConfigError(format!("--origin, --mirror: {error}")));
         }
         if self.base_port == 1 {
@@ -55,15 +62,18 @@ impl DemoConfig {
                     .to_owned(),
             ));
         }
-        self.node_address(self.nodes.into()).map(drop)
+        let last_node = usize::from(self.nodes);
+        self.node_address(last_node).map(drop)
     }
 
-    /// The base URL of the web server under [`Self::CACHED_NAME`], if there is one.
+    /// Returns the base URL of the web server that is cached under [`Self::CACHED_NAME`], if there
+    /// is one.
     pub fn cached(&self) -> Option<&String> {
         self.origin.as_ref().or(self.mirror.as_ref())
     }
 
-    /// The site in front of that server.
+    /// Returns the settings of the site that caches the web server of `--origin` or `--mirror`, if
+    /// one is set.
     pub(crate) fn site(&self) -> Option<SiteSettings> {
         let site = SiteSettings::in_front_of(vec![self.cached()?.clone()]);
         Some(SiteSettings {
@@ -73,12 +83,12 @@ impl DemoConfig {
         })
     }
 
-    /// Where the console listens.
+    /// Returns the address of the console, which is on the port before the bootstrap node.
     pub(crate) fn console_address(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.base_port.saturating_sub(1)).into()
     }
 
-    /// The bootstrap node.
+    /// Returns the configuration of the bootstrap node.
     pub(crate) fn bootstrap(&self) -> gossip_cdn_bootstrap::Config {
         gossip_cdn_bootstrap::Config::new(
             (Ipv4Addr::LOCALHOST, self.base_port).into(),
@@ -86,8 +96,8 @@ impl DemoConfig {
         )
     }
 
-    /// How many nodes the demo starts with. It leaves out none that has a folder, because the
-    /// others might lack a majority.
+    /// Returns how many nodes the demo starts with. Every node of an earlier run is included,
+    /// because the others might otherwise lack a majority.
     pub(crate) fn node_count(&self) -> usize {
         let resumed = (1..=usize::from(u16::MAX))
             .take_while(|number| self.data.join(format!("node-{number}")).is_dir())
@@ -95,8 +105,8 @@ impl DemoConfig {
         resumed.max(self.nodes.into())
     }
 
-    /// The node with that number, from 1 on. The addresses are those of the bootstrap node and the
-    /// console.
+    /// Returns the configuration of the node with that `number`, counted from 1. `bootstrap` and
+    /// `console` are the addresses of the demo's other servers.
     pub(crate) fn node(
         &self,
         number: usize,
@@ -104,21 +114,23 @@ impl DemoConfig {
         console: SocketAddr,
     ) -> Result<NodeConfig, ConfigError> {
         let is_first = number == 1;
-        let ignored = KeyVariables::read().names().filter(|_| is_first);
+        let mut warnings = Vec::new();
+        if is_first && let Some(names) = KeyVariables::read().names() {
+            warnings.push(format!("the demo is always open, and ignores {names}"));
+        }
+
         Ok(NodeConfig {
             listen: Some(self.node_address(number)?),
             name: format!("node-{number}"),
             data: Some(self.data.join(format!("node-{number}"))),
             bootstrap: vec![format!("http://{bootstrap}")],
-            bootstrap_unsaid: false,
+            is_bootstrap_default: false,
             // One node founds the message history. After a restart the nodes continue it.
             found: is_first,
             buckets: vec!["demo".into()],
-            warnings: Vec::from_iter(
-                ignored.map(|names| format!("the demo is always open, and ignores {names}")),
-            ),
+            warnings,
             demo_console: Some(format!("http://{console}")),
-            // All of them share one machine.
+            // All nodes share one machine.
             cache_bytes: 16 << 20,
             workers: Some(2),
             log_format: self.log_format,
@@ -127,18 +139,18 @@ impl DemoConfig {
         })
     }
 
+    /// Returns the address of the node with that `number`, which follows the base port. With the
+    /// base port 0, every node picks a free port.
     fn node_address(&self, number: usize) -> Result<SocketAddr, ConfigError> {
         let base_port = self.base_port;
-        let port = if base_port == 0 {
-            Ok(0)
-        } else {
-            u16::try_from(usize::from(base_port) + number)
-        };
-        let port = port.map_err(|_| {
-            ConfigError(format!(
+        if base_port == 0 {
+            return Ok((Ipv4Addr::LOCALHOST, 0).into());
+        }
+        let Ok(port) = u16::try_from(usize::from(base_port) + number) else {
+            return Err(ConfigError(format!(
                 "--base-port {base_port} is too high for {number} nodes: choose a lower port"
-            ))
-        })?;
+            )));
+        };
         Ok((Ipv4Addr::LOCALHOST, port).into())
     }
 }

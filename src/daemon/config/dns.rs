@@ -1,65 +1,59 @@
-//! The settings of the node's name server, and what the node says about itself to those of others.
+//! The settings of the node's name server, and what the name servers of other nodes need to know
+//! about it.
 
 use std::net::{IpAddr, SocketAddr};
 
 use gossip_cdn_dns::{DEFAULT_RATE, DnsConfig};
 
-use super::{ConfigError, NodeArgs, stronger};
+use super::{ConfigError, NodeArgs};
 
 /// The only port at which resolvers ask.
 const PORT: u16 = 53;
 
-pub(super) fn read(
-    flags: &NodeArgs,
-    file: &NodeArgs,
-    rate: Option<u32>,
-) -> Result<DnsConfig, ConfigError> {
-    let listen = stronger(flags.dns.clone(), file.dns.clone());
-    let public_addresses = stronger(flags.public_address.clone(), file.public_address.clone());
-    let geo_database = flags.geo_database.clone().or(file.geo_database.clone());
-    if listen.is_empty() && (rate.is_some() || geo_database.is_some()) {
+/// Returns the DNS settings. `rate` is the value of `--rate dns`, if that is set.
+pub(super) fn read(args: &NodeArgs, rate: Option<u32>) -> Result<DnsConfig, ConfigError> {
+    if args.dns.is_empty() && (rate.is_some() || args.geo_database.is_some()) {
         return Err(ConfigError(
             "--geo-database and --rate dns are settings of a name server: add --dns, or remove \
              them"
                 .into(),
         ));
     }
+
+    let listen = args.dns.iter().map(|text| parse_listen_address(text));
+    let public = args
+        .public_address
+        .iter()
+        .map(|text| parse_public_address(text));
     Ok(DnsConfig {
-        listen: listen
-            .iter()
-            .map(|text| listen_address(text))
-            .collect::<Result<_, _>>()?,
+        listen: listen.collect::<Result<_, _>>()?,
         rate: rate.unwrap_or(DEFAULT_RATE),
-        geo_database,
-        public_addresses: public_addresses
-            .iter()
-            .map(|text| public_address(text))
-            .collect::<Result<_, _>>()?,
-        zone: flags.zone.clone().or(file.zone.clone()),
-        location: flags.location.or(file.location),
+        geo_database: args.geo_database.clone(),
+        public_addresses: public.collect::<Result<_, _>>()?,
+        zone: args.zone.clone(),
+        location: args.location,
     })
 }
 
-fn listen_address(text: &str) -> Result<SocketAddr, ConfigError> {
-    let address = text
-        .parse()
-        .or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, PORT)));
-    address.map_err(|_| {
-        ConfigError(format!(
-            "--dns {text}: give an address of this machine, such as 203.0.113.7 or 0.0.0.0:53"
-        ))
-    })
+/// Parses a value of `--dns`: an IP address, with or without a port.
+fn parse_listen_address(text: &str) -> Result<SocketAddr, ConfigError> {
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        return Ok(address);
+    }
+    if let Ok(ip) = text.parse::<IpAddr>() {
+        return Ok(SocketAddr::new(ip, PORT));
+    }
+    Err(ConfigError(format!(
+        "--dns {text}: give an address of this machine, such as 203.0.113.7 or 0.0.0.0:53"
+    )))
 }
 
-fn public_address(text: &str) -> Result<IpAddr, ConfigError> {
-    let address = text
-        .parse()
-        .ok()
-        .map(|ip: IpAddr| ip.to_canonical())
-        .filter(|ip| !ip.is_unspecified() && !ip.is_multicast());
-    address.ok_or_else(|| {
-        ConfigError(format!(
+/// Parses a value of `--public-address`: an IP address to which a visitor can connect.
+fn parse_public_address(text: &str) -> Result<IpAddr, ConfigError> {
+    match text.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+        Ok(ip) if !ip.is_unspecified() && !ip.is_multicast() => Ok(ip),
+        _ => Err(ConfigError(format!(
             "--public-address {text}: give an IP address without a port, such as 203.0.113.7"
-        ))
-    })
+        ))),
+    }
 }

@@ -52,7 +52,13 @@ pub struct NodeArgs {
     pub(super) name: Option<String>,
     /// Address and port to listen on; port 0 picks a free one [default: 127.0.0.1:7701, or
     /// 0.0.0.0:7701 in a closed network that has a member on another machine]
-    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LISTEN", value_parser = parse_listen, help_heading = "Common")]
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        env = "GOSSIP_CDN_LISTEN",
+        value_parser = parse_listen,
+        help_heading = "Common"
+    )]
     pub(super) listen: Option<SocketAddr>,
     /// Data folder; created if it is missing [default: ./gossip-cdn-data/node-<port>]
     #[arg(
@@ -73,7 +79,12 @@ pub struct NodeArgs {
     )]
     pub(super) bootstrap: Vec<String>,
     /// Create a closed network, which only invited nodes can join (see `gossip-cdn invite`)
-    #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new(), help_heading = "Network")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_CLOSED",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Network"
+    )]
     pub(super) closed: bool,
     /// Nodes of a private network, the same list on each: names or addresses, with ports if these
     /// differ from this node's. Empty nodes create the network when all of them have answered. See
@@ -100,7 +111,12 @@ pub struct NodeArgs {
     pub(super) join: Option<String>,
     /// Use no bootstrap node; the node still contacts the members that it knows, and those named
     /// with `gossip-cdn member introduce`
-    #[arg(long, env = "GOSSIP_CDN_NO_BOOTSTRAP", value_parser = BoolishValueParser::new(), help_heading = "Network")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_NO_BOOTSTRAP",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Network"
+    )]
     pub(super) no_bootstrap: bool,
     /// Base URL at which other nodes reach this one [default: from --listen]
     #[arg(
@@ -138,7 +154,12 @@ pub struct NodeArgs {
     /// Obtain and renew certificates for the host names of all sites and origins. Port 443 of each
     /// must reach this node, or in a closed network any of your nodes. By using this flag, you
     /// accept the certificate authority's terms of service
-    #[arg(long, env = "GOSSIP_CDN_ACME", value_parser = BoolishValueParser::new(), help_heading = "HTTPS")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_ACME",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "HTTPS"
+    )]
     pub(super) acme: bool,
     /// Obtain and renew a certificate for this host name of the node, and turn on --acme; may be
     /// given several times
@@ -152,7 +173,13 @@ pub struct NodeArgs {
     #[serde(deserialize_with = "one_or_more")]
     pub(super) tls_name: Vec<String>,
     /// Also listen on this address, such as 0.0.0.0:80, and redirect every request there to HTTPS
-    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_REDIRECT_FROM", value_parser = parse_listen, help_heading = "HTTPS")]
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        env = "GOSSIP_CDN_REDIRECT_FROM",
+        value_parser = parse_listen,
+        help_heading = "HTTPS"
+    )]
     pub(super) redirect_from: Option<SocketAddr>,
     /// Tell browsers to use only HTTPS for sites and origins, for this time, such as 365d (HSTS)
     #[arg(
@@ -222,11 +249,23 @@ pub struct NodeArgs {
     pub(super) cluster: Option<String>,
     /// Discover nodes on the local network by sending heartbeats to this multicast or broadcast
     /// address and port. Requires --cluster [default address: 239.255.77.1:7799]
-    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LAN", num_args = 0..=1, default_missing_value = "true", help_heading = "Network")]
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        env = "GOSSIP_CDN_LAN",
+        num_args = 0..=1,
+        default_missing_value = "true",
+        help_heading = "Network"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) lan: Option<LanSetting>,
     /// Create a message history if the node belongs to none; use it on one node of a new network
-    #[arg(long, env = "GOSSIP_CDN_FOUND", value_parser = BoolishValueParser::new(), help_heading = "Network")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_FOUND",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Network"
+    )]
     pub(super) found: bool,
     /// Maximum number of nodes that vote on the order of writes and messages, 1 to 7: more voters
     /// tolerate more failures, fewer cause less traffic. Use the same value on all nodes [default:
@@ -240,7 +279,12 @@ pub struct NodeArgs {
     pub(super) voters: Option<usize>,
     /// Never become a voter; use it on a machine that often sleeps or is offline. The node still
     /// serves all requests, and the others do not need it for a majority
-    #[arg(long, env = "GOSSIP_CDN_NO_VOTE", value_parser = BoolishValueParser::new(), help_heading = "Network")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_NO_VOTE",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Network"
+    )]
     pub(super) no_vote: bool,
     /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a
     /// locked node without sites accepts any name. May be given several times. For the names of
@@ -256,7 +300,7 @@ pub struct NodeArgs {
     /// No longer a setting. It is read only so that a node can say what has replaced it
     #[arg(long, env = "GOSSIP_CDN_ORIGIN", hide = true)]
     pub(super) origin: Vec<String>,
-    /// The same
+    /// No longer a setting. It is read only so that a node can say what has replaced it
     #[arg(long, env = "GOSSIP_CDN_MIRROR", hide = true)]
     pub(super) mirror: Vec<String>,
     /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given
@@ -293,11 +337,21 @@ pub struct NodeArgs {
     )]
     pub(super) s3_bucket: Vec<String>,
     /// On a locked node: make new blobs outside buckets public, unless their upload says otherwise
-    #[arg(long, env = "GOSSIP_CDN_PUBLIC_BLOBS", value_parser = BoolishValueParser::new(), help_heading = "Access")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_PUBLIC_BLOBS",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Access"
+    )]
     pub(super) public_blobs: bool,
     /// On a locked node: accept keys sent over plain HTTP from public addresses, where others can
     /// read them
-    #[arg(long, env = "GOSSIP_CDN_PLAIN_KEYS", value_parser = BoolishValueParser::new(), help_heading = "Access")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_PLAIN_KEYS",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Access"
+    )]
     pub(super) plain_keys: bool,
     /// Apply this setup file, as `gossip-cdn apply` does, unless the network has applied it before
     #[arg(
@@ -309,7 +363,12 @@ pub struct NodeArgs {
     pub(super) apply: Option<PathBuf>,
     /// Declare that the disks of all nodes are encrypted, so that S3 clients may ask for
     /// server-side encryption (AES256)
-    #[arg(long, env = "GOSSIP_CDN_ENCRYPTED_DISKS", value_parser = BoolishValueParser::new(), help_heading = "Storage")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_ENCRYPTED_DISKS",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Storage"
+    )]
     pub(super) encrypted_disks: bool,
     /// In a closed network: rotate this node's key. The node keeps its id, voting role and blobs.
     /// Use for one start only
@@ -485,7 +544,12 @@ pub struct NodeArgs {
     )]
     pub(super) workers: Option<usize>,
     /// Keep no statistics for `gossip-cdn traffic` and the console
-    #[arg(long, env = "GOSSIP_CDN_NO_STATISTICS", value_parser = BoolishValueParser::new(), help_heading = "Logging")]
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_NO_STATISTICS",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Logging"
+    )]
     pub(super) no_statistics: bool,
     /// Format of the log on standard error [default: pretty]
     #[arg(
@@ -505,48 +569,123 @@ pub struct NodeArgs {
     pub(super) log: Option<String>,
 }
 
-/// Reads the configuration file.
+impl NodeArgs {
+    /// Merges these flags and environment variables with the settings of `file`, which have the
+    /// lower precedence. A list replaces the file's list, except that the entries of `rate` and of
+    /// the removed settings follow those of the file.
+    pub(super) fn merge(self, file: Self) -> Self {
+        Self {
+            config: self.config,
+            name: self.name.or(file.name),
+            listen: self.listen.or(file.listen),
+            data: self.data.or(file.data),
+            bootstrap: list_or(self.bootstrap, file.bootstrap),
+            closed: self.closed || file.closed,
+            peers: list_or(self.peers, file.peers),
+            join: self.join.or(file.join),
+            no_bootstrap: self.no_bootstrap || file.no_bootstrap,
+            advertise: self.advertise.or(file.advertise),
+            public_url: self.public_url.or(file.public_url),
+            tls_cert: self.tls_cert.or(file.tls_cert),
+            tls_key: self.tls_key.or(file.tls_key),
+            acme: self.acme || file.acme,
+            tls_name: list_or(self.tls_name, file.tls_name),
+            redirect_from: self.redirect_from.or(file.redirect_from),
+            hsts: self.hsts.or(file.hsts),
+            acme_directory: self.acme_directory.or(file.acme_directory),
+            dns: list_or(self.dns, file.dns),
+            public_address: list_or(self.public_address, file.public_address),
+            location: self.location.or(file.location),
+            geo_database: self.geo_database.or(file.geo_database),
+            cluster: self.cluster.or(file.cluster),
+            lan: self.lan.or(file.lan),
+            found: self.found || file.found,
+            voters: self.voters.or(file.voters),
+            no_vote: self.no_vote || file.no_vote,
+            host: list_or(self.host, file.host),
+            origin: [file.origin, self.origin].concat(),
+            mirror: [file.mirror, self.mirror].concat(),
+            allow_origin: list_or(self.allow_origin, file.allow_origin),
+            root_key: file.root_key,
+            root_secret: file.root_secret,
+            key_variables: self.key_variables,
+            secret: file.secret,
+            old_secret: file.old_secret,
+            secret_variables: self.secret_variables,
+            s3_bucket: list_or(self.s3_bucket, file.s3_bucket),
+            public_blobs: self.public_blobs || file.public_blobs,
+            plain_keys: self.plain_keys || file.plain_keys,
+            apply: self.apply.or(file.apply),
+            encrypted_disks: self.encrypted_disks || file.encrypted_disks,
+            new_key: self.new_key,
+            max_blob: self.max_blob.or(file.max_blob),
+            max_uploads: self.max_uploads.or(file.max_uploads),
+            max_connections: self.max_connections.or(file.max_connections),
+            failed_logins: self.failed_logins.or(file.failed_logins),
+            trusted_proxy: list_or(self.trusted_proxy, file.trusted_proxy),
+            client_idle: self.client_idle.or(file.client_idle),
+            rate: [file.rate, self.rate].concat(),
+            reserve: self.reserve.or(file.reserve),
+            space: self.space.or(file.space),
+            disk: list_or(self.disk, file.disk),
+            remote_tier: self.remote_tier.or(file.remote_tier),
+            zone: self.zone.or(file.zone),
+            copies: self.copies.or(file.copies),
+            keep_tombstones: self.keep_tombstones.or(file.keep_tombstones),
+            scrub_interval: self.scrub_interval.or(file.scrub_interval),
+            cache: self.cache.or(file.cache),
+            workers: self.workers.or(file.workers),
+            no_statistics: self.no_statistics || file.no_statistics,
+            log_format: self.log_format.or(file.log_format),
+            log: self.log.or(file.log),
+        }
+    }
+}
+
+/// Returns `list`, or `fallback` if `list` is empty.
+fn list_or(list: Vec<String>, fallback: Vec<String>) -> Vec<String> {
+    if list.is_empty() { fallback } else { list }
+}
+
+/// Reads the configuration file. A syntax error is reported with its line number.
 pub(super) fn read_file(path: &Path) -> Result<NodeArgs, ConfigError> {
-    let bad = |what: String| {
+    let invalid = |reason: String| {
         ConfigError(format!(
-            "--config {}: {what}; correct the file or omit the flag",
+            "--config {}: {reason}; correct the file or omit the flag",
             path.display()
         ))
     };
-    let text = std::fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
+    let text = std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
+
     toml::from_str(&text).map_err(|error| {
-        let before = error
-            .span()
-            .and_then(|span| text.get(..span.start))
-            .unwrap_or_default();
-        let line = before.matches('\n').count() + 1;
-        bad(format!(
-            "line {line}: {}",
-            error.message().replace('\n', ", ")
-        ))
+        let offset = error.span().map_or(0, |span| span.start);
+        let text_before = text.get(..offset).unwrap_or_default();
+        let line = text_before.matches('\n').count() + 1;
+        let message = error.message().replace('\n', ", ");
+        invalid(format!("line {line}: {message}"))
     })
 }
 
-/// Parses a value of the file like the flag's text. It may be a string, a number or `true`.
+/// Deserializes a value of the file with the parser of its flag. The value may be a string, a
+/// number or a boolean.
 fn as_flag<'de, D: Deserializer<'de>, T: FromStr<Err: fmt::Display>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     let value = serde_json::Value::deserialize(deserializer)?;
-    let text = value
-        .as_str()
-        .map_or_else(|| value.to_string(), ToOwned::to_owned);
+    let text = match value.as_str() {
+        Some(text) => text.to_owned(),
+        None => value.to_string(),
+    };
     text.parse().map(Some).map_err(serde::de::Error::custom)
 }
 
-/// Parses a list of the file, which may be a single string.
+/// Deserializes a list of strings in the file. A single string counts as a list of one.
 fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    let value = serde_json::Value::deserialize(deserializer)?;
-    serde_json::from_value(if value.is_array() {
-        value
-    } else {
-        vec![value].into()
-    })
-    .map_err(serde::de::Error::custom)
+    let mut value = serde_json::Value::deserialize(deserializer)?;
+    if !value.is_array() {
+        value = serde_json::Value::Array(vec![value]);
+    }
+    serde_json::from_value(value).map_err(serde::de::Error::custom)
 }
 
 fn parse_listen(text: &str) -> Result<SocketAddr, String> {

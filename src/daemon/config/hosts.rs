@@ -2,30 +2,31 @@
 
 use gossip_cdn_runtime::peers::host_of;
 
-use super::{ConfigError, NodeConfig};
+use super::{ConfigError, NodeArgs, NodeConfig};
 
-/// Checks the values of `--host`. Requests may use a name with any port.
-pub(super) fn read(values: Vec<String>) -> Result<Vec<String>, ConfigError> {
-    for value in &values {
-        let why = match value.split_once('=') {
-            Some((name, bucket)) => format!(
-                "a bucket gets its name from `gossip-cdn site create {bucket} --domain {name} \
-                 --plain` now"
-            ),
-            None if value.contains([':', '/']) => {
-                "give only the name, such as files.example.org, without a port or a path".to_owned()
-            }
-            None => continue,
-        };
-        return Err(ConfigError(format!("--host {value}: {why}")));
+/// Checks that each value of `--host` is a bare name. Requests may use a name with any port.
+pub(super) fn check(values: &[String]) -> Result<(), ConfigError> {
+    for value in values {
+        if let Some((name, bucket)) = value.split_once('=') {
+            return Err(ConfigError(format!(
+                "--host {value}: a bucket gets its name from `gossip-cdn site create {bucket} \
+                 --domain {name} --plain` now"
+            )));
+        }
+        if value.contains([':', '/']) {
+            return Err(ConfigError(format!(
+                "--host {value}: give only the name, such as files.example.org, without a port or \
+                 a path"
+            )));
+        }
     }
-    Ok(values)
+    Ok(())
 }
 
-/// Refuses the values of `--origin` and `--mirror`. A node that ignored them would show its API
-/// under their names.
-pub(super) fn refuse_origins(values: [Vec<String>; 4]) -> Result<(), ConfigError> {
-    if values.iter().flatten().all(String::is_empty) {
+/// Fails if the removed settings `--origin` or `--mirror` have a value. A node that ignored them
+/// would expose its API under their host names.
+pub(super) fn refuse_origins(args: &NodeArgs) -> Result<(), ConfigError> {
+    if args.origin.iter().chain(&args.mirror).all(String::is_empty) {
         return Ok(());
     }
     let why = "--origin and --mirror are no settings of a node any more; remove them, and run \
@@ -34,22 +35,23 @@ pub(super) fn refuse_origins(values: [Vec<String>; 4]) -> Result<(), ConfigError
     Err(ConfigError(why.to_owned()))
 }
 
-/// All host names that the configuration gives the node's API.
-pub(super) fn own(config: &NodeConfig, advertised: &str) -> Vec<String> {
-    let addressed = config
-        .public_url
-        .as_deref()
-        .into_iter()
-        .chain([advertised])
-        .filter_map(host_of);
-    let certified = config.acme.iter().flat_map(|acme| acme.names.clone());
-    addressed
-        .chain(certified)
-        .chain(config.hosts.clone())
-        .map(|name| normal(&name))
-        .collect()
+impl NodeConfig {
+    /// Returns all host names that the configuration gives the node's API.
+    pub(crate) fn api_host_names(&self, advertised_url: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        if let Some(url) = &self.public_url {
+            names.extend(host_of(url));
+        }
+        names.extend(host_of(advertised_url));
+        if let Some(acme) = &self.acme {
+            names.extend_from_slice(&acme.names);
+        }
+        names.extend_from_slice(&self.hosts);
+        names.iter().map(|name| normalize(name)).collect()
+    }
 }
 
-pub(super) fn normal(name: &str) -> String {
+/// Returns a host name in lowercase, and without a dot at its end.
+pub(super) fn normalize(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }

@@ -6,7 +6,9 @@ use gossip_cdn_protocol::model::admission::{FORMAT, Invitation};
 
 use super::ConfigError;
 
-/// Reads an invitation, or the one in a file. It may be part of the command that `invite` prints.
+/// Reads the invitation of `--join`. `given` is the invitation itself, the name of a file, or `-`
+/// for standard input. The invitation may be surrounded by the rest of the command that `invite`
+/// prints.
 pub(super) fn read(given: &str) -> Result<Invitation, ConfigError> {
     if given.trim().is_empty() {
         return Err(ConfigError(
@@ -21,6 +23,7 @@ pub(super) fn read(given: &str) -> Result<Invitation, ConfigError> {
             "--join takes an invitation, and not a URL: {remedy}"
         )));
     }
+
     let unreadable = |error| {
         ConfigError(format!(
             "--join {given}: {error}; expected an invitation, or a file that contains one"
@@ -36,13 +39,15 @@ pub(super) fn read(given: &str) -> Result<Invitation, ConfigError> {
         None if given == "-" => io::read_to_string(io::stdin()).map_err(unreadable)?,
         None => std::fs::read_to_string(given).map_err(unreadable)?,
     };
-    invitation_in(&text)
-        .unwrap_or_default()
+
+    // If the text has no invitation, parsing the empty string yields the error.
+    let invitation = invitation_in(&text).unwrap_or_default();
+    invitation
         .parse()
         .map_err(|error| ConfigError(format!("--join: {error}")))
 }
 
-/// The word of a text that looks like an invitation.
+/// Returns the first word of `text` that looks like an invitation.
 pub(super) fn invitation_in(text: &str) -> Option<&str> {
     text.split_whitespace()
         .find(|word| word.starts_with(FORMAT))

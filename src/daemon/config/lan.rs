@@ -3,6 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::str::FromStr;
 
+use super::{ConfigError, NodeArgs};
+
 /// Default address of heartbeats: a group of the IPv4 local scope (RFC 2365, section 6.1), and a
 /// port next to those of nodes.
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 77, 1), 7799);
@@ -16,24 +18,37 @@ impl FromStr for LanSetting {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
-        let bad = "expected a multicast group or a broadcast address with its port, such as \
-                   239.255.77.1:7799 or 192.168.1.255:7799, or no value";
         match text {
-            "true" => Ok(Self(Some(GROUP))),
-            "false" => Ok(Self(None)),
-            _ => {
-                let address: SocketAddrV4 = text.parse().map_err(|_| bad)?;
-                // Only the interface's mask shows what a broadcast address is. So refuse only what
-                // can never be one.
-                let usable = !address.ip().is_unspecified() && address.port() != 0;
-                if usable {
-                    Ok(Self(Some(address)))
-                } else {
-                    Err(bad)
-                }
+            "true" => return Ok(Self(Some(GROUP))),
+            "false" => return Ok(Self(None)),
+            _ => {}
+        }
+        // Only the interface's mask shows what a broadcast address is. So refuse only what can
+        // never be one.
+        match text.parse::<SocketAddrV4>() {
+            Ok(address) if !address.ip().is_unspecified() && address.port() != 0 => {
+                Ok(Self(Some(address)))
             }
+            _ => Err(
+                "expected a multicast group or a broadcast address with its port, such as \
+                 239.255.77.1:7799 or 192.168.1.255:7799, or no value",
+            ),
         }
     }
+}
+
+/// Returns the address for heartbeats, or `None` if they are off.
+pub(super) fn read(args: &NodeArgs) -> Result<Option<SocketAddrV4>, ConfigError> {
+    let Some(LanSetting(Some(address))) = args.lan else {
+        return Ok(None);
+    };
+    if args.cluster.is_none() {
+        return Err(ConfigError(
+            "--lan requires --cluster, so that unrelated nodes on the local network do not join"
+                .into(),
+        ));
+    }
+    Ok(Some(address))
 }
 
 #[cfg(test)]

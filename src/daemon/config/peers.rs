@@ -11,26 +11,27 @@ use super::ConfigError;
 /// be found.
 const MAX_PEERS: usize = 64;
 
-/// The peers as `HOST:PORT`. One without a port has `own_port`, because equal nodes listen on the
-/// same one.
-pub(super) fn read(given: &[String], own_port: u16) -> Result<Vec<String>, ConfigError> {
-    let mut peers = Vec::new();
-    for word in given
+/// Parses the values of `--peers`, and returns each distinct peer as `HOST:PORT`. A peer without a
+/// port gets `own_port`, because equal nodes listen on the same port.
+pub(super) fn read(values: &[String], own_port: u16) -> Result<Vec<String>, ConfigError> {
+    let words = values
         .iter()
-        .flat_map(|text| text.split([',', ' ']))
-        .filter(|word| !word.is_empty())
-    {
-        let invalid = || {
-            ConfigError(format!(
+        .flat_map(|value| value.split([',', ' ']))
+        .filter(|word| !word.is_empty());
+
+    let mut peers = Vec::new();
+    for word in words {
+        let Some(peer) = parse_peer(word, own_port) else {
+            return Err(ConfigError(format!(
                 "--peers {word:?} is not a host with an optional port: use one such as \
                  a.example.org:7701"
-            ))
+            )));
         };
-        let peer = authority(word, own_port).ok_or_else(invalid)?;
         if !peers.contains(&peer) {
             peers.push(peer);
         }
     }
+
     if peers.len() > MAX_PEERS {
         return Err(ConfigError(format!(
             "--peers has more than {MAX_PEERS} entries: list only a few nodes, and the others \
@@ -40,26 +41,34 @@ pub(super) fn read(given: &[String], own_port: u16) -> Result<Vec<String>, Confi
     Ok(peers)
 }
 
-fn authority(word: &str, own_port: u16) -> Option<String> {
-    let word = word
+/// Turns a name, an IP address or an `http://` URL, with or without a port, into `HOST:PORT`.
+/// Returns `None` if `word` is none of these.
+fn parse_peer(word: &str, default_port: u16) -> Option<String> {
+    let bare = word
         .strip_prefix("http://")
         .unwrap_or(word)
         .trim_end_matches('/');
-    let word = if word.parse::<Ipv6Addr>().is_ok() {
-        format!("[{word}]")
+    let text = if bare.parse::<Ipv6Addr>().is_ok() {
+        format!("[{bare}]")
     } else {
-        word.to_ascii_lowercase()
+        bare.to_ascii_lowercase()
     };
-    let parsed = word
-        .parse::<Authority>()
-        .ok()
-        .filter(|_| is_base_url(&format!("http://{word}")))?;
-    let port = if parsed.host() == word {
-        own_port
+    if !is_base_url(&format!("http://{text}")) {
+        return None;
+    }
+
+    let authority = text.parse::<Authority>().ok()?;
+    let host = authority.host();
+    let has_port = host != text;
+    let port = if has_port {
+        authority.port_u16()?
     } else {
-        parsed.port_u16()?
+        default_port
     };
-    (port != 0 && !parsed.host().is_empty()).then(|| format!("{}:{port}", parsed.host()))
+    if host.is_empty() || port == 0 {
+        return None;
+    }
+    Some(format!("{host}:{port}"))
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ pub enum Provider {
 }
 
 impl Provider {
-    /// How the names of its environment variables begin.
-    pub fn variables(self) -> &'static str {
+    /// Returns the prefix of the provider's environment variables.
+    pub fn variable_prefix(self) -> &'static str {
         match self {
             Self::S3 => "AWS_",
             Self::Google => "GOOGLE_",
@@ -27,7 +27,7 @@ impl Provider {
     }
 }
 
-/// A prefix in a bucket.
+/// The location of a remote tier, which is a prefix in a bucket, and the credentials for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteTierConfig {
     /// The API of the bucket.
@@ -41,6 +41,7 @@ pub struct RemoteTierConfig {
 }
 
 impl RemoteTierConfig {
+    /// Parses the URL of `--remote-tier`, and reads the provider's variables from the environment.
     pub(super) fn new(url: &str) -> Result<Self, ConfigError> {
         let malformed = || {
             ConfigError(
@@ -56,13 +57,11 @@ impl RemoteTierConfig {
             _ => return Err(malformed()),
         };
         let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-        if bucket.is_empty()
-            || !bucket
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
-        {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        if bucket.is_empty() || !bucket.bytes().all(is_allowed) {
             return Err(malformed());
         }
+
         if !cfg!(feature = "object-store") {
             return Err(ConfigError(
                 "--remote-tier is not supported by this build: build the program with `--features \
@@ -70,20 +69,26 @@ impl RemoteTierConfig {
                     .into(),
             ));
         }
-        // App Service names the source of its managed identity without a prefix.
-        let is_known =
-            |name: &str| name.starts_with(provider.variables()) || name == "IDENTITY_ENDPOINT";
-        let all = std::env::vars_os().filter_map(|(name, value)| {
-            Some((
-                name.into_string().ok()?,
-                Secret::new(value.into_string().ok()?),
-            ))
-        });
         Ok(Self {
             provider,
             bucket: bucket.into(),
             prefix: prefix.into(),
-            variables: all.filter(|(name, _)| is_known(name)).collect(),
+            variables: read_variables(provider),
         })
     }
+}
+
+/// Returns the environment variables that configure `provider`, except any that are not Unicode.
+fn read_variables(provider: Provider) -> Vec<(String, Secret)> {
+    let mut variables = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        let (Ok(name), Ok(value)) = (name.into_string(), value.into_string()) else {
+            continue;
+        };
+        // Azure App Service names the source of its managed identity without a prefix.
+        if name.starts_with(provider.variable_prefix()) || name == "IDENTITY_ENDPOINT" {
+            variables.push((name, Secret::new(value)));
+        }
+    }
+    variables
 }

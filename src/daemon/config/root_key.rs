@@ -6,7 +6,6 @@
 //!    process.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::model::grant::{KeyId, Secret};
@@ -14,7 +13,7 @@ use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, RootKey};
 
 use super::{ConfigError, NodeArgs, secret};
 
-/// The names of an id and its secret.
+/// The names of the two variables or settings that hold a key's id and its secret.
 type Source = [&'static str; 2];
 
 const OWN: Source = ["GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET"];
@@ -58,48 +57,60 @@ pub(super) struct KeyVariables {
 }
 
 impl KeyVariables {
+    /// Reads the variables from the environment of this process.
     pub(super) fn read() -> Self {
-        let text = |(name, value): (OsString, OsString)| {
-            (
-                name.to_string_lossy().into_owned(),
-                value.to_string_lossy().into_owned(),
-            )
-        };
-        let mut variables = Self::of(std::env::vars_os().map(text));
-        for name in [OWN, MINIO].into_iter().flatten() {
-            match secret::variable(name) {
-                Ok(value) => variables.values.extend(value.map(|value| (name, value))),
+        let environment = std::env::vars_os().map(|(name, value)| {
+            let name = name.to_string_lossy().into_owned();
+            (name, value.to_string_lossy().into_owned())
+        });
+        let mut variables = Self::of(environment);
+
+        // These variables also exist with the suffix `_FILE`.
+        for name in [OWN, MINIO].concat() {
+            match secret::read_variable(name) {
+                Ok(Some(value)) => {
+                    variables.values.insert(name, value);
+                }
+                Ok(None) => {}
                 Err(error) => variables.error = Some(error),
             }
         }
         variables
     }
 
+    /// Picks the variables that can hold a root key from the names and values in `environment`.
     fn of(environment: impl Iterator<Item = (String, String)>) -> Self {
-        let known = |name: String| {
-            [OWN, MINIO, AWS]
-                .into_iter()
-                .flatten()
-                .find(|known| *known == name)
-        };
-        let set = environment.filter(|(_, value)| !value.is_empty());
-        let mut values: BTreeMap<_, _> = set
-            .filter_map(|(name, value)| Some((known(name)?, Secret::new(value))))
-            .collect();
-        let has_demo_key = AWS.map(|name| values.get(name).map(Secret::reveal))
-            == [Some(DEMO_KEY), Some(DEMO_SECRET)];
-        values.retain(|name, _| !(has_demo_key && AWS.contains(name)));
-        Self {
-            values,
-            has_demo_key,
-            error: None,
+        let known_names = [OWN, MINIO, AWS].concat();
+        let mut variables = Self::default();
+        for (name, value) in environment {
+            if let Some(name) = known_names.iter().find(|known| **known == name)
+                && !value.is_empty()
+            {
+                variables.values.insert(name, Secret::new(value));
+            }
         }
+
+        let [aws_id, aws_secret] = AWS;
+        variables.has_demo_key = variables.value(aws_id) == Some(DEMO_KEY)
+            && variables.value(aws_secret) == Some(DEMO_SECRET);
+        if variables.has_demo_key {
+            variables.values.remove(aws_id);
+            variables.values.remove(aws_secret);
+        }
+        variables
     }
 
-    /// The names of the variables, for the log; `None` if there are none.
+    fn value(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(Secret::reveal)
+    }
+
+    /// Returns the names of the variables that are set, for the log; `None` if there are none.
     pub(super) fn names(&self) -> Option<String> {
-        (!self.values.is_empty())
-            .then(|| self.values.keys().copied().collect::<Vec<_>>().join(", "))
+        if self.values.is_empty() {
+            return None;
+        }
+        let names: Vec<&str> = self.values.keys().copied().collect();
+        Some(names.join(", "))
     }
 }
 
@@ -115,82 +126,84 @@ pub struct ConfiguredKey {
     pub root: Option<RootKey>,
 }
 
-/// Finds the key. With `--remote-tier`, the AWS and MinIO variables are the credentials of the
-/// object store, and must not give rights at this node.
+/// Returns the key of the first source that has an id or a secret. Fails if that source lacks the
+/// other half.
 pub(super) fn find(
     variables: &KeyVariables,
     file: &NodeArgs,
     has_remote_tier: bool,
 ) -> Result<Option<ConfiguredKey>, ConfigError> {
-    variables.error.clone().map_or(Ok(()), Err)?;
-    let set = |source: Source| {
-        (
-            source,
-            source.map(|name| variables.values.get(name).map(Secret::reveal)),
-        )
-    };
-    let in_file = [
-        file.root_key.as_deref(),
-        file.root_secret.as_ref().map(Secret::reveal),
-    ];
-    let sources = [
-        set(OWN),
-        (
-            FILE,
-            in_file.map(|text| text.filter(|text| !text.is_empty())),
-        ),
-        set(MINIO),
-        set(AWS),
-    ];
-    let mut sources = sources
-        .into_iter()
-        .filter(|(source, _)| !has_remote_tier || [OWN, FILE].contains(source));
-    match sources.find(|(_, pair)| *pair != [None, None]) {
-        None => Ok(None),
-        Some((source, [Some(id), Some(secret)])) => validated(source, id, secret).map(Some),
-        Some(([id, secret], _)) => Err(ConfigError(format!(
-            "only one of {id} and {secret} is set: set both, or neither"
-        ))),
+    if let Some(error) = &variables.error {
+        return Err(error.clone());
     }
+    // With a remote tier, the AWS and MinIO variables are the credentials of the object store, and
+    // must not give rights at this node.
+    let sources: &[Source] = if has_remote_tier {
+        &[OWN, FILE]
+    } else {
+        &[OWN, FILE, MINIO, AWS]
+    };
+
+    for &source in sources {
+        let [id_name, secret_name] = source;
+        let values = if source == FILE {
+            values_in_file(file)
+        } else {
+            source.map(|name| variables.value(name))
+        };
+        match values {
+            [None, None] => {}
+            [Some(id), Some(secret)] => return validate(source, id, secret).map(Some),
+            _ => {
+                return Err(ConfigError(format!(
+                    "only one of {id_name} and {secret_name} is set: set both, or neither"
+                )));
+            }
+        }
+    }
+    Ok(None)
 }
 
-fn validated(
-    [id_name, secret_name]: Source,
-    id: &str,
-    secret: &str,
-) -> Result<ConfiguredKey, ConfigError> {
-    let rules = [
-        (
-            id.contains(':'),
-            format!("{id_name} must not contain a colon: choose another id"),
-        ),
-        (
-            AdminKey::node_of(id).is_some(),
-            format!(
-                "{id_name} is the id of an admin key, which cannot be a root key: choose another \
-                 id"
-            ),
-        ),
-        (
-            secret.chars().count() < MIN_SECRET,
-            format!(
-                "{secret_name} must have at least {MIN_SECRET} characters: choose a longer secret"
-            ),
-        ),
-        (
-            secret == DEMO_SECRET,
-            format!(
-                "{secret_name} is the demo's secret, which everybody knows: choose another secret"
-            ),
-        ),
-    ];
-    if let Some((_, message)) = rules.into_iter().find(|(is_broken, _)| *is_broken) {
-        return Err(ConfigError(message));
+/// Returns the id and the secret in the configuration file. An empty value counts as missing.
+fn values_in_file(file: &NodeArgs) -> [Option<&str>; 2] {
+    let id = file.root_key.as_deref();
+    let secret = file.root_secret.as_ref().map(Secret::reveal);
+    [id, secret].map(|value| value.filter(|text| !text.is_empty()))
+}
+
+/// Checks that `id` and `secret`, which come from `source`, are fit to lock a node.
+fn validate(source: Source, id: &str, secret: &str) -> Result<ConfiguredKey, ConfigError> {
+    let [id_name, secret_name] = source;
+    if id.contains(':') {
+        return Err(ConfigError(format!(
+            "{id_name} must not contain a colon: choose another id"
+        )));
     }
-    let root = id.parse::<KeyId>().is_err().then(|| RootKey {
-        id: id.to_owned(),
-        secret: Secret::new(secret),
-    });
+    if AdminKey::node_of(id).is_some() {
+        return Err(ConfigError(format!(
+            "{id_name} is the id of an admin key, which cannot be a root key: choose another id"
+        )));
+    }
+    if secret.chars().count() < MIN_SECRET {
+        return Err(ConfigError(format!(
+            "{secret_name} must have at least {MIN_SECRET} characters: choose a longer secret"
+        )));
+    }
+    if secret == DEMO_SECRET {
+        return Err(ConfigError(format!(
+            "{secret_name} is the demo's secret, which everybody knows: choose another secret"
+        )));
+    }
+
+    let is_issued_key = id.parse::<KeyId>().is_ok();
+    let root = if is_issued_key {
+        None
+    } else {
+        Some(RootKey {
+            id: id.to_owned(),
+            secret: Secret::new(secret),
+        })
+    };
     Ok(ConfiguredKey {
         source: format!("{id_name} and {secret_name}"),
         id: id.to_owned(),

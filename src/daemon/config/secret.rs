@@ -4,6 +4,9 @@
 //! No flag carries a secret, because other users of the machine can read the arguments of a
 //! process.
 
+use std::ffi::OsString;
+use std::path::Path;
+
 use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_schema::setup::Setup;
@@ -16,13 +19,13 @@ const OLD_SECRET: &str = "GOSSIP_CDN_OLD_SECRET";
 /// The network secrets of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Secrets {
-    /// The one that counts.
+    /// The secret of the network.
     pub current: NetworkSecret,
-    /// The one that it replaces, while other nodes may still have only that.
+    /// The previous secret, while other nodes may still have only that.
     pub old: Option<NetworkSecret>,
 }
 
-/// The values of the two variables, or why one cannot be read.
+/// The current and the old secret in the environment, or why one of them cannot be read.
 #[derive(Debug, Clone)]
 pub(super) struct SecretVariables(Result<[Option<Secret>; 2], ConfigError>);
 
@@ -34,58 +37,61 @@ impl Default for SecretVariables {
 
 impl SecretVariables {
     pub(super) fn read() -> Self {
-        Self(variable(SECRET).and_then(|current| Ok([current, variable(OLD_SECRET)?])))
+        Self(read_current_and_old())
     }
 }
 
-/// The value of a variable, or else the content of the file that the variable `<name>_FILE` names.
-pub(super) fn variable(name: &str) -> Result<Option<Secret>, ConfigError> {
-    let set = |name: &str| {
-        std::env::vars_os()
-            .find(|(found, value)| found == name && !value.is_empty())
-            .map(|(_, value)| value)
-    };
-    let text = match (set(name), set(&format!("{name}_FILE"))) {
-        (None, None) => return Ok(None),
-        (Some(_), Some(_)) => {
-            return Err(ConfigError(format!(
-                "both {name} and {name}_FILE are set: remove one"
-            )));
-        }
-        (Some(value), None) => value.to_string_lossy().into_owned(),
-        (None, Some(path)) => {
-            let unusable = |why: &str| {
-                ConfigError(format!(
-                    "the file in {name}_FILE {why}: correct the path, or the file"
-                ))
-            };
-            let text = std::fs::read_to_string(path)
-                .map_err(|error| unusable(&format!("cannot be read ({error})")))?;
-            Some(text.trim_end_matches(['\r', '\n']))
-                .filter(|text| !text.is_empty())
-                .ok_or_else(|| unusable("is empty"))?
-                .to_owned()
-        }
-    };
-    Ok(Some(Secret::new(text)))
+fn read_current_and_old() -> Result<[Option<Secret>; 2], ConfigError> {
+    Ok([read_variable(SECRET)?, read_variable(OLD_SECRET)?])
 }
 
-/// Finds the secrets. The environment takes precedence over the file.
+/// Returns the value of an environment variable.
+fn environment_variable(name: &str) -> Option<OsString> {
+    let (_, value) = std::env::vars_os().find(|(key, _)| key == name)?;
+    Some(value)
+}
+
+/// Returns the value of the variable `name`, or the content of the file that the variable
+/// `<name>_FILE` names. An empty variable counts as not set.
+pub(super) fn read_variable(name: &str) -> Result<Option<Secret>, ConfigError> {
+    let value = environment_variable(name).filter(|value| !value.is_empty());
+    let path = environment_variable(&format!("{name}_FILE")).filter(|path| !path.is_empty());
+    match (value, path) {
+        (None, None) => Ok(None),
+        (Some(value), None) => Ok(Some(Secret::new(value.to_string_lossy().into_owned()))),
+        (None, Some(path)) => read_secret_file(name, Path::new(&path)).map(Some),
+        (Some(_), Some(_)) => Err(ConfigError(format!(
+            "both {name} and {name}_FILE are set: remove one"
+        ))),
+    }
+}
+
+/// Reads the file that the variable `<name>_FILE` names, without the line break at its end.
+fn read_secret_file(name: &str, path: &Path) -> Result<Secret, ConfigError> {
+    let unusable = |why: &str| {
+        ConfigError(format!(
+            "the file in {name}_FILE {why}: correct the path, or the file"
+        ))
+    };
+    let content = std::fs::read_to_string(path)
+        .map_err(|error| unusable(&format!("cannot be read ({error})")))?;
+    let secret = content.trim_end_matches(['\r', '\n']);
+    if secret.is_empty() {
+        return Err(unusable("is empty"));
+    }
+    Ok(Secret::new(secret))
+}
+
+/// Returns the network secret and its predecessor, or `None` if there is no secret. The environment
+/// takes precedence over the file.
 pub(super) fn find(
     variables: &SecretVariables,
     file: &NodeArgs,
 ) -> Result<Option<Secrets>, ConfigError> {
-    let [current, old] = variables.0.clone()?;
-    let parse = |name: &str, text: Option<Secret>| {
-        text.map(|text| {
-            text.reveal()
-                .parse::<NetworkSecret>()
-                .map_err(|error| ConfigError(format!("{name}: {error}")))
-        })
-        .transpose()
-    };
-    let current = parse(SECRET, current.or(file.secret.clone()))?;
-    let old = parse(OLD_SECRET, old.or(file.old_secret.clone()))?;
+    let [current_variable, old_variable] = variables.0.clone()?;
+    let current = parse(SECRET, current_variable.or(file.secret.clone()))?;
+    let old = parse(OLD_SECRET, old_variable.or(file.old_secret.clone()))?;
+
     let is_of_guest = |secret: &NetworkSecret| secret.network_of_guest().is_some();
     match (current, old) {
         (None, None) => Ok(None),
@@ -105,15 +111,20 @@ pub(super) fn find(
     }
 }
 
-/// Reads the file of `--apply`, and the secrets that it names.
-pub(super) fn read_setup(file: &std::path::Path) -> Result<Setup, ConfigError> {
-    let variable = |name: &str| {
-        std::env::vars_os()
-            .find(|(found, _)| found == name)?
-            .1
-            .into_string()
-            .ok()
+/// Parses the network secret in the setting `name`, if that has a value.
+fn parse(name: &str, value: Option<Secret>) -> Result<Option<NetworkSecret>, ConfigError> {
+    let Some(value) = value else {
+        return Ok(None);
     };
+    match value.reveal().parse::<NetworkSecret>() {
+        Ok(secret) => Ok(Some(secret)),
+        Err(error) => Err(ConfigError(format!("{name}: {error}"))),
+    }
+}
+
+/// Reads the file of `--apply`, and the secrets that it names.
+pub(super) fn read_setup(file: &Path) -> Result<Setup, ConfigError> {
+    let variable = |name: &str| environment_variable(name)?.into_string().ok();
     gossip_cdn_client::setup::read(file, &variable)
         .map_err(|error| ConfigError(format!("--apply: {error}")))
 }

@@ -55,6 +55,7 @@ pub struct Target {
     demo: Console,
 }
 
+/// Parses the name of a node on the command line.
 fn node_name(text: &str) -> Result<String, &'static str> {
     if is_node_name(text) {
         Ok(text.to_owned())
@@ -92,7 +93,7 @@ struct Node {
 impl DemoCommand {
     /// Runs the command, and returns the lines to print.
     pub async fn run(self) -> Result<Vec<String>, Error> {
-        let (Target { name, demo }, action) = match self {
+        let (target, action) = match self {
             Self::Status(demo) => return demo.status().await,
             Self::Add(demo) => return demo.control("/-/demo/nodes").await,
             Self::Cut(target) => (target, "cut"),
@@ -100,12 +101,14 @@ impl DemoCommand {
             Self::Stop(target) => (target, "stop"),
             Self::Start(target) => (target, "start"),
         };
-        demo.control(&format!("/-/demo/nodes/{name}/{action}"))
-            .await
+        let path = format!("/-/demo/nodes/{}/{action}", target.name);
+        target.demo.control(&path).await
     }
 }
 
 impl Console {
+    /// Posts a control to `path` at the console, and returns the console's message as a line to
+    /// print.
     async fn control(&self, path: &str) -> Result<Vec<String>, Error> {
         let outcome: Outcome = Client::new(self.console.clone())
             .change(Method::POST, path)
@@ -114,33 +117,25 @@ impl Console {
         Ok(vec![printable(&outcome.message)])
     }
 
+    /// Fetches the state of the demo, and returns it as the lines of a table.
     async fn status(&self) -> Result<Vec<String>, Error> {
         let status: Status = Client::new(self.console.clone())
             .json("/-/demo")
             .await
             .map_err(|error| self.explain(error))?;
-        let row = |name: &str, url: &str, state: &str, beliefs: &str| {
-            printable(format!("{name:9}  {url:22}  {state:7}  {beliefs}").trim_end())
-        };
+
         let mut lines = vec![row("NAME", "URL", "STATE", "BELIEVES")];
         for node in &status.nodes {
-            lines.push(row(
-                &node.name,
-                &node.server.url,
-                &node.server.state,
-                &beliefs(node, &status.nodes),
-            ));
+            let Server { url, state } = &node.server;
+            lines.push(row(&node.name, url, state, &beliefs(node, &status.nodes)));
         }
-        lines.push(row(
-            BOOTSTRAP,
-            &status.bootstrap.url,
-            &status.bootstrap.state,
-            "",
-        ));
+        let Server { url, state } = &status.bootstrap;
+        lines.push(row(BOOTSTRAP, url, state, ""));
         Ok(lines)
     }
 
-    /// Replaces the advice for a node that does not answer by that for a demo.
+    /// Replaces the advice in an `Unreachable` error, which is meant for nodes, with advice for the
+    /// demo.
     fn explain(&self, error: Error) -> Error {
         if !matches!(error, Error::Unreachable(_)) {
             return error;
@@ -152,15 +147,20 @@ impl Console {
     }
 }
 
-/// What a node believes about the others, such as `node-1 alive, node-3 dead`.
-fn beliefs(node: &Node, all: &[Node]) -> String {
-    let others = all.iter().filter(|other| other.id != node.id);
-    let known = others.filter_map(|other| {
-        Some(format!(
-            "{} {}",
-            other.name,
-            node.members.get(&other.id)?.name()
-        ))
-    });
-    known.collect::<Vec<_>>().join(", ")
+/// Formats one row of the table of `demo status`.
+fn row(name: &str, url: &str, state: &str, beliefs: &str) -> String {
+    printable(format!("{name:9}  {url:22}  {state:7}  {beliefs}").trim_end())
+}
+
+/// Describes what `node` believes about the other nodes, such as `node-1 alive, node-3 dead`.
+fn beliefs(node: &Node, all_nodes: &[Node]) -> String {
+    let mut beliefs = Vec::new();
+    for other in all_nodes {
+        if other.id != node.id
+            && let Some(status) = node.members.get(&other.id)
+        {
+            beliefs.push(format!("{} {}", other.name, status.name()));
+        }
+    }
+    beliefs.join(", ")
 }

@@ -1,11 +1,12 @@
 //! The server of the demo's console: its page, the state that the page draws, and the controls.
 //!
-//! | route | effect |
-//! |---|---|
-//! | `GET /-/demo` | returns what each node knows |
-//! | `POST /-/demo/nodes` | adds a node |
-//! | `POST /-/demo/nodes/NAME/stop`, `start`, `cut`, `heal` | changes that node |
-//! | `POST /-/demo/nodes/NAME/upload`, `write`, `send`, `send-ordered` | passes the body to a fixed route of that node |
+//! - `GET /-/demo` returns what each node knows.
+//! - `POST /-/demo/nodes` adds a node.
+//! - `POST /-/demo/nodes/NAME/stop`, `start`, `cut` and `heal` change that node.
+//! - `POST /-/demo/nodes/NAME/upload`, `write`, `send` and `send-ordered` forward the body to a
+//!   fixed route of that node.
+//!
+//! The server protects itself as follows:
 //!
 //! 1. The server listens on loopback, and has a port of its own. So no uploaded file and no site
 //!    shares its origin.
@@ -39,8 +40,9 @@ use super::view::{NOTE, State, View};
 
 /// The files of the page.
 const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../../web":
-    "api.js" "demo/controls.js" "demo/demo.js" "demo/messages.js" "demo/note.js" "demo/picture.js" "demo/texts.js" "dom.js"
-    "format.js" "icon.svg" "live.js" "notices.js" "page.css" "texts.js"));
+    "api.js" "demo/controls.js" "demo/demo.js" "demo/messages.js" "demo/note.js"
+    "demo/picture.js" "demo/texts.js" "dom.js" "format.js" "icon.svg" "live.js" "notices.js"
+    "page.css" "texts.js"));
 
 /// The headers with which a proxy, such as a node in front of an origin, marks a request.
 const PROXY_MARKS: [&str; 4] = ["cdn-loop", "forwarded", "via", "x-forwarded-for"];
@@ -64,12 +66,14 @@ struct Demo {
 }
 
 impl Demo {
+    /// Asks the demo's thread for the state of all nodes.
     async fn view(&self) -> Result<View, Problem> {
         let (reply, answer) = oneshot::channel();
         self.views.try_send(reply).map_err(|_| unavailable())?;
         answer.await.map_err(|_| unavailable())
     }
 
+    /// Has the demo's thread apply a control, and responds with its message. `body` must be empty.
     async fn apply(&self, control: Control, mut body: Payload) -> Result<HttpResponse, Problem> {
         if body.next().await.is_some() {
             return Err(Problem::new(
@@ -78,6 +82,7 @@ impl Demo {
                 "A control takes no body. Nothing was changed.",
             ));
         }
+
         let (reply, answer) = oneshot::channel();
         self.controls
             .try_send(ControlRequest { control, reply })
@@ -87,6 +92,7 @@ impl Demo {
     }
 }
 
+/// Returns the error for a request that the demo's thread cannot take.
 fn unavailable() -> Problem {
     Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
@@ -109,13 +115,12 @@ pub(super) fn start(
             ("/-/demo/nodes", Method::POST),
             ("/-/demo/nodes/{name}/{action}", Method::POST),
         ];
+        // From these routes, an unknown request gets 404 or 405.
+        let routes = routes.map(|(path, method)| (path.to_owned(), vec![method]));
         App::new()
             .app_data(Data::clone(&demo))
             .app_data(Data::new(ASSETS))
-            .app_data(Data::new(problem::Routes::new(
-                routes.map(|(path, method)| (path.to_owned(), vec![method])),
-                HINT,
-            )))
+            .app_data(Data::new(problem::Routes::new(routes, HINT)))
             .route("/", web::get().to(page))
             .route("/-/demo", web::get().to(state))
             .route("/-/demo/nodes", web::post().to(add))
@@ -125,21 +130,18 @@ pub(super) fn start(
             .wrap(from_fn(guard))
             .wrap(from_fn(request::observe))
     };
-    let server = serve::serve(
-        listener,
-        serve::Settings {
-            workers: Some(1),
-            ..serve::Settings::default()
-        },
-        app,
-        |_, _| (),
-    )?;
+    let settings = serve::Settings {
+        workers: Some(1),
+        ..serve::Settings::default()
+    };
+
+    let server = serve::serve(listener, settings, app, |_, _| ())?;
     let handle = server.handle();
     actix_rt::spawn(server);
     Ok(handle)
 }
 
-/// Middleware that enforces the rules of this module for every route.
+/// Middleware that applies [`check`] to every request.
 async fn guard(request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
     match check(&request) {
         Ok(()) => next.call(request).await,
@@ -147,6 +149,8 @@ async fn guard(request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Resul
     }
 }
 
+/// Refuses a request that has passed a proxy, comes from another host name or origin, or has a
+/// query.
 fn check(request: &ServiceRequest) -> Result<(), Problem> {
     let is_proxied = PROXY_MARKS
         .iter()
@@ -166,6 +170,7 @@ fn check(request: &ServiceRequest) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Serves the console's page.
 async fn page() -> HttpResponse {
     let body = "<h1>Demo</h1><p class=\"lead\">This page needs JavaScript. In a terminal, \
                 <code>gossip-cdn demo --help</code> lists the same controls.</p>";
@@ -189,6 +194,8 @@ async fn add(demo: Data<Demo>, body: Payload) -> Result<HttpResponse, Problem> {
     demo.apply(Control::Add, body).await
 }
 
+/// Handles `POST /-/demo/nodes/{name}/{action}`. The action is either a control, which the demo
+/// applies, or a write, which is forwarded to the node.
 async fn act(
     demo: Data<Demo>,
     path: Path<(String, String)>,
@@ -216,6 +223,7 @@ async fn act(
             ));
         }
     };
+
     let nodes = demo.view().await?.nodes;
     let node = nodes
         .iter()
@@ -224,11 +232,11 @@ async fn act(
     if node.state == State::Stopped {
         return Err(stopped_node(&name));
     }
-    pass_on(method, &format!("{}{route}", node.url), &request, body).await
+    forward(method, &format!("{}{route}", node.url), &request, body).await
 }
 
-/// Sends the body of a request to a node, as any client could, and returns the node's answer.
-async fn pass_on(
+/// Sends the body of a request to a node, as any client could, and returns the node's response.
+async fn forward(
     method: Method,
     url: &str,
     request: &HttpRequest,
@@ -238,13 +246,14 @@ async fn pass_on(
         .disable_timeout()
         .disable_redirects()
         .finish();
-    let mut passed = client
+    let mut forwarded = client
         .request(method, url)
         .no_decompress()
         .insert_header((header::ACCEPT, "application/json"));
     if let Some(media_type) = request.headers().get(header::CONTENT_TYPE) {
-        passed = passed.insert_header((header::CONTENT_TYPE, media_type));
+        forwarded = forwarded.insert_header((header::CONTENT_TYPE, media_type));
     }
+
     let no_answer = |why: String| {
         Problem::new(
             StatusCode::BAD_GATEWAY,
@@ -252,22 +261,24 @@ async fn pass_on(
             format!("The node did not answer: {why}."),
         )
     };
-    let mut response = passed
+    let mut response = forwarded
         .send_stream(body)
         .await
         .map_err(|error| no_answer(error.to_string()))?;
-    let answer = response
+    let response_body = response
         .body()
         .await
         .map_err(|error| no_answer(error.to_string()))?;
-    let mut passed_back = HttpResponse::build(response.status());
-    passed_back.content_type(if response.status().is_success() {
+
+    let media_type = if response.status().is_success() {
         "application/json"
     } else {
         problem::MEDIA_TYPE
-    });
+    };
+    let mut reply = HttpResponse::build(response.status());
+    reply.content_type(media_type);
     if let Some(copies) = response.headers().get("durable-copies") {
-        passed_back.insert_header(("durable-copies", copies));
+        reply.insert_header(("durable-copies", copies));
     }
-    Ok(passed_back.body(answer))
+    Ok(reply.body(response_body))
 }

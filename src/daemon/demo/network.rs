@@ -75,7 +75,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// A demo in which nothing runs yet. `console` is the address of its console.
+    /// Returns a demo in which nothing runs yet. `console` is the address of its console.
     pub(super) fn new(config: DemoConfig, console: SocketAddr) -> Self {
         Self {
             config,
@@ -97,9 +97,9 @@ impl Network {
         for index in 0..self.config.node_count() {
             self.start_node(index).await?;
         }
-        let nodes = self
-            .roster
-            .borrow()
+
+        let roster = self.roster.borrow();
+        let nodes = roster
             .nodes
             .iter()
             .map(|node| (node.name.clone(), node.address))
@@ -111,10 +111,10 @@ impl Network {
         })
     }
 
-    /// Stops everything.
+    /// Stops all nodes and the bootstrap node.
     pub(super) async fn stop(self) {
         self.roster.take();
-        // Stop all nodes together: a node that stops too need not answer a farewell.
+        // The nodes stop concurrently, because none needs the others to confirm that it leaves.
         join_all(self.running.into_values().map(RunningNode::stop)).await;
         if let Some(bootstrap) = self.bootstrap {
             bootstrap.stop().await;
@@ -126,13 +126,9 @@ impl Network {
         if self.running.is_empty() {
             return std::future::pending().await;
         }
-        select_all(
-            self.running
-                .values_mut()
-                .map(|node| Box::pin(node.failed())),
-        )
-        .await
-        .0
+        let nodes = self.running.values_mut();
+        let (error, ..) = select_all(nodes.map(|node| Box::pin(node.failed()))).await;
+        error
     }
 
     /// Applies a control, and returns a sentence about the result. Repeating a control, except
@@ -140,10 +136,7 @@ impl Network {
     pub(super) async fn apply(&mut self, control: Control) -> Result<String, Problem> {
         match control {
             Control::Stop(name) if name == BOOTSTRAP => {
-                self.roster.borrow_mut().is_bootstrap_running = false;
-                if let Some(bootstrap) = self.bootstrap.take() {
-                    bootstrap.stop().await;
-                }
+                self.stop_bootstrap().await;
                 Ok(
                     "The bootstrap node is stopped. Nodes that know each other do not need it."
                         .to_owned(),
@@ -159,11 +152,7 @@ impl Network {
                 "The bootstrap node can only be stopped and started.".to_owned(),
             )),
             Control::Stop(name) => {
-                let index = self.index_of(&name)?;
-                self.roster.borrow_mut().nodes[index].running = None;
-                if let Some(node) = self.running.remove(&index) {
-                    node.stop().await;
-                }
+                self.stop_node(self.index_of(&name)?).await;
                 Ok(format!("{name} is stopped."))
             }
             Control::Start(name) => {
@@ -187,6 +176,7 @@ impl Network {
         }
     }
 
+    /// Returns the position of the node `name` in the roster.
     fn index_of(&self, name: &str) -> Result<usize, Problem> {
         let roster = self.roster.borrow();
         roster
@@ -196,15 +186,15 @@ impl Network {
             .ok_or_else(|| unknown_node(roster.nodes.len()))
     }
 
+    /// Cuts or restores the connections between the running node `name` and the other nodes.
     fn set_cut(&self, name: &str, is_cut: bool) -> Result<(), Problem> {
-        let node = self
-            .running
-            .get(&self.index_of(name)?)
-            .ok_or_else(|| stopped_node(name))?;
+        let index = self.index_of(name)?;
+        let node = self.running.get(&index).ok_or_else(|| stopped_node(name))?;
         node.driver.routes().uplink.set_cut(is_cut);
         Ok(())
     }
 
+    /// Starts a new, empty node, and returns a sentence about it.
     async fn add_node(&mut self) -> Result<String, Problem> {
         let index = self.roster.borrow().nodes.len();
         if index >= MAX_ADDED {
@@ -212,6 +202,7 @@ impl Network {
                 "The demo has {index} nodes. For more than {MAX_ADDED}, start it with --nodes."
             )));
         }
+
         let DemoNode { name, address, .. } = self.start_node(index).await.map_err(not_started)?;
         let note = if self.bootstrap.is_some() {
             ""
@@ -221,16 +212,39 @@ impl Network {
         Ok(format!("{name} is running at http://{address}.{note}"))
     }
 
+    /// Starts the bootstrap node, at its earlier address if it has run before. Returns its address.
     async fn start_bootstrap(&mut self) -> Result<SocketAddr, StartError> {
         let mut config = self.config.bootstrap();
-        config.listen = self.roster.borrow().bootstrap.unwrap_or(config.listen);
-        let bootstrap = gossip_cdn_bootstrap::start(config).await.map_err(of_demo)?;
+        if let Some(earlier_address) = self.roster.borrow().bootstrap {
+            config.listen = earlier_address;
+        }
+        let bootstrap = gossip_cdn_bootstrap::start(config)
+            .await
+            .map_err(with_demo_advice)?;
+        let address = bootstrap.address;
+        self.bootstrap = Some(bootstrap);
+
         let mut roster = self.roster.borrow_mut();
-        roster.bootstrap = Some(bootstrap.address);
+        roster.bootstrap = Some(address);
         roster.is_bootstrap_running = true;
-        Ok(self.bootstrap.insert(bootstrap).address)
+        Ok(address)
     }
 
+    async fn stop_bootstrap(&mut self) {
+        self.roster.borrow_mut().is_bootstrap_running = false;
+        if let Some(bootstrap) = self.bootstrap.take() {
+            bootstrap.stop().await;
+        }
+    }
+
+    async fn stop_node(&mut self, index: usize) {
+        self.roster.borrow_mut().nodes[index].running = None;
+        if let Some(node) = self.running.remove(&index) {
+            node.stop().await;
+        }
+    }
+
+    /// Starts a stopped node again, and retries while its former threads still lock its folder.
     async fn restart_node(&mut self, index: usize) -> Result<DemoNode, StartError> {
         for _ in 1..LOCK_ATTEMPTS {
             match self.start_node(index).await {
@@ -243,7 +257,8 @@ impl Network {
         self.start_node(index).await
     }
 
-    /// Starts the node at that position of the roster, or the next one after its end.
+    /// Starts the node at position `index` of the roster. If `index` is the length of the roster,
+    /// adds a new node.
     async fn start_node(&mut self, index: usize) -> Result<DemoNode, StartError> {
         let bootstrap = self
             .roster
@@ -257,8 +272,11 @@ impl Network {
         if let Some(earlier) = self.roster.borrow().nodes.get(index) {
             config.listen = Some(earlier.address);
         }
+
         let name = config.name.clone();
-        let node = Box::pin(crate::start(config)).await.map_err(of_demo)?;
+        let node = Box::pin(crate::start(config))
+            .await
+            .map_err(with_demo_advice)?;
         let entry = DemoNode {
             name,
             id: node.id,
@@ -266,6 +284,7 @@ impl Network {
             running: Some((Rc::clone(&node.service), node.driver.clone())),
         };
         self.running.insert(index, node);
+
         let nodes = &mut self.roster.borrow_mut().nodes;
         match nodes.get_mut(index) {
             Some(earlier) => *earlier = entry.clone(),
@@ -275,16 +294,16 @@ impl Network {
     }
 }
 
-/// The refusal of a name that none of so many nodes has.
-pub(super) fn unknown_node(nodes: usize) -> Problem {
+/// Returns the error for an unknown name in a demo that has `node_count` nodes.
+pub(super) fn unknown_node(node_count: usize) -> Problem {
     Problem::new(
         StatusCode::NOT_FOUND,
         "unknown-node",
-        format!("The demo has no such node. Its nodes are node-1 to node-{nodes}."),
+        format!("The demo has no such node. Its nodes are node-1 to node-{node_count}."),
     )
 }
 
-/// The refusal of something that only a running node can do.
+/// Returns the error for a request that only a running node can serve.
 pub(super) fn stopped_node(name: &str) -> Problem {
     conflict(format!(
         "{name} is stopped. Start it with `gossip-cdn demo start {name}`."
@@ -299,13 +318,15 @@ fn not_started(error: StartError) -> Problem {
     conflict(format!("The node did not start: {error}."))
 }
 
-/// The same error with a remedy that fits the demo, which has no `--listen`.
-fn of_demo(error: impl Into<StartError>) -> StartError {
+/// Turns an error about a port into one that recommends `--base-port`, because the demo has no
+/// `--listen`. Other errors stay as they are.
+fn with_demo_advice(error: impl Into<StartError>) -> StartError {
     let error = error.into();
-    let (StartError::Listen(cause)
-    | StartError::Bootstrap(gossip_cdn_bootstrap::StartError::Listen(cause))) = error
-    else {
-        return error;
-    };
-    StartError::Ports(cause)
+    if let StartError::Listen(cause) = error {
+        return StartError::Ports(cause);
+    }
+    if let StartError::Bootstrap(gossip_cdn_bootstrap::StartError::Listen(cause)) = error {
+        return StartError::Ports(cause);
+    }
+    error
 }

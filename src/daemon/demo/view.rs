@@ -120,6 +120,7 @@ pub(super) struct Observer {
 }
 
 impl Observer {
+    /// Returns an observer of the nodes in `roster`.
     pub(super) fn new(roster: Roster) -> Self {
         let client = awc::Client::builder()
             .timeout(std::time::Duration::from_secs(1))
@@ -133,12 +134,14 @@ impl Observer {
         }
     }
 
+    /// Asks every node what it knows, and returns the state of the whole demo.
     pub(super) async fn view(&mut self) -> View {
         let members = self.roster.borrow().clone();
         let mut nodes = Vec::new();
         for node in members.nodes {
             nodes.push(self.node_view(node).await);
         }
+
         let bootstrap = BootstrapView {
             url: members.bootstrap.map(url_of),
             state: if members.is_bootstrap_running {
@@ -155,42 +158,34 @@ impl Observer {
         }
     }
 
-    async fn node_view(
-        &mut self,
-        DemoNode {
-            name,
-            id,
-            address,
-            running,
-        }: DemoNode,
-    ) -> NodeView {
-        let url = url_of(address);
-        let Some((service, driver)) = running else {
-            return NodeView {
-                name,
-                id,
-                url,
-                state: State::Stopped,
-                knowledge: Knowledge::default(),
-            };
+    /// Returns the state of one node, and what it knows if it is running.
+    async fn node_view(&mut self, node: DemoNode) -> NodeView {
+        let mut view = NodeView {
+            name: node.name,
+            id: node.id,
+            url: url_of(node.address),
+            state: State::Stopped,
+            knowledge: Knowledge::default(),
         };
-        self.collect_calls(id, &driver);
-        let state = if driver.routes().uplink.is_cut() {
+        let Some((service, driver)) = node.running else {
+            return view;
+        };
+
+        self.record_calls(node.id, &driver);
+        view.state = if driver.routes().uplink.is_cut() {
             State::Cut
         } else {
             State::Running
         };
         // A node that is being stopped gives no answer.
-        let knowledge = self.knowledge(&service, &url).await.unwrap_or_default();
-        NodeView {
-            name,
-            id,
-            url,
-            state,
-            knowledge,
+        if let Ok(knowledge) = self.knowledge(&service, &view.url).await {
+            view.knowledge = knowledge;
         }
+        view
     }
 
+    /// Asks the node at `url` for its members, its newest files, its messages, and its versions of
+    /// [`NOTE`].
     async fn knowledge(&mut self, service: &Service, url: &str) -> Result<Knowledge, Error> {
         let overview = service.overview(FILES).await?;
         let members = overview
@@ -198,26 +193,28 @@ impl Observer {
             .iter()
             .map(|view| (view.member.id.to_string(), MemberStatus::from(&view.member)))
             .collect();
+
         let mut files = Vec::new();
         for (id, record) in &overview.newest.entries {
             let Some(payload) = record.winner().and_then(|winner| winner.content.payload()) else {
                 continue;
             };
             let stored = service.blobs.is_stored_here(payload)?;
-            files.extend(
-                BlobResponse::of_record(url, *id, record, service.now())
-                    .map(|blob| FileView { blob, stored }),
-            );
+            if let Some(blob) = BlobResponse::of_record(url, *id, record, service.now()) {
+                files.push(FileView { blob, stored });
+            }
         }
+
         let mut messages = service.latest_messages(MESSAGES).await?;
         messages.extend(service.pending_messages(None, MESSAGES).await?.messages);
         for message in &mut messages {
             message.body = message.body.chars().take(PREVIEW).collect();
         }
+
         let note = NOTE.parse().expect("it is a GUID");
         let record = service.blobs.local_record(note)?.unwrap_or_default();
-        let reason =
-            (record.versions().len() > 1).then(|| explain(&record, |node| service.label_of(node)));
+        let has_conflict = record.versions().len() > 1;
+        let reason = has_conflict.then(|| explain(&record, |node| service.label_of(node)));
         Ok(Knowledge {
             members,
             files,
@@ -235,26 +232,28 @@ impl Observer {
         blob: BlobId,
         record: &Record,
     ) -> Vec<VersionView> {
-        let earlier = self.texts.remove(&service.id()).unwrap_or_default();
+        // Only the texts of versions that are still live go back into the cache.
+        let cached = self.texts.remove(&service.id()).unwrap_or_default();
+
         let mut versions = Vec::new();
         for version in record.versions() {
-            let text = match earlier.iter().find(|(id, _)| *id == version.id()) {
+            let id = version.id();
+            let has_bytes = version
+                .content
+                .payload()
+                .is_some_and(|payload| payload.size > 0);
+            let text = match cached.iter().find(|(cached_id, _)| *cached_id == id) {
                 Some((_, text)) => Some(text.clone()),
-                None if version
-                    .content
-                    .payload()
-                    .is_some_and(|payload| payload.size > 0) =>
-                {
-                    self.download(&format!("{url}/blobs/{blob}?version={}", version.id()))
-                        .await
+                None if has_bytes => {
+                    let version_url = format!("{url}/blobs/{blob}?version={id}");
+                    self.download_preview(&version_url).await
                 }
                 None => Some(String::new()),
             };
+
             if let Some(text) = &text {
-                self.texts
-                    .entry(service.id())
-                    .or_default()
-                    .push((version.id(), text.clone()));
+                let texts = self.texts.entry(service.id()).or_default();
+                texts.push((id, text.clone()));
             }
             versions.push(VersionView {
                 version: LiveVersion::new(blob, version, service.now()),
@@ -264,35 +263,34 @@ impl Observer {
         versions
     }
 
-    async fn download(&self, url: &str) -> Option<String> {
-        let mut response = self
+    /// Downloads the first bytes at `url` as text. Returns `None` if the node does not serve them.
+    async fn download_preview(&self, url: &str) -> Option<String> {
+        let request = self
             .client
             .get(url)
             .force_close()
-            .insert_header(("range", format!("bytes=0-{PREVIEW}")))
-            .send()
-            .await
-            .ok()?;
-        let body = response
-            .body()
-            .await
-            .ok()
-            .filter(|_| response.status().is_success())?;
+            .insert_header(("range", format!("bytes=0-{PREVIEW}")));
+        let mut response = request.send().await.ok()?;
+        let body = response.body().await.ok()?;
+        if !response.status().is_success() {
+            return None;
+        }
         Some(String::from_utf8_lossy(&body).into_owned())
     }
 
-    /// Takes the calls that have reached a node since the last view.
-    fn collect_calls(&mut self, id: NodeId, driver: &Handle) {
+    /// Adds the calls that have reached a node since the last view to the list of the latest calls.
+    fn record_calls(&mut self, id: NodeId, driver: &Handle) {
         let feed = self
             .feeds
             .entry(id)
             .or_insert_with(|| driver.changes().subscribe());
-        let own = id.to_string();
+        let own_id = id.to_string();
+
         loop {
             match feed.try_recv() {
-                // A node also announces the calls that it attempts. Only a fetch is not announced
-                // by its receiver.
-                Ok(EventData::Exchange { from, to, kind }) if to == own || kind == "block" => {
+                // Both ends announce a call, so it is counted at its receiver. A fetch is the
+                // exception, because only its sender announces it.
+                Ok(EventData::Exchange { from, to, kind }) if to == own_id || kind == "block" => {
                     let number = self.calls.back().map_or(1, |call| call.number + 1);
                     if self.calls.len() == CALLS {
                         self.calls.pop_front();

@@ -1,4 +1,4 @@
-//! What the further disks mean for a start.
+//! Takes the disks of `--disk` into account when a node starts.
 //!
 //! A node whose data folder is empty, but whose disks have files, is not an empty node. It never
 //! founds a network, and its peers do not count it as empty. With the network secret, it joins only
@@ -7,13 +7,11 @@
 use gossip_cdn_protocol::NetworkId;
 use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Entrance, NetworkSecret};
-use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_store::{DiskError, Owner, Store, owner_of_disks};
 use tokio::task::spawn_blocking;
 
-use super::Opening;
-use super::founding::{PAUSE, greeter, round_of};
-use super::waiting_room::WaitingRoom;
+use super::founding::{PAUSE, evaluate_answers, new_greeter};
+use super::{Opening, plan_without_voters};
 use crate::StartError;
 use crate::config::NodeConfig;
 use crate::peers::greet_all;
@@ -23,14 +21,16 @@ const NOT_EMPTY: &str = "the data folder is empty, but the disks (--disk) have t
 const REMEDY: &str = "mount the data folder or restore a backup; to begin again, delete the \
                       folders gossip-cdn-* on the disks";
 
-/// The error for a node with such disks that would found a network.
+/// Returns the error for a node that would create a network although its disks have the files of
+/// another.
 pub(super) fn refusal_to_found() -> StartError {
     StartError::Config(format!(
         "{NOT_EMPTY}: give it the settings with which it joins that network, {REMEDY}"
     ))
 }
 
-/// Puts the disks of an open store to use.
+/// Attaches the disks of `--disk` to the store. Fails if the node has both such disks and a remote
+/// tier.
 pub(super) async fn attach(config: &NodeConfig, store: &Store) -> Result<(), StartError> {
     let attached = store.clone();
     let disks = config.disks.clone();
@@ -43,6 +43,7 @@ pub(super) async fn attach(config: &NodeConfig, store: &Store) -> Result<(), Sta
     Ok(())
 }
 
+/// Runs an operation on the disks on the blocking pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DiskError> + Send + 'static,
 ) -> Result<T, StartError> {
@@ -53,50 +54,40 @@ async fn blocking<T: Send + 'static>(
 }
 
 impl Opening<'_> {
-    /// The earlier node whose files are on the disks, if the data folder is empty.
+    /// Returns the node whose files are on the disks, if the data folder is empty but the disks are
+    /// not.
     pub(super) async fn earlier_owner(&self) -> Result<Option<Owner>, StartError> {
-        let disks = if Store::is_new(self.dir) {
-            self.config.disks.clone()
-        } else {
-            Vec::new()
-        };
+        if !Store::is_new(self.dir) {
+            return Ok(None);
+        }
+        let disks = self.config.disks.clone();
         blocking(move || owner_of_disks(&disks)).await
     }
 
-    /// Waits until a peer is a member of that network.
+    /// Waits until one of the peers is a member of `network`. Returns the plan for joining it, and
+    /// the members through which to join.
     pub(super) async fn await_network(
         &mut self,
         network: NetworkId,
         secret: &NetworkSecret,
     ) -> Result<(Plan, Vec<Entrance>), StartError> {
-        let (id, greeter, credential) = greeter(self.fresh_key, &self.config.cluster, secret);
-        let room = WaitingRoom::open(
-            self.config,
-            self.listener,
-            self.fresh_key,
-            Some(secret.clone()),
-            Unreadiness::WaitingForPeers,
-        )?;
+        let (id, greeter, credential) = new_greeter(self.fresh_key, &self.config.cluster, secret);
+        let room = self.open_waiting_room(secret)?;
         let reason = format!(
             "This node waits for a member of the network {network}: {NOT_EMPTY}. If no member is \
              left, {REMEDY}."
         );
+
         loop {
-            let (round, entrances) = round_of(
-                &mut greet_all(&self.config.peers, &greeter, &credential).await,
-                secret,
-            );
+            let mut answers = greet_all(&self.config.peers, &greeter, &credential).await;
+            let (round, entrances) = evaluate_answers(&mut answers, secret);
             if round.networks.contains(&network) {
                 room.close().await;
-                return Ok((
-                    Plan {
-                        network,
-                        voters: Vec::new(),
-                    },
-                    entrances,
-                ));
+                return Ok((plan_without_voters(network), entrances));
             }
-            if room.explain(&reason) {
+
+            let is_new_reason = room.set_reason(&reason);
+            if is_new_reason {
                 tracing::warn!("{reason}");
             }
             self.announcer.announce(self.listener.local_addr()?, id);

@@ -28,8 +28,9 @@ use crate::peers::{Answers, greet_all};
 /// The pause between two rounds.
 pub(super) const PAUSE: Duration = Duration::from_millis(400);
 
-/// The id of a new node with that key, and how it greets its peers.
-pub(super) fn greeter(
+/// Returns what a new node with the secret `key` needs to greet its peers: its id, its client, and
+/// its proof that it has the network secret.
+pub(super) fn new_greeter(
     key: [u8; 32],
     cluster: &str,
     secret: &NetworkSecret,
@@ -42,14 +43,22 @@ pub(super) fn greeter(
         incarnation: 0,
         body: (),
     };
-    (
-        id,
-        Greeter::new(&OwnKey::new(move || key), head, secret.network_key()),
-        Credential::of_secret(secret, id),
-    )
+    let greeter = Greeter::new(&OwnKey::new(move || key), head, secret.network_key());
+    (id, greeter, Credential::of_secret(secret, id))
 }
 
 impl Opening<'_> {
+    /// Starts the server that answers in place of the node while it waits for its peers.
+    pub(super) fn open_waiting_room(&self, secret: &NetworkSecret) -> std::io::Result<WaitingRoom> {
+        WaitingRoom::open(
+            self.config,
+            self.listener,
+            self.fresh_key,
+            Some(secret.clone()),
+            Unreadiness::WaitingForPeers,
+        )
+    }
+
     /// Enters the state `Waiting`, unless an earlier start has done so.
     pub(super) fn begin_waiting(&self) -> Result<Waiting, OpenError> {
         let state = self.state_file.state();
@@ -78,25 +87,26 @@ impl Opening<'_> {
             .node_credentials
             .as_ref()
             .is_some_and(NodeCredentials::has_joined_with_secret);
-        self.state_file.set_state(match waiting.restore {
+        let next = match waiting.restore {
             Some(restore) => JoinState::Restored(Restore {
                 lacks_records,
                 ..restore
             }),
             None if lacks_records => JoinState::Copying,
             None => JoinState::Member,
-        })
+        };
+        self.state_file.set_state(next)
     }
 
-    /// Waits until the node has found a network, or has founded one with its peers. Also returns
-    /// the members that it found.
+    /// Greets the peers in rounds, until the node has found a network or has created one with them.
+    /// Returns the plan for entering that network, and the members through which to join it.
     pub(super) async fn find_network(
         &mut self,
         mut waiting: Waiting,
         secret: &NetworkSecret,
     ) -> Result<(Plan, Vec<Entrance>), StartError> {
         let config = self.config;
-        let (id, greeter, credential) = greeter(self.fresh_key, &config.cluster, secret);
+        let (id, greeter, credential) = new_greeter(self.fresh_key, &config.cluster, secret);
         let max_voters = if config.votes { config.voters } else { 0 };
         let mut newcomer = Newcomer {
             id,
@@ -105,31 +115,22 @@ impl Opening<'_> {
             proposal: None,
             stored: waiting.plan.clone(),
         };
-        let room = WaitingRoom::open(
-            config,
-            self.listener,
-            self.fresh_key,
-            Some(secret.clone()),
-            Unreadiness::WaitingForPeers,
-        )?;
+        let room = self.open_waiting_room(secret)?;
+
         loop {
-            room.show(Standing::Newcomer(newcomer.clone()));
+            room.set_standing(Standing::Newcomer(newcomer.clone()));
             let mut answers = greet_all(&config.peers, &greeter, &credential).await;
-            let (round, entrances) = round_of(&mut answers, secret);
+            let (round, entrances) = evaluate_answers(&mut answers, secret);
+
             match newcomer.on_round(&round) {
                 Step::Wait(obstacle) => {
-                    room.show(Standing::Newcomer(newcomer.clone()));
-                    let reason = reason(obstacle, &answers.missing);
-                    // These steps are part of every founding.
-                    let is_usual = matches!(obstacle, Obstacle::Founding | Obstacle::Disagreement);
-                    match (room.explain(&reason), is_usual) {
-                        (true, true) => tracing::info!("{reason}"),
-                        (true, false) => tracing::warn!("{reason}"),
-                        (false, _) => {}
-                    }
+                    // The round may have changed this node's proposal.
+                    room.set_standing(Standing::Newcomer(newcomer.clone()));
+                    report_obstacle(&room, obstacle, &answers.missing);
                     self.announcer.announce(self.listener.local_addr()?, id);
                     tokio::time::sleep(PAUSE).await;
                 }
+                // The peers learn that this node has agreed to a plan only after it is durable.
                 Step::Store(plan) => {
                     waiting.plan = Some(plan);
                     self.state_file
@@ -137,7 +138,11 @@ impl Opening<'_> {
                     newcomer.stored.clone_from(&waiting.plan);
                 }
                 Step::Start(plan) => {
-                    tracing::info!(network = %plan.network, "{}", if plan.voters.is_empty() { "found the network" } else { "created a network with the peers" });
+                    if plan.voters.is_empty() {
+                        tracing::info!(network = %plan.network, "found the network");
+                    } else {
+                        tracing::info!(network = %plan.network, "created a network with the peers");
+                    }
                     room.close().await;
                     return Ok((plan, entrances));
                 }
@@ -146,8 +151,12 @@ impl Opening<'_> {
     }
 }
 
-/// Sorts the answers. One that does not count is added to the missing peers.
-pub(super) fn round_of(answers: &mut Answers, secret: &NetworkSecret) -> (Round, Vec<Entrance>) {
+/// Turns the peers' answers into the input for the rules of founding, and into a list of the
+/// members through which to join. A peer whose answer does not count is added to `answers.missing`.
+pub(super) fn evaluate_answers(
+    answers: &mut Answers,
+    secret: &NetworkSecret,
+) -> (Round, Vec<Entrance>) {
     let mut round = Round::default();
     let mut members = Vec::new();
     for standing in std::mem::take(&mut answers.standings) {
@@ -166,22 +175,38 @@ pub(super) fn round_of(answers: &mut Answers, secret: &NetworkSecret) -> (Round,
         }
     }
     round.is_complete = answers.missing.is_empty();
+
     // An empty node cannot know whether an invitation was still valid, so it prefers the members
     // that have the secret.
     if members.iter().any(Member::has_owner_key) {
         members.retain(Member::has_owner_key);
     }
-    (
-        round,
-        members
-            .into_iter()
-            .take(MAX_ENTRANCES)
-            .map(|member| Entrance::new(member.id, member.address))
-            .collect(),
-    )
+    let entrances = members
+        .into_iter()
+        .take(MAX_ENTRANCES)
+        .map(|member| Entrance::new(member.id, member.address))
+        .collect();
+    (round, entrances)
 }
 
-fn reason(obstacle: Obstacle, missing: &[String]) -> String {
+/// Explains to clients why the node is waiting, and logs the reason if it has changed.
+fn report_obstacle(room: &WaitingRoom, obstacle: Obstacle, missing: &[String]) {
+    let reason = describe_obstacle(obstacle, missing);
+    let is_new_reason = room.set_reason(&reason);
+    if !is_new_reason {
+        return;
+    }
+    // These two are steps of every founding, so they need no warning.
+    if matches!(obstacle, Obstacle::Founding | Obstacle::Disagreement) {
+        tracing::info!("{reason}");
+    } else {
+        tracing::warn!("{reason}");
+    }
+}
+
+/// Returns the sentences that explain why an empty node is waiting. `missing` lists the peers that
+/// have not answered.
+fn describe_obstacle(obstacle: Obstacle, missing: &[String]) -> String {
     let why = match obstacle {
         Obstacle::Silent => &format!(
             "It creates one only when all its peers have answered and are empty. It waits for {}.",

@@ -9,12 +9,10 @@
 
 use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_runtime::greeting::{Health, Standing};
-use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_store::{OpenError, set_aside};
 
 use super::Opening;
-use super::founding::{PAUSE, greeter};
-use super::waiting_room::WaitingRoom;
+use super::founding::{PAUSE, new_greeter};
 use crate::StartError;
 use crate::peers::greet_all;
 
@@ -22,17 +20,20 @@ use crate::peers::greet_all;
 const DAY: u64 = 24 * 3600 * 1000;
 
 impl Opening<'_> {
-    /// Sets the store aside after that error, or says why not.
+    /// Moves the damaged database aside, once a peer has confirmed that the network can do without
+    /// it. `error` is the error from opening the database. Fails if the node must not repair
+    /// itself.
     pub(super) async fn set_aside(&mut self, error: OpenError) -> Result<(), StartError> {
         let config = self.config;
-        let secret = config
-            .secrets
-            .as_ref()
-            .map(|secrets| &secrets.current)
-            .filter(|secret| secret.network_of_guest().is_none());
-        let Some(secret) = secret.filter(|_| !config.peers.is_empty()) else {
+        let Some(secrets) = &config.secrets else {
             return Err(error.into());
         };
+        let secret = &secrets.current;
+        let is_guest = secret.network_of_guest().is_some();
+        if is_guest || config.peers.is_empty() {
+            return Err(error.into());
+        }
+
         let refusal = |why: &str| {
             StartError::Config(format!(
                 "the node does not repair itself, because {why}: {error}"
@@ -44,11 +45,14 @@ impl Opening<'_> {
         if self.state_file.meeting().is_some() {
             return Err(refusal("its data belongs to a second network"));
         }
-        if set_aside::last(self.dir).is_some_and(|last| crate::wall().0.abs_diff(last.0) < DAY) {
+        if let Some(last_repair) = set_aside::last(self.dir)
+            && crate::wall().0.abs_diff(last_repair.0) < DAY
+        {
             return Err(refusal(
                 "it has done so within the last day, so its disk may be failing",
             ));
         }
+
         if let OpenError::Database { reason, .. } = &error {
             tracing::error!(
                 reason,
@@ -56,55 +60,57 @@ impl Opening<'_> {
                  a new node"
             );
         }
-        if !self.wait_for_majority(secret).await?.has_spare_copies {
+        let health = self.wait_for_majority(secret).await?;
+        if !health.has_spare_copies {
             return Err(refusal("its network keeps only one copy of each file"));
         }
+
         let moved = set_aside::begin(self.dir, crate::wall()).map_err(|source| OpenError::Io {
             path: self.dir.to_owned(),
             source,
         })?;
-        tracing::warn!(folder = %moved.display(), "set the damaged database aside; remove that folder when `gossip-cdn doctor` finds no file at risk");
+        tracing::warn!(
+            folder = %moved.display(),
+            "set the damaged database aside; remove that folder when `gossip-cdn doctor` finds no \
+             file at risk"
+        );
         Ok(())
     }
 
+    /// Waits until a peer confirms that the network has a majority without this node. Returns that
+    /// peer's report on the network.
     async fn wait_for_majority(&mut self, secret: &NetworkSecret) -> Result<Health, StartError> {
-        let (id, greeter, credential) = greeter(self.fresh_key, &self.config.cluster, secret);
+        let (id, greeter, credential) = new_greeter(self.fresh_key, &self.config.cluster, secret);
         let greeter = greeter.wanting_health();
-        let room = WaitingRoom::open(
-            self.config,
-            self.listener,
-            self.fresh_key,
-            Some(secret.clone()),
-            Unreadiness::WaitingForPeers,
-        )?;
-        room.explain(
+        let room = self.open_waiting_room(secret)?;
+        room.set_reason(
             "The database of this node is damaged. It will repair itself when a majority of the \
              voters runs without it. If that is lost, run `gossip-cdn data recover` at an intact \
              node, or restore a backup.",
         );
-        let health_of = |standing: Standing| {
-            let Standing::Member(presence, health) = standing else {
-                return None;
-            };
-            health.filter(|health| {
-                health.has_majority
-                    && presence
-                        .proven(secret.network_key())
-                        .is_some_and(|claim| claim.charter().is_none())
-            })
-        };
+
         loop {
-            if let Some(health) = greet_all(&self.config.peers, &greeter, &credential)
-                .await
-                .standings
-                .into_iter()
-                .find_map(health_of)
-            {
-                room.close().await;
-                return Ok(health);
+            let answers = greet_all(&self.config.peers, &greeter, &credential).await;
+            for standing in answers.standings {
+                if let Some(health) = trusted_health(standing, secret)
+                    && health.has_majority
+                {
+                    room.close().await;
+                    return Ok(health);
+                }
             }
             self.announcer.announce(self.listener.local_addr()?, id);
             tokio::time::sleep(PAUSE).await;
         }
     }
+}
+
+/// Returns a peer's report on the network, if the peer is a member under `secret` and not a guest.
+fn trusted_health(standing: Standing, secret: &NetworkSecret) -> Option<Health> {
+    let Standing::Member(presence, health) = standing else {
+        return None;
+    };
+    let member = presence.proven(secret.network_key())?;
+    let is_guest = member.charter().is_some();
+    if is_guest { None } else { health }
 }

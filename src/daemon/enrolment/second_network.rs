@@ -4,8 +4,6 @@
 //! then on, also after a restart, and keeps all its data. With another secret, its network is no
 //! longer the second one and runs again.
 
-use std::convert::Infallible;
-use std::io;
 use std::net::TcpListener;
 
 use gossip_cdn_runtime::greeting::Standing;
@@ -14,36 +12,43 @@ use gossip_cdn_service::readiness::joining::Meeting;
 use gossip_cdn_store::Identity;
 
 use super::waiting_room::WaitingRoom;
+use crate::StartError;
 use crate::config::NodeConfig;
 
-/// Whether the node still has the secret with which it has met the older network.
-pub(crate) fn concerns(meeting: Meeting, identity: &Identity) -> bool {
+/// Returns whether the node still has the secret with which it has met the older network.
+pub(crate) fn has_same_secret(meeting: Meeting, identity: &Identity) -> bool {
     identity
         .node_credentials
         .as_ref()
         .is_some_and(|credentials| credentials.network == meeting.own)
 }
 
-/// Refuses all requests for ever, and says why.
-pub(crate) async fn stand_still(
+/// Answers every request on `listener` with the reason why the node has stopped. Returns only if
+/// the server for that cannot start.
+pub(crate) async fn refuse_requests(
     meeting: Meeting,
     config: &NodeConfig,
     listener: &TcpListener,
     identity: &Identity,
-) -> io::Result<Infallible> {
+) -> StartError {
     let secret = identity
         .node_credentials
         .as_ref()
         .and_then(|credentials| credentials.owner_key())
         .map(|key| key.secret());
-    let room = WaitingRoom::open(
+    let opened = WaitingRoom::open(
         config,
         listener,
         identity.secret,
         secret,
         Unreadiness::SecondNetwork,
-    )?;
-    room.show(Standing::Stopped {
+    );
+    let room = match opened {
+        Ok(room) => room,
+        Err(error) => return StartError::System(error),
+    };
+
+    room.set_standing(Standing::Stopped {
         network: meeting.own.id,
         older: meeting.older,
     });
@@ -55,7 +60,7 @@ pub(crate) async fn stand_still(
          another port.",
         meeting.own.id, meeting.older
     );
-    room.explain(&reason);
+    room.set_reason(&reason);
     tracing::error!("{reason}");
     std::future::pending().await
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_schema::backup::{LOCK, MANIFEST};
 use gossip_cdn_service::readiness::joining::{JoinGate, JoinState, Meeting};
 use gossip_cdn_store::{OpenError, checked_json, make_dir};
 use parking_lot::Mutex;
@@ -19,7 +20,6 @@ use tokio::task::spawn_blocking;
 
 use crate::StartError;
 use crate::jobs::Jobs;
-use crate::restore::is_backup;
 
 const FILE_NAME: &str = "join-state.json";
 pub(crate) const DRAFT_NAME: &str = "join-state.json.new";
@@ -32,7 +32,12 @@ const OLD_NAMES: [&str; 4] = [
     "second-network.json",
 ];
 
-/// The file of one data folder. Clones share its content. Changing it blocks.
+/// Returns whether `gossip-cdn backup` has written the folder `dir`. No node may use such a folder.
+pub(crate) fn is_backup(dir: &Path) -> bool {
+    dir.join(LOCK).exists() || dir.join(MANIFEST).exists()
+}
+
+/// The state file of one data folder. Clones share its content. Changing it blocks.
 #[derive(Debug, Clone)]
 pub(crate) struct StateFile {
     dir: PathBuf,
@@ -41,7 +46,7 @@ pub(crate) struct StateFile {
 }
 
 impl StateFile {
-    /// Reads the file. The folder need not exist.
+    /// Reads the file in `dir`. A missing file or folder means the state `Member`.
     pub(crate) fn read(dir: &Path) -> io::Result<Self> {
         let stored = match fs::read(dir.join(FILE_NAME)) {
             Ok(bytes) => checked_json::from_slice(&bytes)?,
@@ -69,6 +74,7 @@ impl StateFile {
                  choose an empty folder"
             )));
         }
+
         let file = Self::read(dir).map_err(|error| {
             refusal(&format!(
                 "has an unreadable file {FILE_NAME}: {error}; check its owner and its permissions"
@@ -82,7 +88,8 @@ impl StateFile {
         Ok(file)
     }
 
-    /// The state of the node, unless [`Self::meeting`] stops it. Never `SecondNetwork`.
+    /// Returns the node's state. For `SecondNetwork`, returns the state within it, which applies if
+    /// the node has another secret now.
     pub(crate) fn state(&self) -> JoinState {
         let stored = self.stored.lock();
         if let JoinState::SecondNetwork { otherwise, .. } = &*stored {
@@ -91,7 +98,7 @@ impl StateFile {
         stored.clone()
     }
 
-    /// The meeting with an older network, if the node has ever had one.
+    /// Returns the meeting with an older network, if the node has ever had one.
     pub(crate) fn meeting(&self) -> Option<Meeting> {
         if let JoinState::SecondNetwork { meeting, .. } = &*self.stored.lock() {
             return Some(*meeting);
@@ -99,7 +106,7 @@ impl StateFile {
         None
     }
 
-    /// Changes what [`Self::state`] returns.
+    /// Stores a new state. In `SecondNetwork`, this replaces only the state within it.
     pub(crate) fn set_state(&self, state: JoinState) -> Result<(), OpenError> {
         self.change(|stored| {
             if let JoinState::SecondNetwork { otherwise, .. } = stored {
@@ -110,7 +117,8 @@ impl StateFile {
         })
     }
 
-    /// Enters the state `SecondNetwork`.
+    /// Enters the state `SecondNetwork`, and keeps the current state within it. If the node is
+    /// already in that state, replaces the meeting.
     pub(crate) fn set_meeting(&self, meeting: Meeting) -> Result<(), OpenError> {
         self.change(|stored| {
             if let JoinState::SecondNetwork { meeting: last, .. } = stored {
@@ -122,6 +130,8 @@ impl StateFile {
         })
     }
 
+    /// Applies `edit` to the state, and writes the file. After an error, the state in memory is
+    /// unchanged.
     fn change(&self, edit: impl FnOnce(&mut JoinState)) -> Result<(), OpenError> {
         let mut stored = self.stored.lock();
         let mut changed = stored.clone();
@@ -134,6 +144,7 @@ impl StateFile {
         Ok(())
     }
 
+    /// Writes the file durably, or removes it for the state `Member`.
     fn write(&self, state: &JoinState) -> io::Result<()> {
         let path = self.dir.join(FILE_NAME);
         if *state == JoinState::Member {
@@ -145,26 +156,28 @@ impl StateFile {
         replace(&path, &self.dir.join(DRAFT_NAME), &bytes).map(drop)
     }
 
-    /// Starts the job that takes a running node to the state `Member`. Returns the gate that
-    /// follows its state.
+    /// Starts the job that takes a running node to the state `Member`. Returns a gate that
+    /// the job keeps at the current state.
     pub(crate) fn spawn_job(&self, jobs: &Jobs, driver: &Handle) -> JoinGate {
         let gate = JoinGate::default();
         gate.set(self.state());
         if self.state() != JoinState::Member {
             let file = self.clone();
-            let followed = gate.clone();
+            let job_gate = gate.clone();
             let driver = driver.clone();
-            jobs.spawn("joining", move || file.advance(followed, driver));
+            jobs.spawn("joining", move || file.advance(job_gate, driver));
         }
         gate
     }
 
+    /// Waits for each further state in turn, stores it, and then passes it to `gate`.
     async fn advance(self, gate: JoinGate, driver: Handle) {
         let mut state = self.state();
         while let Some(next) = state.await_next(&driver).await {
             state = next.clone();
             let file = self.clone();
-            // The node goes on after an error, because the stored state only serves less.
+            // An error is harmless: after a restart, the earlier state only makes the node serve
+            // less.
             if let Ok(Err(error)) = spawn_blocking(move || file.set_state(next)).await {
                 tracing::warn!("the next start will repeat a step of joining the network: {error}");
             }

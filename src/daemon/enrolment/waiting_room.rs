@@ -41,13 +41,15 @@ struct State {
     cluster: String,
     secret: Option<NetworkSecret>,
     unreadiness: Unreadiness,
-    /// What peers are told; `None` if they must not count this node.
+    /// The answer to greetings; `None` if they must not count this node.
     standing: Mutex<Option<Standing>>,
+    /// Why the node serves nothing, for clients on its machine.
     reason: Mutex<String>,
 }
 
 impl WaitingRoom {
-    /// Serves on a listener that stays open afterwards, with the node's `key`.
+    /// Starts the server on `listener`, which stays open when the server stops. Other nodes see the
+    /// node's `key` in TLS, and their greetings are answered only if there is a `secret`.
     pub(super) fn open(
         config: &NodeConfig,
         listener: &TcpListener,
@@ -63,6 +65,7 @@ impl WaitingRoom {
             standing: Mutex::default(),
             reason,
         });
+
         let shared = state.clone();
         let app = move || {
             App::new()
@@ -78,6 +81,7 @@ impl WaitingRoom {
             max_stall: config.client_timeout.idle,
             tunnels: None,
         };
+
         let server = serve::serve(listener.try_clone()?, settings, app, |connection, data| {
             transport::on_connect(connection, data);
             gossip::on_connect(connection, data);
@@ -90,14 +94,15 @@ impl WaitingRoom {
         })
     }
 
-    /// Sets what peers are told.
-    pub(super) fn show(&self, standing: Standing) {
+    /// Sets the answer to the peers' greetings.
+    pub(super) fn set_standing(&self, standing: Standing) {
         *self.state.standing.lock() = Some(standing);
     }
 
-    /// Sets what clients are told. Returns whether that has changed.
-    pub(super) fn explain(&self, reason: &str) -> bool {
-        std::mem::replace(&mut *self.state.reason.lock(), reason.to_owned()) != reason
+    /// Sets the reason that clients get. Returns whether it has changed.
+    pub(super) fn set_reason(&self, reason: &str) -> bool {
+        let previous = std::mem::replace(&mut *self.state.reason.lock(), reason.to_owned());
+        previous != reason
     }
 
     pub(super) async fn close(self) {
@@ -105,28 +110,32 @@ impl WaitingRoom {
     }
 }
 
+/// Answers greetings and `/healthz`, and refuses all other requests.
 async fn answer(
     request: HttpRequest,
     body: Payload,
     state: Data<State>,
 ) -> Result<HttpResponse, Problem> {
-    match (request.path().strip_prefix("/gossip/"), &state.secret) {
-        (Some(ROUTE), Some(secret)) => {
-            gossip::on_greeting_while_waiting(&request, body, &state.cluster, secret, || {
-                state.standing.lock().clone()
-            })
-            .await
+    if let Some(route) = request.path().strip_prefix("/gossip/") {
+        if route == ROUTE
+            && let Some(secret) = &state.secret
+        {
+            let standing = || state.standing.lock().clone();
+            let cluster = &state.cluster;
+            return gossip::on_greeting_while_waiting(&request, body, cluster, secret, standing)
+                .await;
         }
-        // To a member, 503 would be a sign of life.
-        (Some(_), _) => Ok(HttpResponse::NotFound().finish()),
-        (None, _) if request.path() == "/healthz" => Ok(HttpResponse::Ok().body("ok\n")),
-        (None, _) => {
-            let reason = if Transport::of(&request).looks_local {
-                state.reason.lock().clone()
-            } else {
-                PUBLIC_REASON.to_owned()
-            };
-            Err(endpoints::not_ready(state.unreadiness.code(), reason))
-        }
+        // A member would take 503 as a sign that this node is alive in its network.
+        return Ok(HttpResponse::NotFound().finish());
     }
+    if request.path() == "/healthz" {
+        return Ok(HttpResponse::Ok().body("ok\n"));
+    }
+
+    let reason = if Transport::of(&request).looks_local {
+        state.reason.lock().clone()
+    } else {
+        PUBLIC_REASON.to_owned()
+    };
+    Err(endpoints::not_ready(state.unreadiness.code(), reason))
 }

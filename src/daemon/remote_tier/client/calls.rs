@@ -24,11 +24,13 @@ const MAX_ANSWER: usize = 8 << 20;
 /// Most calls at once.
 const AT_ONCE: usize = 64;
 
+/// A request, and the channel for its response.
 type RemoteCall = (
     HttpRequest,
     oneshot::Sender<Result<HttpResponse, HttpError>>,
 );
 
+/// The client that `object_store` uses. It passes each request to [`RemoteCalls`].
 #[derive(Debug)]
 pub(super) struct RemoteClient {
     calls: mpsc::Sender<RemoteCall>,
@@ -38,15 +40,14 @@ pub(super) struct RemoteClient {
 /// The calls that wait to be made.
 pub(crate) struct RemoteCalls(mpsc::Receiver<RemoteCall>);
 
+/// Returns a client for `object_store`, and the receiver that sends its requests.
 pub(super) fn channel() -> (RemoteClient, RemoteCalls) {
     let (calls, receiver) = mpsc::channel(1);
-    (
-        RemoteClient {
-            calls,
-            allows_http: false,
-        },
-        RemoteCalls(receiver),
-    )
+    let client = RemoteClient {
+        calls,
+        allows_http: false,
+    };
+    (client, RemoteCalls(receiver))
 }
 
 impl HttpConnector for RemoteClient {
@@ -72,17 +73,19 @@ impl HttpService for RemoteClient {
                     .into(),
             ));
         }
-        let (answer, answered) = oneshot::channel();
-        // If nothing takes calls any more, the answer is dropped too, and that is reported.
-        self.calls.send((request, answer)).await.ok();
-        answered
+
+        let (reply, response) = oneshot::channel();
+        // If this fails, `reply` is dropped, and the next line reports the error.
+        self.calls.send((request, reply)).await.ok();
+        response
             .await
-            .map_err(|gone| HttpError::new(HttpErrorKind::Unknown, gone))?
+            .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?
     }
 }
 
 impl RemoteCalls {
-    /// Makes calls until the remote tier is dropped. Trusts the authorities of this machine.
+    /// Sends the requests, up to [`AT_ONCE`] concurrently, until the remote tier is dropped. Trusts
+    /// the certificate authorities of this machine.
     pub(crate) async fn run(mut self) {
         let connector = awc::Connector::new()
             .timeout(TIMEOUT)
@@ -91,48 +94,48 @@ impl RemoteCalls {
             .connector(connector)
             .disable_redirects()
             .finish();
-        // The caller may have given up.
-        let answer = |(request, answer): RemoteCall| async move {
-            drop(answer.send(call(client, request).await))
+
+        let handle_call = |(request, reply): RemoteCall| async move {
+            let result = send(client, request).await;
+            // The caller may have given up.
+            drop(reply.send(result));
         };
         stream::poll_fn(|context| self.0.poll_recv(context))
-            .for_each_concurrent(AT_ONCE, answer)
+            .for_each_concurrent(AT_ONCE, handle_call)
             .await;
     }
 }
 
-async fn call(client: &awc::Client, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+/// Sends a request of `object_store` with awc, and converts the response back.
+async fn send(client: &awc::Client, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let (head, body) = request.into_parts();
-    let request = client.request(
-        head.method.as_str().parse().map_err(failed)?,
-        head.uri.to_string(),
-    );
-    let request = head.headers.iter().fold(request, |request, (name, value)| {
-        request.append_header((name.as_str(), value.as_bytes()))
-    });
+    let method = head.method.as_str().parse().map_err(retryable)?;
+    let mut request = client.request(method, head.uri.to_string());
+    for (name, value) in &head.headers {
+        request = request.append_header((name.as_str(), value.as_bytes()));
+    }
+
     let body = body.collect().await?.to_bytes();
-    let sending = request
-        .timeout(if body.is_empty() { TIMEOUT } else { TRANSFER })
-        .send_body(body);
-    let mut answer = sending.await.map_err(failed)?.timeout(TRANSFER);
-    // The length in the answer to HEAD is that of the object.
-    let body = if head.method == http1::Method::HEAD {
+    let timeout = if body.is_empty() { TIMEOUT } else { TRANSFER };
+    let sending = request.timeout(timeout).send_body(body);
+    let mut response = sending.await.map_err(retryable)?.timeout(TRANSFER);
+
+    // The response to HEAD has no body, although its length is that of the object.
+    let response_body = if head.method == http1::Method::HEAD {
         bytes::Bytes::new()
     } else {
-        answer.body().limit(MAX_ANSWER).await.map_err(failed)?
+        response.body().limit(MAX_ANSWER).await.map_err(retryable)?
     };
-    let response = http1::Response::builder().status(answer.status().as_u16());
-    let response = answer
-        .headers()
-        .iter()
-        .fold(response, |response, (name, value)| {
-            response.header(name.as_str(), value.as_bytes())
-        });
-    response.body(body.into()).map_err(failed)
+
+    let mut converted = http1::Response::builder().status(response.status().as_u16());
+    for (name, value) in response.headers() {
+        converted = converted.header(name.as_str(), value.as_bytes());
+    }
+    converted.body(response_body.into()).map_err(retryable)
 }
 
-/// An error after which `object_store` repeats the request. Every request to the remote tier may be
-/// repeated.
-fn failed(why: impl Display) -> HttpError {
+/// Returns an error after which `object_store` repeats the request. Every request to the remote
+/// tier may be repeated.
+fn retryable(why: impl Display) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Request, why.to_string().into())
 }

@@ -1,0 +1,60 @@
+//! Finds the risks in a configuration that do not keep a node from starting.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use super::{NodeArgs, join};
+
+/// The bit of a file's mode that lets all users read it.
+const READABLE_BY_OTHERS: u32 = 0o004;
+
+/// Returns warnings about secrets that other users of the machine can read, and about variables
+/// that hold a key but do not lock the node. `has_key` says whether the configuration has a key.
+pub(super) fn find(
+    flags: &NodeArgs,
+    is_on_command_line: impl Fn(&str) -> bool,
+    file: &NodeArgs,
+    has_key: bool,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+
+    let file_has_secret =
+        file.root_secret.is_some() || file.secret.is_some() || has_invitation(file);
+    if let Some(path) = &flags.config
+        && file_has_secret
+        && is_world_readable(path)
+    {
+        warnings.push(format!(
+            "{} contains a secret, and all users of this machine can read it; run chmod o-r on it",
+            path.display()
+        ));
+    }
+    if is_on_command_line("join") && has_invitation(flags) {
+        warnings.push(
+            "other users of this machine can see the invitation in the process list; pass it to \
+             --join in a file instead"
+                .to_owned(),
+        );
+    }
+
+    if !has_key && flags.key_variables.has_demo_key {
+        warnings.push("ignoring AWS_ACCESS_KEY_ID: the demo's key cannot be a root key".to_owned());
+    }
+    if !has_key && let Some(names) = flags.key_variables.names() {
+        warnings.push(format!(
+            "with --remote-tier, the node takes no root key from {names}; to set one, use \
+             GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET"
+        ));
+    }
+    warnings
+}
+
+/// Returns whether the value of `join` is an invitation itself, and not the name of a file.
+fn has_invitation(args: &NodeArgs) -> bool {
+    args.join.as_deref().and_then(join::invitation_in).is_some()
+}
+
+fn is_world_readable(path: &Path) -> bool {
+    std::fs::metadata(path)
+        .is_ok_and(|metadata| metadata.permissions().mode() & READABLE_BY_OTHERS != 0)
+}

@@ -1,0 +1,151 @@
+//! Starts a node: opens its data folder and its sockets, and wires its components together.
+//!
+//! - `sockets` opens the store and the sockets, which depend on each other.
+//! - `settings` derives the settings of the service from the configuration.
+//! - `backend` starts the store's writer, the protocol core, and the thread of the jobs.
+//! - `edge` opens the components that face visitors.
+//! - `server` starts the HTTP server.
+//! - `background` starts the background jobs.
+
+mod backend;
+mod background;
+mod edge;
+mod server;
+mod settings;
+mod sockets;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_web::dev::ServerHandle;
+use gossip_cdn_dns::{Dns, NameServer};
+use gossip_cdn_server::certificate::Certificate;
+use gossip_cdn_server::serve;
+use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::LinkAliases;
+use tokio_util::task::TaskTracker;
+
+use self::backend::Backend;
+use self::background::ServiceJobs;
+use self::edge::Edge;
+use crate::announcer::Announcer;
+use crate::config::{LISTEN, NodeConfig};
+use crate::enrolment::state_file::StateFile;
+use crate::{RunningNode, StartError, https, open_files};
+
+/// Starts a node, and returns when it serves requests. If the node has to wait for its peers first,
+/// it announces itself through `announcer` in the meantime.
+pub(crate) async fn start(
+    config: NodeConfig,
+    announcer: &mut Announcer,
+) -> Result<RunningNode, StartError> {
+    let open_files = open_files::raise();
+    let certificate = open_certificate(&config)?;
+    let listener = serve::listen(config.listen.unwrap_or(LISTEN)).map_err(StartError::Listen)?;
+    let port = listener.local_addr()?.port();
+    let redirector = start_redirector(&config, port)?;
+    let dns = Dns::new(config.dns.clone());
+    let name_server = NameServer::open(&dns).map_err(StartError::Config)?;
+
+    let dir = config.folder(port);
+    let state_file = StateFile::at_start(&dir)?;
+    let opening = sockets::open_with_store(&config, listener, &dir, &state_file, announcer);
+    let (store, writer, sockets) = Box::pin(opening).await?;
+    let address = sockets.listener.local_addr()?;
+
+    let mut settings = settings::for_service(&config, &dir, &store, &sockets.advertised);
+    if settings.is_exposed && name_server.is_some() {
+        return Err(StartError::Config(
+            "--dns: anybody could join this open network and get its visitors; give the node a \
+             root key"
+                .into(),
+        ));
+    }
+    settings::log_who_has_access(&config, &settings);
+
+    let url = &sockets.advertised.url;
+    let starting = Backend::start(&config, &dir, &state_file, store, writer, url, sockets.lan);
+    let mut backend = Box::pin(starting).await?;
+    settings.link_aliases = LinkAliases::renew(&dir, &settings, &backend.driver).await?;
+    settings.joining = state_file.spawn_job(&backend.jobs, &backend.driver);
+    let edge = Edge::open(&config, &dir, &backend.store, dns, certificate).await?;
+    background::spawn_peers_job(&backend, &config);
+
+    let tracker = TaskTracker::new();
+    let tasks = tracked_tasks(tracker.clone());
+    let make_service = Service::factory(
+        backend.store.clone(),
+        backend.driver.clone(),
+        settings,
+        tasks.clone(),
+    );
+    let server = server::start(
+        &config,
+        sockets.listener,
+        &backend,
+        &edge,
+        tasks,
+        make_service.clone(),
+    )?;
+
+    let service = Rc::new(make_service());
+    let jobs = ServiceJobs::new(backend.jobs.clone(), make_service);
+    jobs.spawn_maintenance();
+    jobs.spawn_for_edge(&edge, server.sites);
+    if let Some(name_server) = name_server {
+        let arbiter = jobs.spawn_name_server(name_server, edge.dns, address);
+        backend.arbiters.push(arbiter);
+    }
+    if let Some(setup) = config.setup.clone() {
+        jobs.spawn("setup", move |service| crate::setup::run(service, setup));
+    }
+
+    let id = backend.store.identity().id;
+    tracing::debug!(node = %id, %address, advertised = %url, open_files, "serving");
+    Ok(RunningNode {
+        id,
+        address,
+        server: server.handle,
+        redirector,
+        streams: server.streams,
+        service,
+        traffic: edge.traffic,
+        driver: backend.driver,
+        driver_ended: backend.driver_ended,
+        tasks: tracker,
+        arbiters: backend.arbiters,
+        store: backend.store,
+        writer: backend.writer,
+        state_file,
+        older_network: backend.older_network,
+    })
+}
+
+/// Reads the certificate of `--tls-cert`, if that flag is set.
+fn open_certificate(config: &NodeConfig) -> Result<Option<Arc<Certificate>>, StartError> {
+    let Some((chain, key)) = config.certificate.clone() else {
+        return Ok(None);
+    };
+    let certificate = Certificate::open(chain, key)
+        .map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
+    Ok(Some(Arc::new(certificate)))
+}
+
+/// Starts the server of `--redirect-from`, if that flag is set.
+fn start_redirector(
+    config: &NodeConfig,
+    https_port: u16,
+) -> Result<Option<ServerHandle>, StartError> {
+    let Some(address) = config.redirect_from else {
+        return Ok(None);
+    };
+    let server = https::start_redirector(address, https_port)
+        .map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
+    Ok(Some(server))
+}
+
+/// Returns a spawner whose tasks are registered with `tracker`, so that a stop can wait for them.
+fn tracked_tasks(tracker: TaskTracker) -> Tasks {
+    Tasks::new(move |task| drop(tracker.spawn(task)))
+}
