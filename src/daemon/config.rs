@@ -204,6 +204,7 @@ impl NodeConfig {
         };
         let args = flags.clone().merge(file.clone());
 
+        remote_tier::refuse_former_name(&args)?;
         let remote_tier = args.remote_tier.as_deref().map(RemoteTierConfig::new);
         let remote_tier = remote_tier.transpose()?;
         let key = root_key::find(&flags.key_variables, &file, remote_tier.is_some())?;
@@ -666,6 +667,7 @@ mod tests {
             ("--root-secret long-secret", "unexpected argument"),
             ("--config /nowhere/file", "--config"),
             ("--listen 7701", "--listen"),
+            ("--payloads s3://bucket/node", "is now --remote-tier"),
             ("--reserve lots", "--reserve"),
             ("--log-format xml", "--log-format"),
             (long.as_str(), "--cluster"),

@@ -303,6 +303,9 @@ pub struct NodeArgs {
     /// No longer a setting. It is read only so that a node can say what has replaced it
     #[arg(long, env = "GOSSIP_CDN_MIRROR", hide = true)]
     pub(super) mirror: Vec<String>,
+    /// The former name of --remote-tier. It is read only so that a node can say so
+    #[arg(long, env = "GOSSIP_CDN_PAYLOADS", hide = true)]
+    pub(super) payloads: Option<String>,
     /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given
     /// several times
     #[arg(
@@ -628,6 +631,7 @@ impl NodeArgs {
             reserve: self.reserve.or(file.reserve),
             space: self.space.or(file.space),
             disk: list_or(self.disk, file.disk),
+            payloads: self.payloads.or(file.payloads),
             remote_tier: self.remote_tier.or(file.remote_tier),
             zone: self.zone.or(file.zone),
             copies: self.copies.or(file.copies),
