@@ -121,7 +121,7 @@ fn is_claimed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool,
 
 impl Snapshot {
     /// The format of the dump. Raise it when a table that the dump includes changes its layout.
-    pub const FORMAT: u32 = 16;
+    pub const FORMAT: u32 = 17;
 
     /// The node whose store it shows.
     pub fn node(&self) -> NodeId {
