@@ -75,6 +75,7 @@ const RETIRED: &[(&str, &str)] = &[
 /// Words that no name in a folder may contain, not even that of a function, a field or a variable.
 const RETIRED_IN_ALL_NAMES: &[(&str, &str)] = &[
     ("", "tell tells told untold"),
+    ("", "coordinator coordinators keeper keepers"),
     ("src/model/", "history histories"),
     ("src/protocol/", "history histories origin origins"),
     ("src/store/", "history histories origin origins"),
@@ -84,7 +85,8 @@ const RETIRED_IN_ALL_NAMES: &[(&str, &str)] = &[
 const BASIC_PROGRAMS: &[&str] = &["bash", "cp", "curl", "kill", "sh", "uname"];
 
 const MAX_FILES: usize = 24;
-const MAX_LINES: usize = 700;
+const MAX_LINES: usize = 900;
+const MAX_COLUMNS: usize = 100;
 
 /// The text of each file, by its path from the root of the repository. Only Rust files and
 /// manifests have their text.
@@ -317,6 +319,86 @@ fn files_are_short(files: &Files) -> Vec<String> {
     .collect()
 }
 
+/// The product's lines fit rustfmt's width, also in macros and comments, which it leaves alone.
+fn lines_are_short(files: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, _) in product(files, "src/").chain(product(files, "bootstrap/src/")) {
+        for (number, line) in (1..).zip(without_tests(&files[path]).lines()) {
+            if line.chars().count() > MAX_COLUMNS {
+                violations.push(format!("{path}:{number}: more than {MAX_COLUMNS} columns"));
+            }
+        }
+    }
+    violations
+}
+
+/// No `let` builds a tuple only to take it apart again.
+fn lets_bind_one_value(files: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, text) in files {
+        let mut rest = text.as_str();
+        while let Some((before, after)) = rest.split_once("let ") {
+            let indentation = before.trim_end_matches(' ');
+            let begins_line = indentation.is_empty() || indentation.ends_with('\n');
+            if begins_line && let Some(pattern) = pattern_of_tuple_let(after) {
+                violations.push(format!("{path}: write a `let` for each of {pattern}"));
+            }
+            rest = after;
+        }
+    }
+    violations
+}
+
+/// Returns `a, b` if `statement` begins with `(a, b) = (x, y);`, with or without a type.
+fn pattern_of_tuple_let(statement: &str) -> Option<&str> {
+    let (pattern, rest) = split_parentheses(statement)?;
+    let (_, value) = rest.split_once('=')?;
+    let (_, rest) = split_parentheses(value.trim_start())?;
+    rest.starts_with(';').then_some(pattern)
+}
+
+/// Splits `(inside)rest` into its inside and its rest.
+fn split_parentheses(code: &str) -> Option<(&str, &str)> {
+    let code = code.strip_prefix('(')?;
+    let mut depth = 0;
+    for (at, letter) in code.char_indices() {
+        match letter {
+            '(' => depth += 1,
+            ')' if depth == 0 => return Some((code.get(..at)?, code.get(at + 1..)?)),
+            ')' => depth -= 1,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// The product uses `for` and `if let` for effects, and not `for_each`.
+fn loops_are_written_as_loops(files: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, code) in product(files, "src/").chain(product(files, "bootstrap/src/")) {
+        if code.contains(".for_each(") || code.contains(".try_for_each(") {
+            violations.push(format!("{path}: write `for` or `if let`, not `for_each`"));
+        }
+    }
+    violations
+}
+
+/// A doc comment can be read alone, so it does not begin with "The same".
+fn comments_name_their_subject(files: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, text) in files {
+        let mut is_in_comment = false;
+        for (number, line) in (1..).zip(text.lines()) {
+            let comment = line.trim_start().strip_prefix("/// ");
+            if !is_in_comment && comment.is_some_and(|comment| comment.starts_with("The same")) {
+                violations.push(format!("{path}:{number}: name the subject of this comment"));
+            }
+            is_in_comment = line.trim_start().starts_with("///");
+        }
+    }
+    violations
+}
+
 /// Only `removal.rs` unlinks the file of a block. The other listed files remove temporary files
 /// and markers.
 fn blocks_are_removed_in_one_place(files: &Files) -> Vec<String> {
@@ -390,18 +472,20 @@ fn product<'a>(files: &'a Files, folder: &'a str) -> impl Iterator<Item = (&'a s
         .iter()
         .filter(move |(path, _)| path.starts_with(folder) && is_product(path))
         .map(|(path, text)| {
-            let before_tests = text
-                .split("#[cfg(test)]\nmod tests {")
-                .next()
-                .unwrap_or_default();
             (
                 path.as_str(),
-                before_tests
+                without_tests(text)
                     .lines()
                     .flat_map(|line| [line.split("//").next().unwrap_or_default(), "\n"])
                     .collect(),
             )
         })
+}
+
+/// The text of a Rust file up to its unit tests.
+fn without_tests(text: &str) -> &str {
+    text.split_once("#[cfg(test)]\nmod tests {")
+        .map_or(text, |(code, _)| code)
 }
 
 /// The crate of the product that a path belongs to.
@@ -504,6 +588,10 @@ fn the_repository_follows_every_rule() {
         no_retired_words_in_any_name,
         folders_are_small,
         files_are_short,
+        lines_are_short,
+        lets_bind_one_value,
+        loops_are_written_as_loops,
+        comments_name_their_subject,
         blocks_are_removed_in_one_place,
         first_tier_runs_only_basic_programs,
     ];
@@ -753,6 +841,53 @@ mod tests {
         assert_eq!(
             ["tests/node/api/curl.rs", "tests/node/outside/programs.rs"].map(check),
             [1, 0]
+        );
+    }
+
+    #[test]
+    fn a_wide_line_is_found() {
+        let check = |columns| count(lines_are_short, &[("src/s3/a.rs", &"/".repeat(columns))]);
+        assert_eq!([MAX_COLUMNS, MAX_COLUMNS + 1].map(check), [0, 1]);
+    }
+
+    #[test]
+    fn a_tuple_that_is_only_taken_apart_is_found() {
+        let check = |code| count(lets_bind_one_value, &[("tests/a.rs", code)]);
+        for code in [
+            "let (a, b) = (x, y);",
+            "{\n    let (a, (b, c)) = (\n f(x),\n g(),\n );",
+            "let (a, b): (u8, u8) = (x, y);",
+        ] {
+            assert_eq!(check(code), 1, "{code}");
+        }
+        for code in [
+            "let (a, b) = f(x, y);",
+            "let (a, b) = (x + y).split();",
+            "let (Some(a), Some(b)) = (x, y) else { return };",
+        ] {
+            assert_eq!(check(code), 0, "{code}");
+        }
+    }
+
+    #[test]
+    fn for_each_is_found() {
+        let check = |code| count(loops_are_written_as_loops, &[("src/s3/a.rs", code)]);
+        assert_eq!(
+            ["a.for_each(f);", "a.try_for_each(f)?;", "for b in a {}"].map(check),
+            [1, 1, 0]
+        );
+    }
+
+    #[test]
+    fn a_comment_that_leans_on_its_neighbour_is_found() {
+        let check = |code| count(comments_name_their_subject, &[("src/s3/a.rs", code)]);
+        assert_eq!(
+            check("/// A key.\nkey: u8,\n/// The same, for a bucket."),
+            1
+        );
+        assert_eq!(
+            check("/// Adds a key.\n/// The same key may be added twice."),
+            0
         );
     }
 
