@@ -50,7 +50,7 @@ use rand::rngs::ChaCha8Rng;
 
 pub use self::access::AccessSnapshot;
 use self::commands::refuse;
-use self::membership::ending;
+use self::membership::key_change_error;
 pub use self::missed::MissedRestrictions;
 pub use self::readiness::{Acceptance, STARTUP_WAIT};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
@@ -95,7 +95,7 @@ use crate::writes::{WritePurpose, Writes};
 pub const MAX_SENDERS: usize = 1024;
 
 /// With more persists than this under way, a reconciliation waits for the disk.
-const MAX_RECONCILED_AT_ONCE: usize = 64;
+const MAX_PERSISTS_FOR_SYNC: usize = 64;
 
 /// The configuration of a node.
 #[derive(Debug, Clone)]
@@ -187,11 +187,11 @@ enum Purpose {
     /// Asks a member for which a client waits whether it still answers.
     Ping(Ping),
     /// Asks the first node whether it reaches the second.
-    Ask(NodeId, NodeId),
+    IndirectProbe(NodeId, NodeId),
     /// A probe of that node on a peer's behalf.
-    Vouch(NodeId, PeerCall),
+    ProbeForPeer(NodeId, PeerCall),
     /// Asks that member for a callback.
-    Witness(NodeId),
+    CallbackRequest(NodeId),
     /// The callback for which that member has asked.
     Callback(NodeId, PeerCall),
     /// Tells a suspect that it is suspected, and calls it thereby.
@@ -202,9 +202,9 @@ enum Purpose {
 
 /// What to do when a persist is on disk.
 #[derive(Debug, Default)]
-struct After {
+struct AfterPersist {
     keys: Vec<RecordKey>,
-    write: Option<(ClientCall, Written, RecordKey, Copying)>,
+    write: Option<(ClientCall, Written, RecordKey, WantedCopies)>,
     incarnation: Option<u64>,
     /// The incarnation announces other relays, and refutes nothing.
     is_for_relays: bool,
@@ -215,7 +215,7 @@ struct After {
     granted: Option<ClientCall>,
 }
 
-impl After {
+impl AfterPersist {
     /// The disk failed. Clients that wait for this persist get an error, and no one ever hears of
     /// the changes.
     fn fail(self, error: &StoreError, out: &mut Outbox) {
@@ -241,7 +241,7 @@ impl After {
 
 /// How many copies a write wants, and how long it waits for them.
 #[derive(Debug, Clone, Copy)]
-struct Copying {
+struct WantedCopies {
     wanted: usize,
     timeout: Duration,
 }
@@ -289,7 +289,7 @@ pub struct Node<S> {
     lan: Option<Lan>,
     probes: Probes,
     /// The peers that asked for a probe or a callback, and until when each must get an answer.
-    vouches: Schedule<PeerCall>,
+    probe_requests: Schedule<PeerCall>,
     callbacks: Callbacks,
     last_reachability: Reachability,
     /// Members without relays that this node could not call back.
@@ -305,7 +305,7 @@ pub struct Node<S> {
     calls: BTreeMap<OwnCall, Purpose>,
     /// Calls that were held back instead of made.
     held_back: Vec<OwnCall>,
-    after: BTreeMap<PersistId, After>,
+    pending_persists: BTreeMap<PersistId, AfterPersist>,
     counters: Counters,
     misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
     rng: ChaCha8Rng,
@@ -432,7 +432,7 @@ impl<S: Store> Node<S> {
             renounced: None,
             lan: config.heartbeats.then(|| Lan::new(now.instant)),
             probes: Probes::default(),
-            vouches: Schedule::default(),
+            probe_requests: Schedule::default(),
             sync: RecordSync::new(now.instant),
             transfers: Transfers::default(),
             copies: Copies::default(),
@@ -440,7 +440,7 @@ impl<S: Store> Node<S> {
             searches: BTreeMap::new(),
             calls: BTreeMap::new(),
             held_back: vec![],
-            after: BTreeMap::new(),
+            pending_persists: BTreeMap::new(),
             counters: Counters::default(),
             misbehaviour: BTreeMap::new(),
             rng: ChaCha8Rng::from_seed(seed),
@@ -482,7 +482,7 @@ impl<S: Store> Node<S> {
     /// The store has failed. Clients that wait get an answer, and this core does nothing more.
     pub fn fail(&mut self, error: StoreError, out: &mut Outbox) {
         if self.stopped.is_none() {
-            self.end(error.clone(), Output::Stop(error), out);
+            self.terminate(error.clone(), Output::Stop(error), out);
         }
     }
 
@@ -508,20 +508,22 @@ impl<S: Store> Node<S> {
             refuse(error, false, input, &self.cluster, out);
             return;
         }
-        let mut now = self.keep_time(own, out);
+        let mut now = self.update_network_time(own, out);
         let done = match &self.renounced {
-            Some(conflict) => self.wind_up(now, input, &ending(conflict), out),
-            None => self.take(now, input, out).and_then(|()| {
+            Some(conflict) => {
+                self.dispatch_after_renouncing(now, input, &key_change_error(conflict), out)
+            }
+            None => self.dispatch(now, input, out).and_then(|()| {
                 // The input may have brought the reading of a clock.
-                now = self.keep_time(own, out);
-                self.work(now, out)
+                now = self.update_network_time(own, out);
+                self.run_due_tasks(now, out)
             }),
         };
-        if let Err(error) = done.and_then(|()| self.write_log(now, out)) {
+        if let Err(error) = done.and_then(|()| self.persist_log(now, out)) {
             self.fail(error, out);
         }
         self.attach_first_time(out);
-        self.end_identity(out);
+        self.stop_if_renounced(out);
         #[cfg(debug_assertions)]
         self.check();
     }
@@ -529,7 +531,7 @@ impl<S: Store> Node<S> {
     /// The time at which [`Input::Tick`] must come at the latest; `None` if nothing becomes due.
     pub fn deadline(&self) -> Option<Instant> {
         // A node that is leaving begins nothing new, so nothing becomes due.
-        if self.stopped.is_some() || self.renounced.is_some() || self.leaving {
+        if self.stopped.is_some() || self.has_renounced_key() || self.leaving {
             return None;
         }
         let timers = [
@@ -540,7 +542,7 @@ impl<S: Store> Node<S> {
             self.membership.deadline(),
             self.contacts.deadline(),
             self.probes.deadline(),
-            self.vouches.first(),
+            self.probe_requests.first(),
             self.transfers.deadline(),
             self.placement.deadline(),
             self.copies.deadline(),
@@ -553,7 +555,7 @@ impl<S: Store> Node<S> {
         timers.into_iter().flatten().min()
     }
 
-    fn take(&mut self, now: Now, input: Input, out: &mut Outbox) -> Result<(), StoreError> {
+    fn dispatch(&mut self, now: Now, input: Input, out: &mut Outbox) -> Result<(), StoreError> {
         match input {
             Input::Tick => {}
             Input::Command(call, command) => self.on_command(now, call, command, out)?,
@@ -590,7 +592,7 @@ impl<S: Store> Node<S> {
         result: Result<(), StoreError>,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let Some(after) = self.after.remove(&persist_id) else {
+        let Some(after) = self.pending_persists.remove(&persist_id) else {
             return Ok(());
         };
         if let Err(error) = result {
@@ -599,7 +601,7 @@ impl<S: Store> Node<S> {
             return Err(error);
         }
         self.records.on_persisted(persist_id, &after.keys);
-        self.settle_missed(&after.keys)?;
+        self.unlist_stored_restrictions(&after.keys)?;
         self.on_log_persisted(now, persist_id, out)?;
         self.writes.on_persisted(persist_id);
         self.answer_visibility_waits(&after.keys, out)?;
@@ -647,10 +649,10 @@ impl<S: Store> Node<S> {
         now: Now,
         call: ClientCall,
         written: Written,
-        copying: Copying,
+        copying: WantedCopies,
         out: &mut Outbox,
     ) {
-        if copying.wanted > 1 && !self.concluding && !self.leaving && self.renounced.is_none() {
+        if copying.wanted > 1 && !self.concluding && !self.leaving && !self.has_renounced_key() {
             let key = self.records.key(written.blob);
             self.copies.wait(
                 call,
@@ -666,7 +668,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Ends the core. Clients that wait for the disk, a block or copies get an answer.
-    fn end(&mut self, error: StoreError, last_output: Output, out: &mut Outbox) {
+    fn terminate(&mut self, error: StoreError, last_output: Output, out: &mut Outbox) {
         let is_key_taken = matches!(last_output, Output::IdentityTaken(_));
         self.log_clients.stop(&error, is_key_taken, out);
         self.stop_writes(
@@ -677,7 +679,7 @@ impl<S: Store> Node<S> {
             },
             out,
         );
-        for (persist_id, after) in std::mem::take(&mut self.after) {
+        for (persist_id, after) in std::mem::take(&mut self.pending_persists) {
             after.fail(&error, out);
             self.placement.on_persist_failed(persist_id, out);
         }
@@ -706,7 +708,7 @@ impl<S: Store> Node<S> {
     /// Stops all fetches, probes and pushes. Clients that wait for copies get the number reached;
     /// clients that wait for a block learn that there is no holder.
     fn end_waits(&mut self, out: &mut Outbox) {
-        self.end_vouches(Instant(u64::MAX), out);
+        self.expire_probe_requests(Instant(u64::MAX), out);
         self.stop_writes(&WriteError::Unavailable(Unavailable::Stopping), out);
         self.sync.end_waits(Instant(u64::MAX), out);
         self.placement.stop(out);
@@ -722,6 +724,21 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Returns whether this node's network admits only invited nodes, which sign their claims.
+    fn is_closed_network(&self) -> bool {
+        self.credentials.is_some()
+    }
+
+    /// Returns whether this node is giving up its key, because another node has it too.
+    fn has_renounced_key(&self) -> bool {
+        self.renounced.is_some()
+    }
+
+    /// Returns whether a graceful shutdown has begun.
+    fn is_stopping(&self) -> bool {
+        self.concluding || self.leaving
+    }
+
     fn envelope<T>(&self, body: T) -> Envelope<T> {
         let me = self.membership.me();
         Envelope {
@@ -734,7 +751,13 @@ impl<S: Store> Node<S> {
     }
 
     /// Counts and reports a peer's misbehaviour.
-    fn misbehaved(&mut self, sender: NodeId, kind: Misbehaviour, what: String, out: &mut Outbox) {
+    fn report_misbehaviour(
+        &mut self,
+        sender: NodeId,
+        kind: Misbehaviour,
+        what: String,
+        out: &mut Outbox,
+    ) {
         let known = self.misbehaviour.contains_key(&(sender, kind));
         let sender = if known || self.misbehaviour.len() < MAX_SENDERS {
             sender
@@ -747,9 +770,9 @@ impl<S: Store> Node<S> {
 
     /// Persists the changed members that this node has met, and reports the new state of every
     /// changed member.
-    fn keep_members(&mut self, mut changed: Vec<Member>, refute: Option<u64>, out: &mut Outbox) {
+    fn persist_members(&mut self, mut changed: Vec<Member>, refute: Option<u64>, out: &mut Outbox) {
         let refute = refute.filter(|_| !self.leaving);
-        if self.renounced.is_some() || changed.is_empty() && refute.is_none() {
+        if self.has_renounced_key() || changed.is_empty() && refute.is_none() {
             return;
         }
         out.extend(
@@ -765,9 +788,9 @@ impl<S: Store> Node<S> {
         if refute.is_some() {
             self.membership.health.on_strain();
         }
-        let after = After {
+        let after = AfterPersist {
             incarnation: refute,
-            ..After::default()
+            ..AfterPersist::default()
         };
         self.persist(
             Persist {
@@ -781,9 +804,9 @@ impl<S: Store> Node<S> {
     }
 
     /// Asks for a change to be made durable, and numbers it. `after` says what to do then.
-    fn persist(&mut self, persist: Persist, after: After, out: &mut Outbox) -> PersistId {
+    fn persist(&mut self, persist: Persist, after: AfterPersist, out: &mut Outbox) -> PersistId {
         let persist_id = PersistId(self.ids.next());
-        self.after.insert(persist_id, after);
+        self.pending_persists.insert(persist_id, after);
         out.push(Output::Persist(Persist {
             id: persist_id,
             ..persist

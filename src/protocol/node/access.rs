@@ -238,7 +238,7 @@ impl<S: Store> Node<S> {
             .collect();
         MemberAccess {
             revision: self.access_revision(),
-            is_closed: self.credentials.is_some(),
+            is_closed: self.is_closed_network(),
             callers,
             signers,
             owners,
@@ -259,7 +259,7 @@ impl<S: Store> Node<S> {
     }
 
     fn signer_keys(&self, signer: &Member) -> Result<Vec<PublicKey>, Invalid> {
-        if self.is_own(signer.id) {
+        if self.membership.shares_secrets(signer.id) {
             Ok(signer.admitted_keys().collect())
         } else if signer.is_expelled() {
             Err(Invalid::Exposed)

@@ -17,12 +17,12 @@ use crate::sync::merge::Belief;
 use crate::wire::{Answer, Completeness, Envelope, ItemsAnswer, PartitionsAnswer, RecordsAnswer};
 
 /// Most witnesses of a catch-up. One of them may be incomplete itself.
-const MAX_WITNESSES: usize = 2;
+const MAX_CROSS_CHECKERS: usize = 2;
 
 impl<S: Store> Node<S> {
     /// The live trusted nodes that are asked about what `source` lacks. A voter is the likeliest to
     /// be complete.
-    pub(super) fn witnesses_beside(&self, source: NodeId) -> Vec<NodeId> {
+    pub(super) fn cross_checkers_for(&self, source: NodeId) -> Vec<NodeId> {
         let others = self
             .membership
             .others()
@@ -32,7 +32,7 @@ impl<S: Store> Node<S> {
             others.filter(|id| self.membership.is_live(*id) && self.membership.trusts(*id)),
         );
         witnesses.sort_by_key(|id| !self.log.voters().voters.contains(id));
-        witnesses.truncate(MAX_WITNESSES);
+        witnesses.truncate(MAX_CROSS_CHECKERS);
         witnesses
     }
 

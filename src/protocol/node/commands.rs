@@ -19,7 +19,7 @@ use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
 use crate::model::vector_clock::VectorClock;
 use crate::model::version::Version;
-use crate::node::{After, Copying, Node};
+use crate::node::{AfterPersist, Node, WantedCopies};
 use crate::store::Store;
 use crate::sync::write::{new_content, new_version};
 
@@ -52,7 +52,7 @@ impl<S: Store> Node<S> {
             Command::Recover => self.on_recover(now, call, out),
             Command::MakeVisible(blob) => self.on_make_visible(now, call, blob, out),
             Command::Replicate(ack) => {
-                let is_stopping = self.concluding || self.leaving;
+                let is_stopping = self.is_stopping();
                 self.with_placement(now, out, |placement, cx| {
                     placement.on_replicate(cx, call, ack, is_stopping)
                 })?;
@@ -114,7 +114,7 @@ impl<S: Store> Node<S> {
         }
         // No other node can write a new GUID, so this one can judge its condition alone.
         if write.blob.is_some()
-            && let Some(bucket) = self.ordering_of(blob, &write)?
+            && let Some(bucket) = self.path_of(blob, &write)?
         {
             // The leader cannot tell whether plain parts will outlast its decision.
             if write.has_plain_sources() {
@@ -158,7 +158,7 @@ impl<S: Store> Node<S> {
             call,
             written,
             key,
-            Copying {
+            WantedCopies {
                 wanted: write.copies,
                 timeout: write.timeout,
             },
@@ -166,9 +166,9 @@ impl<S: Store> Node<S> {
         self.persist_records(
             vec![(key, before, record)],
             true,
-            After {
+            AfterPersist {
                 write: write_after,
-                ..After::default()
+                ..AfterPersist::default()
             },
             out,
         );
@@ -240,7 +240,7 @@ impl<S: Store> Node<S> {
     ) {
         let reply = Reply::Write(Err(error));
         let change = key.and_then(|key| self.records.own_change(key));
-        match change.and_then(|persist_id| self.after.get_mut(&persist_id)) {
+        match change.and_then(|persist_id| self.pending_persists.get_mut(&persist_id)) {
             Some(after) => after.replies.push((call, reply)),
             None => out.push(Output::Reply(call, reply)),
         }
@@ -251,7 +251,7 @@ impl<S: Store> Node<S> {
         &mut self,
         changes: Vec<(RecordKey, Record, Record)>,
         own: bool,
-        after: After,
+        after: AfterPersist,
         out: &mut Outbox,
     ) {
         let persist = self.change_records(changes, own, after);
@@ -263,7 +263,7 @@ impl<S: Store> Node<S> {
         &mut self,
         changes: Vec<(RecordKey, Record, Record)>,
         own: bool,
-        mut after: After,
+        mut after: AfterPersist,
     ) -> Persist {
         let persist_id = PersistId(self.ids.next());
         let mut persist = Persist {
@@ -283,7 +283,7 @@ impl<S: Store> Node<S> {
             after.keys.push(key);
             persist.records.push(RecordChange { key, record, state });
         }
-        self.after.insert(persist_id, after);
+        self.pending_persists.insert(persist_id, after);
         persist
     }
 
@@ -299,10 +299,10 @@ impl<S: Store> Node<S> {
         self.expelling
             .iter_mut()
             .for_each(|(.., until)| *until = now.instant);
-        self.end_expelling(now, out);
+        self.complete_expulsions(now, out);
         self.end_copy_waits(Instant(u64::MAX), out);
         self.placement.fail_second_copies(out);
-        self.conclude_sayings(out);
+        self.end_delivery_waits(out);
         self.writes.conclude(now.instant);
         self.retire(now, call, out);
     }
@@ -336,7 +336,7 @@ impl<S: Store> Node<S> {
                 .collect(),
             reachability: self.reachability(),
             blocked_callers: Vec::from_iter(self.callbacks.blocked(&self.membership)),
-            uncallable: self.uncallable(now),
+            uncallable: self.uncallable_addresses(now),
             bootstraps: self.contacts.registrations(),
             counters: self.counters,
             log: self.log_status(now),

@@ -33,7 +33,7 @@ impl<S: Store> Node<S> {
         self.incompatible
             .iter()
             .map(|(id, version)| (*id, *version))
-            .filter(|(id, _)| self.may_return(*id))
+            .filter(|(id, _)| self.is_unforgotten(*id))
     }
 
     /// Whether most trusted members, counting this node, are incompatible with it.

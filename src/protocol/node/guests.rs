@@ -24,7 +24,7 @@ use crate::writes::may_write;
 
 impl<S: Store> Node<S> {
     /// Those of a peer's versions of a blob that count, if they would change `ours`.
-    pub(super) fn genuine(
+    pub(super) fn verify_versions(
         &mut self,
         now: Now,
         from: NodeId,
@@ -42,14 +42,14 @@ impl<S: Store> Node<S> {
             .iter()
             .filter(|version| !ours.covers(version))
         {
-            if self.is_genuine(now, from, blob, version, out) {
+            if self.verify_version(now, from, blob, version, out) {
                 genuine.insert(version.clone());
             }
         }
         genuine
     }
 
-    fn is_genuine(
+    fn verify_version(
         &mut self,
         now: Now,
         from: NodeId,
@@ -87,7 +87,7 @@ impl<S: Store> Node<S> {
                 .sum::<std::time::Duration>(),
         );
         if !may && !version.writer.is_log() {
-            self.misbehaved(
+            self.report_misbehaviour(
                 from,
                 Misbehaviour::Malformed,
                 format!("blob {blob} was written by a node of the wrong owner"),
@@ -98,7 +98,7 @@ impl<S: Store> Node<S> {
     }
 
     /// What counts of a request that an untrusted node submits; `None` if it may not submit it.
-    pub(super) fn genuine_request(
+    pub(super) fn verify_request(
         &mut self,
         now: Now,
         from: NodeId,
@@ -118,7 +118,7 @@ impl<S: Store> Node<S> {
             return None;
         }
         for entry in &mut request.seen {
-            entry.versions = self.genuine(
+            entry.versions = self.verify_versions(
                 now,
                 from,
                 entry.id,

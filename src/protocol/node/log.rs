@@ -25,7 +25,7 @@ use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::{Instant, Now};
 use crate::node::apart::OtherLogs;
-use crate::node::{After, Node, Purpose};
+use crate::node::{AfterPersist, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::wire::{Answer, Request};
@@ -35,7 +35,7 @@ use crate::wire::{Answer, Request};
 const SILENCE: Duration = Duration::from_secs(12);
 /// A node that is about to stop spends at most this long on giving up its vote, and on finishing
 /// its writes.
-const RETIREMENT: Duration = Duration::from_secs(3);
+const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node that is to found a log waits to meet nodes that can vote with it.
 const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 /// Most messages of clients that are held until the node has joined a log, which takes moments.
@@ -209,7 +209,7 @@ impl<S: Store> Node<S> {
                 match self
                     .membership
                     .target(node)
-                    .filter(|_| !self.leaving && self.is_of_use(node, &call.ask))
+                    .filter(|_| !self.leaving && self.is_worth_sending(node, &call.ask))
                 {
                     Some(target) => self.call(
                         target,
@@ -243,14 +243,14 @@ impl<S: Store> Node<S> {
             Effect::Accepted(id) => self.on_accepted(id, out),
             // A core that gives up its key no longer writes decisions, so it does not report them
             // either.
-            Effect::Ordered(..) if self.renounced.is_some() => {}
+            Effect::Ordered(..) if self.has_renounced_key() => {}
             Effect::Ordered(id, order) => {
                 if self
                     .log_clients
                     .waiting
                     .get(&id)
                     .is_some_and(|waiting| waiting.durable)
-                    && let Some(call) = self.waits_no_more(id)
+                    && let Some(call) = self.end_message_wait(id)
                 {
                     self.log_clients.replies_due.push((
                         call,
@@ -296,7 +296,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Whether to make a call. A reader is told news and asked nothing, and it gets no vote.
-    fn is_of_use(&self, node: NodeId, ask: &Ask) -> bool {
+    fn is_worth_sending(&self, node: NodeId, ask: &Ask) -> bool {
         let is_vain = matches!(ask, Ask::Promote(_)) && !self.membership.me().may_vote();
         self.membership.owner_of(node).is_some()
             && (matches!(ask, Ask::News(_)) || !self.is_reader(node) && !is_vain)
@@ -306,12 +306,12 @@ impl<S: Store> Node<S> {
     /// when this is done.
     pub(super) fn retire(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
         self.with_log(now, out, |replica, world, _| replica.retire(world));
-        self.log_clients.retiring = Some((call, now.instant + RETIREMENT));
+        self.log_clients.retiring = Some((call, now.instant + RETIREMENT_TIMEOUT));
     }
 
     /// Clients that wait for a delivery get an answer as soon as their message is durable, now or
     /// later.
-    pub(super) fn conclude_sayings(&mut self, out: &mut Outbox) {
+    pub(super) fn end_delivery_waits(&mut self, out: &mut Outbox) {
         for (_, id) in std::mem::take(&mut self.log_clients.ends) {
             self.reply_to_sender(id, Standing::Pending, out);
         }
@@ -333,12 +333,12 @@ impl<S: Store> Node<S> {
     }
 
     fn reply_to_sender(&mut self, id: MessageId, standing: Standing, out: &mut Outbox) {
-        let call = self.waits_no_more(id);
+        let call = self.end_message_wait(id);
         out.extend(call.map(|call| Output::Reply(call, Reply::Say(Ok(Said { id, standing })))));
     }
 
     /// Ends the wait for that message. Returns the client that waited and must get an answer.
-    fn waits_no_more(&mut self, id: MessageId) -> Option<ClientCall> {
+    fn end_message_wait(&mut self, id: MessageId) -> Option<ClientCall> {
         let waiting = self.log_clients.waiting.remove(&id)?;
         if let Some(until) = waiting.until {
             self.log_clients.ends.remove(&(until, id));
@@ -421,7 +421,7 @@ impl<S: Store> Node<S> {
             self.log
                 .call_of_reader(said.ask, is_its)
                 .map(|ask| LogCall { ask, ..said })
-        } else if self.is_contradicted_by_log(now, self.log.contradicted_by_call(&said)) {
+        } else if self.renounce_if_log_conflicts(now, self.log.contradicted_by_call(&said)) {
             return Ok(());
         } else {
             Some(said)
@@ -451,7 +451,7 @@ impl<S: Store> Node<S> {
     ) {
         let answer = if self.is_reader(from) {
             self.log.answer_of_reader(answer)
-        } else if self.is_contradicted_by_log(now, self.log.contradicted_by_answer(&answer)) {
+        } else if self.renounce_if_log_conflicts(now, self.log.contradicted_by_answer(&answer)) {
             return;
         } else {
             Some(answer)
@@ -513,7 +513,7 @@ impl<S: Store> Node<S> {
     }
 
     /// This node heard from another node.
-    pub(super) fn on_heard_of_log(&mut self, now: Now) {
+    pub(super) fn notice_end_of_silence(&mut self, now: Now) {
         if now.instant.since(self.log_clients.heard) > SILENCE {
             self.log.on_silence_ended(now.instant);
         }
@@ -521,7 +521,7 @@ impl<S: Store> Node<S> {
     }
 
     /// A bootstrap node names this node the founder.
-    pub(super) fn on_named(&mut self, now: Instant) {
+    pub(super) fn on_named_founder(&mut self, now: Instant) {
         if self.membership.me().may_vote() {
             self.log_clients.found_at(now + FOUNDING_DELAY);
         }
@@ -538,7 +538,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Does what has become due for the log.
-    pub(super) fn keep_log(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn advance_log(&mut self, now: Now, out: &mut Outbox) {
         if self.log.founding().is_none()
             && let Some(founding) = self.first_log()
         {
@@ -585,10 +585,10 @@ impl<S: Store> Node<S> {
     }
 
     /// Persists everything that the current input changed in the log.
-    pub(super) fn write_log(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn persist_log(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         let persists = std::mem::take(&mut self.log_clients.persists);
         let urgent = std::mem::take(&mut self.log_clients.urgent);
-        if self.renounced.is_some() {
+        if self.has_renounced_key() {
             // This core gives up its key, so its last changes are dropped and never reported. The
             // next core begins with what the disk has.
             self.log_clients.changes.clear();
@@ -604,11 +604,11 @@ impl<S: Store> Node<S> {
             };
             self.apply_outcomes(now, &mut persist, out)?;
             self.follow_floors(&mut persist);
-            self.after.insert(
+            self.pending_persists.insert(
                 persist_id,
-                After {
+                AfterPersist {
                     keys: persist.records.iter().map(|change| change.key).collect(),
-                    ..After::default()
+                    ..AfterPersist::default()
                 },
             );
             out.push(Output::Persist(persist));

@@ -19,7 +19,7 @@ use crate::model::member::{Member, MemberState, Suspicion, is_base_url};
 use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
 use crate::node::trust::Informant;
-use crate::node::{Acceptance, After, Node, Purpose, refuse};
+use crate::node::{Acceptance, AfterPersist, Node, Purpose, refuse};
 use crate::store::Store;
 use crate::sync::rumors::MAX_PUSHED_ON;
 use crate::wire::{
@@ -28,16 +28,22 @@ use crate::wire::{
 
 /// Most probes under way on behalf of other nodes. Beyond that, this node answers at once that it
 /// does not reach the member.
-pub(super) const MAX_VOUCHES: usize = 256;
+pub(super) const MAX_PROBE_REQUESTS: usize = 256;
 /// How many live members are told of a graceful stop.
 const FAREWELLS: usize = 8;
 
 impl<S: Store> Node<S> {
-    pub(super) fn heard(&mut self, now: Now, from: NodeId, incarnation: u64, out: &mut Outbox) {
+    pub(super) fn on_heard_from(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        incarnation: u64,
+        out: &mut Outbox,
+    ) {
         self.lan
             .iter_mut()
             .for_each(|lan| lan.on_sign_of_life(from));
-        self.on_heard_of_log(now);
+        self.notice_end_of_silence(now);
         self.probes.end(from);
         self.incompatible.remove(&from);
         match self.membership.on_heard(from, incarnation, now.instant) {
@@ -57,21 +63,21 @@ impl<S: Store> Node<S> {
     }
 
     /// A member answered at its address. From now on this node remembers it.
-    pub(super) fn meet(&mut self, now: Now, id: NodeId, out: &mut Outbox) {
+    pub(super) fn mark_as_met(&mut self, now: Now, id: NodeId, out: &mut Outbox) {
         self.uniqueness.on_met(now.instant);
         let met = self.membership.on_met(id);
-        self.keep_members(met.into_iter().collect(), None, out);
+        self.persist_members(met.into_iter().collect(), None, out);
     }
 
     /// Merges claims that another node sent for comparison.
-    pub(super) fn merge_members(
+    pub(super) fn merge_and_spread_claims(
         &mut self,
         now: Now,
         from: NodeId,
         claims: Vec<Member>,
         out: &mut Outbox,
     ) {
-        let changed = self.take_members(now, Informant::Node(from), claims, out);
+        let changed = self.merge_claims(now, Informant::Node(from), claims, out);
         if changed.len() <= MAX_PUSHED_ON {
             changed
                 .into_iter()
@@ -89,7 +95,7 @@ impl<S: Store> Node<S> {
         suspicions: Vec<Suspicion>,
         out: &mut Outbox,
     ) {
-        for id in self.take_members(now, Informant::Node(from), members, out) {
+        for id in self.merge_claims(now, Informant::Node(from), members, out) {
             self.sync.rumors().spread_member(id, Some(from));
         }
         // This node does not probe the suspects because of others' suspicions: if every node did,
@@ -99,20 +105,20 @@ impl<S: Store> Node<S> {
             // that to trust it again.
             let is_mine = (suspicion.id, suspicion.incarnation)
                 == (self.id(), self.membership.me().incarnation);
-            if !is_mine && !self.is_witness(from, suspicion.id) {
+            if !is_mine && !self.believes_report(from, suspicion.id) {
                 continue;
             }
             let doubt = self.membership.doubt(suspicion, now.instant);
             if matches!(doubt, Doubt::Mine(Some(_))) {
                 self.charge(now, from, allowance::REFUTATION);
             }
-            self.spread_doubt(suspicion, doubt, Some(from), out);
+            self.act_on_suspicion(suspicion, doubt, Some(from), out);
         }
     }
 
     /// Whether this node believes `witness` when it says that the member `about` answers, or does
     /// not.
-    pub(super) fn is_witness(&self, witness: NodeId, about: NodeId) -> bool {
+    pub(super) fn believes_report(&self, witness: NodeId, about: NodeId) -> bool {
         self.membership
             .owner_of(about)
             .is_some_and(|owner| self.membership.speaks_for(witness, owner))
@@ -120,7 +126,7 @@ impl<S: Store> Node<S> {
 
     /// The node at an address has answered an introduction with its members. `asked`: an operator
     /// waits for that.
-    pub(super) fn on_introduction(
+    pub(super) fn merge_introduced_members(
         &mut self,
         now: Now,
         address: &str,
@@ -129,14 +135,14 @@ impl<S: Store> Node<S> {
         members: Vec<Member>,
         out: &mut Outbox,
     ) {
-        if self.credentials.is_none() {
-            self.merge_members(now, sender, members, out);
+        if !self.is_closed_network() {
+            self.merge_and_spread_claims(now, sender, members, out);
             if self
                 .membership
                 .member(sender)
                 .is_some_and(|member| member.address == address)
             {
-                self.meet(now, sender, out);
+                self.mark_as_met(now, sender, out);
             }
             return self.membership.on_complete();
         }
@@ -147,7 +153,7 @@ impl<S: Store> Node<S> {
             .find(|claim| claim.id == sender)
             .into_iter()
             .collect();
-        let changed = self.take_members(
+        let changed = self.merge_claims(
             now,
             if asked {
                 Informant::Introduced
@@ -163,7 +169,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Merges claims; returns the members whose claims changed.
-    fn take_members(
+    fn merge_claims(
         &mut self,
         now: Now,
         from: Informant,
@@ -174,12 +180,12 @@ impl<S: Store> Node<S> {
         let mut merged = Merged::default();
         // One at a time, because each newcomer uses up some of its invitation.
         for claim in claims {
-            let Some(claim) = self.credit(now, from, claim) else {
+            let Some(claim) = self.verify_claim(now, from, claim) else {
                 continue;
             };
             if claim.id == self.id() && claim.is_expelled() {
                 self.on_expelled(claim, out);
-            } else if self.is_contradicted(now, std::slice::from_ref(&claim)) {
+            } else if self.renounce_if_claims_conflict(now, std::slice::from_ref(&claim)) {
                 return vec![];
             } else {
                 self.membership.merge_one(claim, now.instant, &mut merged);
@@ -195,7 +201,7 @@ impl<S: Store> Node<S> {
         {
             self.transfers.on_returned(member.id, now.instant);
         }
-        self.keep_members(merged.changed, merged.refute, out);
+        self.persist_members(merged.changed, merged.refute, out);
         if lonely && self.membership.live_count() > 0 {
             self.sync.hurry_exchange(now.instant);
         }
@@ -229,7 +235,7 @@ impl<S: Store> Node<S> {
         );
     }
 
-    pub(super) fn on_introduced(
+    pub(super) fn on_introduction_ended(
         &mut self,
         now: Now,
         address: &str,
@@ -256,7 +262,7 @@ impl<S: Store> Node<S> {
                     contacts,
                     ..Persist::default()
                 },
-                After::default(),
+                AfterPersist::default(),
                 out,
             );
         }
@@ -319,7 +325,7 @@ impl<S: Store> Node<S> {
         match result {
             Ok(Introduction { members, founder }) => {
                 if founder {
-                    self.on_named(now.instant);
+                    self.on_named_founder(now.instant);
                 }
                 self.contacts
                     .on_join_ended(&address, true, now.instant, &mut self.rng);
@@ -328,7 +334,7 @@ impl<S: Store> Node<S> {
                 let valid = members
                     .into_iter()
                     .filter(|member| member.validate(Horizon::at(now.wall)).is_ok());
-                self.take_members(now, Informant::Unknown, valid.collect(), out);
+                self.merge_claims(now, Informant::Unknown, valid.collect(), out);
             }
             Err(error) => self.on_no_answer(now, Purpose::Join(address), error, out),
         }
@@ -354,23 +360,23 @@ impl<S: Store> Node<S> {
     /// A call to that member failed.
     pub(super) fn on_unreached(&mut self, now: Now, peer: NodeId, out: &mut Outbox) {
         if self.membership.is_probed(peer) && self.probes.on_failed(peer, now.instant) {
-            self.ask_others(now, peer, out);
+            self.probe_indirectly(now, peer, out);
         }
     }
 
     /// Handles the probes whose time is up: asks others, or suspects the member.
-    pub(super) fn probe(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn advance_probes(&mut self, now: Now, out: &mut Outbox) {
         while let Some(due) = self.probes.due(now.instant) {
             match due {
-                Due::Ask(id) => self.ask_others(now, id, out),
-                Due::Missed { id, alone } => self.on_missed(now, id, alone, out),
+                Due::Ask(id) => self.probe_indirectly(now, id, out),
+                Due::Missed { id, alone } => self.on_probe_failed(now, id, alone, out),
             }
         }
     }
 
     /// Sends the pings that are due, and lets the clients go on that wait for a member that has
     /// become unresponsive.
-    pub(super) fn ping(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn send_pings(&mut self, now: Now, out: &mut Outbox) {
         while let Some(ping) = self.membership.pings.due(now.instant) {
             if ping.ends_waits() {
                 self.placement.on_peer_unresponsive(now.instant);
@@ -386,7 +392,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    fn ask_others(&mut self, now: Now, about: NodeId, out: &mut Outbox) {
+    fn probe_indirectly(&mut self, now: Now, about: NodeId, out: &mut Outbox) {
         let Some(target) = self
             .membership
             .target(about)
@@ -414,7 +420,7 @@ impl<S: Store> Node<S> {
             self.call(
                 helper,
                 Request::Probe(probe.clone()),
-                Purpose::Ask(id, about),
+                Purpose::IndirectProbe(id, about),
                 out,
             );
         }
@@ -423,7 +429,7 @@ impl<S: Store> Node<S> {
 
     /// A helper answered whether it reaches that member. `alive` is `None` if the helper gave no
     /// answer, or if the second direct call failed.
-    pub(super) fn on_probed(
+    pub(super) fn on_probe_result(
         &mut self,
         now: Now,
         about: NodeId,
@@ -435,11 +441,11 @@ impl<S: Store> Node<S> {
         } else if let Some(Due::Missed { id, alone }) =
             self.probes.on_unreached(about, alive.is_some())
         {
-            self.on_missed(now, id, alone, out);
+            self.on_probe_failed(now, id, alone, out);
         }
     }
 
-    fn on_missed(&mut self, now: Now, id: NodeId, alone: bool, out: &mut Outbox) {
+    fn on_probe_failed(&mut self, now: Now, id: NodeId, alone: bool, out: &mut Outbox) {
         if alone {
             self.membership.health.on_strain();
         }
@@ -449,11 +455,11 @@ impl<S: Store> Node<S> {
         if doubt == Doubt::Raised {
             self.counters.suspicions += 1;
         }
-        self.spread_doubt(suspicion, doubt, None, out);
+        self.act_on_suspicion(suspicion, doubt, None, out);
     }
 
     /// Passes on what a suspicion changed. `from` is the other node that has it.
-    fn spread_doubt(
+    fn act_on_suspicion(
         &mut self,
         suspicion: Suspicion,
         doubt: Doubt,
@@ -463,7 +469,7 @@ impl<S: Store> Node<S> {
         match doubt {
             Doubt::Known => return,
             Doubt::Mine(incarnation) => {
-                self.keep_members(vec![], incarnation, out);
+                self.persist_members(vec![], incarnation, out);
                 return;
             }
             Doubt::Raised => out.push(Output::Event(Event::MemberChanged(
@@ -492,11 +498,11 @@ impl<S: Store> Node<S> {
     }
 
     /// Declares those suspects dead whose time to refute is over.
-    pub(super) fn bury(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn declare_suspects_dead(&mut self, now: Now, out: &mut Outbox) {
         let dead = self.membership.on_deadline(now.instant);
         self.counters.deaths += dead.len() as u64;
         let ids: Vec<NodeId> = dead.iter().map(|member| member.id).collect();
-        self.keep_members(dead, None, out);
+        self.persist_members(dead, None, out);
         ids.into_iter()
             .for_each(|id| self.sync.rumors().spread_member(id, None));
     }
@@ -515,25 +521,31 @@ impl<S: Store> Node<S> {
         }
         // In a closed network a node calls only addresses that members have signed.
         let named = || Some(Target::new(Some(probe.id), probe.address.clone()));
-        let target = if self.credentials.is_some() {
+        let target = if self.is_closed_network() {
             self.membership.target(probe.id)
         } else {
             named()
         };
-        let Some(target) = target.filter(|_| self.vouches.len() < MAX_VOUCHES && !self.leaving)
+        let Some(target) =
+            target.filter(|_| self.probe_requests.len() < MAX_PROBE_REQUESTS && !self.leaving)
         else {
             return Some(false);
         };
         // The peer must learn in time that the probe failed.
-        self.vouches.set(call, now.instant + PROBE_TIMEOUT);
+        self.probe_requests.set(call, now.instant + PROBE_TIMEOUT);
         let id = probe.id;
-        self.call(target, Request::Probe(probe), Purpose::Vouch(id, call), out);
+        self.call(
+            target,
+            Request::Probe(probe),
+            Purpose::ProbeForPeer(id, call),
+            out,
+        );
         None
     }
 
     /// Answers the peer that asked for a probe, if it still waits.
-    pub(super) fn vouch(&mut self, call: PeerCall, alive: bool, out: &mut Outbox) {
-        if self.vouches.remove(call).is_some() {
+    pub(super) fn answer_probe_request(&mut self, call: PeerCall, alive: bool, out: &mut Outbox) {
+        if self.probe_requests.remove(call).is_some() {
             out.push(Output::Answer(
                 call,
                 Ok(self.envelope(Answer::Probe(Probed { alive }))),
@@ -542,8 +554,8 @@ impl<S: Store> Node<S> {
     }
 
     /// Tells the peers whose time is up that the probe failed.
-    pub(super) fn end_vouches(&mut self, now: Instant, out: &mut Outbox) {
-        while let Some(call) = self.vouches.pop_due(now) {
+    pub(super) fn expire_probe_requests(&mut self, now: Instant, out: &mut Outbox) {
+        while let Some(call) = self.probe_requests.pop_due(now) {
             out.push(Output::Answer(
                 call,
                 Ok(self.envelope(Answer::Probe(Probed { alive: false }))),
@@ -572,7 +584,7 @@ impl<S: Store> Node<S> {
         let id = claim.id;
         // A heartbeat is not signed. In a closed network it shows where to look for a member, and
         // changes no claim.
-        if self.credentials.is_some() {
+        if self.is_closed_network() {
             let held = self
                 .membership
                 .member(id)
@@ -588,7 +600,7 @@ impl<S: Store> Node<S> {
             }
         } else if id == self.id() {
             // Either this is the node's own heartbeat, or another node has the same key.
-            self.is_contradicted(now, &[claim]);
+            self.renounce_if_claims_conflict(now, &[claim]);
             return;
         }
         if self.membership.member(id).is_none() && !lan.has_room() {
@@ -596,8 +608,8 @@ impl<S: Store> Node<S> {
             return;
         }
         self.counters.heartbeats_heard += 1;
-        self.merge_members(now, id, vec![claim], out);
-        self.heard(now, id, heartbeat.incarnation, out);
+        self.merge_and_spread_claims(now, id, vec![claim], out);
+        self.on_heard_from(now, id, heartbeat.incarnation, out);
         // The node does not watch for more heartbeats of an earlier run, or of a member that has
         // left or must first refute its death.
         let is_current = |member: &Member| {
@@ -612,7 +624,7 @@ impl<S: Store> Node<S> {
 
     /// Sends this node's heartbeat when it is due, and calls the members whose heartbeats have just
     /// stopped.
-    pub(super) fn beat(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn run_heartbeats(&mut self, now: Now, out: &mut Outbox) {
         let Some(lan) = &mut self.lan else { return };
         let membership: &Membership = &self.membership;
         let is_alive = |id| {
@@ -647,7 +659,7 @@ impl<S: Store> Node<S> {
 
     /// A member as users see it: if its heartbeats have stopped, it is suspect here, whatever
     /// others hear of it.
-    fn as_seen(&self, member: &Member) -> Member {
+    fn with_heartbeat_state(&self, member: &Member) -> Member {
         let doubted = member.state == MemberState::Alive
             && self
                 .lan
@@ -664,7 +676,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Whether claims of others end this identity.
-    fn is_contradicted(&mut self, now: Now, claims: &[Member]) -> bool {
+    fn renounce_if_claims_conflict(&mut self, now: Now, claims: &[Member]) -> bool {
         let conflict = self
             .uniqueness
             .of_claims(self.membership.me(), claims, now.instant);
@@ -672,7 +684,12 @@ impl<S: Store> Node<S> {
     }
 
     /// Whether a record of others ends this identity.
-    pub(super) fn is_outwritten(&mut self, now: Now, ours: &Record, theirs: &Record) -> bool {
+    pub(super) fn renounce_if_record_conflicts(
+        &mut self,
+        now: Now,
+        ours: &Record,
+        theirs: &Record,
+    ) -> bool {
         let conflict = self
             .uniqueness
             .of_record(self.id(), ours, theirs, now.instant);
@@ -680,7 +697,11 @@ impl<S: Store> Node<S> {
     }
 
     /// Whether a conflict that the log shows ends this identity.
-    pub(super) fn is_contradicted_by_log(&mut self, now: Now, conflict: Option<Conflict>) -> bool {
+    pub(super) fn renounce_if_log_conflicts(
+        &mut self,
+        now: Now,
+        conflict: Option<Conflict>,
+    ) -> bool {
         let believed = conflict.filter(|_| self.uniqueness.doubts(now.instant));
         self.renounce(believed)
     }
@@ -698,7 +719,7 @@ impl<S: Store> Node<S> {
             .filter(|claim| claim.validate(Horizon::at(now.wall)).is_ok())
             .cloned()
             .collect();
-        self.is_contradicted(now, &valid);
+        self.renounce_if_claims_conflict(now, &valid);
     }
 
     /// Gives up the identity: from now on nothing leaves under it. The core still waits for earlier
@@ -706,15 +727,15 @@ impl<S: Store> Node<S> {
     /// under the next identity.
     fn renounce(&mut self, conflict: Option<Conflict>) -> bool {
         // A node that is about to stop finds the conflict in its next run.
-        if !self.leaving && self.renounced.is_none() {
+        if !self.leaving && !self.has_renounced_key() {
             self.renounced = conflict;
         }
-        self.renounced.is_some()
+        self.has_renounced_key()
     }
 
     /// Handles an input after the identity was given up. Only reports of the disk still count;
     /// everything else is refused.
-    pub(super) fn wind_up(
+    pub(super) fn dispatch_after_renouncing(
         &mut self,
         now: Now,
         input: Input,
@@ -729,23 +750,23 @@ impl<S: Store> Node<S> {
     }
 
     /// Ends an identity that was given up, once the disk has everything.
-    pub(super) fn end_identity(&mut self, out: &mut Outbox) {
+    pub(super) fn stop_if_renounced(&mut self, out: &mut Outbox) {
         if self.stopped.is_none()
-            && self.after.is_empty()
+            && self.pending_persists.is_empty()
             && let Some(conflict) = &self.renounced
         {
             self.counters.keys_taken += 1;
-            self.end(
-                ending(conflict),
+            self.terminate(
+                key_change_error(conflict),
                 Output::IdentityTaken(conflict.clone()),
                 out,
             );
         }
     }
 
-    pub(super) fn make_contacts(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn make_due_contacts(&mut self, now: Now, out: &mut Outbox) {
         for address in self.contacts.due_bootstraps(now.instant) {
-            self.join(address, out);
+            self.register_at(address, out);
         }
         for address in self.contacts.due_introduced(now.instant) {
             self.introduce(address, None, out);
@@ -756,7 +777,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    fn join(&mut self, address: String, out: &mut Outbox) {
+    fn register_at(&mut self, address: String, out: &mut Outbox) {
         let root = self.records.summary().root();
         let member = self.membership.me().clone();
         let block_bytes = self.records.store().block_bytes().unwrap_or_default();
@@ -790,7 +811,7 @@ impl<S: Store> Node<S> {
     /// Sends this node's state to every bootstrap node at once.
     fn join_all(&mut self, out: &mut Outbox) {
         for address in self.contacts.bootstraps() {
-            self.join(address, out);
+            self.register_at(address, out);
         }
     }
 
@@ -811,7 +832,7 @@ impl<S: Store> Node<S> {
         let id = claim.id;
         if id != self.id() && claim.validate(Horizon::at(now.wall)).is_ok() {
             let is_news = !self
-                .take_members(now, Informant::Unknown, vec![claim], out)
+                .merge_claims(now, Informant::Unknown, vec![claim], out)
                 .is_empty();
             if self.membership.owner_of(id).is_some()
                 && (is_news || !self.membership.is_live(id) || !self.membership.has_heard(id))
@@ -835,7 +856,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         // Whoever answers there may be a stranger. A closed network tells it nothing about others.
-        let members = if self.credentials.is_some() {
+        let members = if self.is_closed_network() {
             vec![self.membership.me().clone()]
         } else {
             self.membership.list()
@@ -855,9 +876,9 @@ impl<S: Store> Node<S> {
             Ok(member) => {
                 out.push(Output::Event(Event::MemberChanged(id, member.state)));
                 self.sync.rumors().spread_member(id, None);
-                let after = After {
+                let after = AfterPersist {
                     forgotten: Some((call, member.clone())),
-                    ..After::default()
+                    ..AfterPersist::default()
                 };
                 self.persist(
                     Persist {
@@ -901,7 +922,7 @@ impl<S: Store> Node<S> {
             last_heard: Some(Duration::ZERO),
         };
         let others = self.membership.others().map(|(member, heard)| MemberView {
-            member: self.as_seen(member),
+            member: self.with_heartbeat_state(member),
             is_self: false,
             last_heard: heard.map(|at| now.instant.since(at)),
         });
@@ -910,6 +931,6 @@ impl<S: Store> Node<S> {
 }
 
 /// The error for requests that come after the identity was given up.
-pub(super) fn ending(conflict: &Conflict) -> StoreError {
+pub(super) fn key_change_error(conflict: &Conflict) -> StoreError {
     StoreError(format!("this node is switching to a new key: {conflict}"))
 }

@@ -74,7 +74,7 @@ impl<S: Store> Node<S> {
     }
 
     /// There is no room to merge a peer's genuine `versions` into the `stored` record.
-    pub(super) fn on_unstored(
+    pub(super) fn note_unstored_versions(
         &mut self,
         blob: BlobId,
         stored: &Record,
@@ -104,7 +104,10 @@ impl<S: Store> Node<S> {
     }
 
     /// Takes those of the records off the list that the store has caught up on.
-    pub(super) fn settle_missed(&mut self, keys: &[RecordKey]) -> Result<(), StoreError> {
+    pub(super) fn unlist_stored_restrictions(
+        &mut self,
+        keys: &[RecordKey],
+    ) -> Result<(), StoreError> {
         for key in keys {
             if !self.missed.records.contains_key(&key.blob) {
                 continue;

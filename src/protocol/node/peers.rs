@@ -33,13 +33,13 @@ impl<S: Store> Node<S> {
         request: Envelope<Request>,
         out: &mut Outbox,
     ) -> Result<Option<Result<Envelope<Answer>, Refusal>>, StoreError> {
-        let from = match self.admit(now, &request, out) {
+        let from = match self.check_request(now, &request, out) {
             Ok(from) => from,
             Err(refusal) => return Ok(Some(Err(refusal))),
         };
-        self.heard(now, from, request.incarnation, out);
+        self.on_heard_from(now, from, request.incarnation, out);
         self.callbacks.on_called(from, now.instant);
-        if let Err(refusal) = self.give_place(now, from, &request.body) {
+        if let Err(refusal) = self.reserve_capacity(now, from, &request.body) {
             return Ok(Some(Err(refusal)));
         }
         self.ask_for_log(now, from, &request.body, out);
@@ -78,7 +78,9 @@ impl<S: Store> Node<S> {
                 });
                 Answer::Layout(self.placement.layout().clone())
             }
-            Request::Exchange(digest) => Answer::Exchange(self.compare(now, from, digest, out)),
+            Request::Exchange(digest) => {
+                Answer::Exchange(self.answer_exchange(now, from, digest, out))
+            }
             Request::Cells(cells) => {
                 match self
                     .sync
@@ -118,7 +120,7 @@ impl<S: Store> Node<S> {
                 })
             }
             Request::Members(MembersRequest { members, full }) => {
-                self.merge_members(now, from, members, out);
+                self.merge_and_spread_claims(now, from, members, out);
                 let members = if full {
                     self.membership.list()
                 } else {
@@ -176,7 +178,12 @@ impl<S: Store> Node<S> {
     /// A peer that compares records with this node's, or takes them, needs a place. While this node
     /// takes a snapshot, it gets all records from it and reconciles with no peer. A guest that has
     /// cost much gets nothing for a moment.
-    fn give_place(&mut self, now: Now, peer: NodeId, request: &Request) -> Result<(), Refusal> {
+    fn reserve_capacity(
+        &mut self,
+        now: Now,
+        peer: NodeId,
+        request: &Request,
+    ) -> Result<(), Refusal> {
         if self.debt(now, peer) >= allowance::REFUSAL_THRESHOLD {
             return Err(BUSY);
         }
@@ -216,7 +223,7 @@ impl<S: Store> Node<S> {
 
     /// Refuses a request that is not for this node, or that breaks a rule, before anything changes.
     /// Returns its sender.
-    fn admit(
+    fn check_request(
         &mut self,
         now: Now,
         request: &Envelope<Request>,
@@ -242,7 +249,7 @@ impl<S: Store> Node<S> {
             )
         } else {
             // This is no misbehaviour: news of a new member may be on its way.
-            let heard = self.hears(now, request);
+            let heard = self.authenticate(now, request);
             if heard == Err(NotAdmitted::Expelled) {
                 self.notify_expelled(now, request.sender);
             } else if heard == Err(NotAdmitted::Uninvited) {
@@ -250,7 +257,7 @@ impl<S: Store> Node<S> {
             }
             return Ok(heard?);
         };
-        self.misbehaved(request.sender, kind, refusal.to_string(), out);
+        self.report_misbehaviour(request.sender, kind, refusal.to_string(), out);
         Err(refusal)
     }
 
@@ -264,19 +271,18 @@ impl<S: Store> Node<S> {
         let Some(purpose) = self.calls.remove(&call) else {
             return Ok(());
         };
-        match self.accept(now, &purpose, result, out) {
+        match self.check_answer(now, &purpose, result, out) {
             Ok(envelope) => {
                 self.clear_incidents(envelope.sender);
                 self.membership.on_call_ended(envelope.sender, true);
                 self.readiness.refusers.remove(&envelope.sender);
-                self.heard(now, envelope.sender, envelope.incarnation, out);
+                self.on_heard_from(now, envelope.sender, envelope.incarnation, out);
                 // A node that was probed on a peer's behalf is not met yet: it answered at the
                 // address that the peer gave.
-                if let Some(peer) = purpose
-                    .peer()
-                    .filter(|_| !matches!(purpose, Purpose::Vouch(..) | Purpose::Callback(..)))
-                {
-                    self.meet(now, peer, out);
+                if let Some(peer) = purpose.peer().filter(|_| {
+                    !matches!(purpose, Purpose::ProbeForPeer(..) | Purpose::Callback(..))
+                }) {
+                    self.mark_as_met(now, peer, out);
                 }
                 if matches!(
                     purpose,
@@ -294,7 +300,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Checks an answer like a request, and also that it comes from the node that was called.
-    fn accept(
+    fn check_answer(
         &mut self,
         now: Now,
         purpose: &Purpose,
@@ -309,14 +315,14 @@ impl<S: Store> Node<S> {
             }
             (Err(error), _) => {
                 if let (CallError::Malformed(what), Some(peer)) = (&error, expected) {
-                    self.misbehaved(peer, Misbehaviour::Malformed, what.clone(), out);
+                    self.report_misbehaviour(peer, Misbehaviour::Malformed, what.clone(), out);
                 }
                 return Err(error);
             }
         };
         check_version(envelope.version).map_err(CallError::Incompatible)?;
         if envelope.cluster != self.cluster {
-            self.misbehaved(
+            self.report_misbehaviour(
                 envelope.sender,
                 Misbehaviour::Foreign,
                 "wrong cluster name".into(),
@@ -331,7 +337,7 @@ impl<S: Store> Node<S> {
             return Err(self.on_address_taken(now, purpose, peer, envelope.sender, out));
         }
         if let Err(error) = envelope.validate(Horizon::at(now.wall)) {
-            self.misbehaved(
+            self.report_misbehaviour(
                 envelope.sender,
                 Misbehaviour::Malformed,
                 error.to_string(),
@@ -339,7 +345,7 @@ impl<S: Store> Node<S> {
             );
             return Err(CallError::Malformed(error.to_string()));
         }
-        if !self.is_from_inside(&envelope) {
+        if !self.is_from_member(&envelope) {
             return Err(CallError::Refused(
                 "the peer is not a member of this closed network".into(),
             ));
@@ -382,7 +388,7 @@ impl<S: Store> Node<S> {
             return CallError::Unreachable;
         }
         let struck = self.membership.on_address_taken(peer, now.instant);
-        self.keep_members(struck.into_iter().collect(), None, out);
+        self.persist_members(struck.into_iter().collect(), None, out);
         out.push(Output::Event(Event::AddressTaken(peer, found)));
         CallError::Unreachable
     }
@@ -404,30 +410,31 @@ impl<S: Store> Node<S> {
             (Purpose::Freeze(peer), Answer::Frozen(frozen)) => self.on_frozen(peer, Some(*frozen)),
             (Purpose::Time(peer), Answer::Barrier(vote)) => self.clocks.on_reading(peer, vote.time),
             (Purpose::Exchange(peer), Answer::Exchange(theirs)) => {
-                self.on_compared(now, peer, theirs, out)
+                self.on_exchange_answer(now, peer, theirs, out)
             }
             (Purpose::Sync(peer, SyncPurpose::Reconcile(step)), answer) => {
-                self.on_step(now, peer, &step, answer, out)?
+                self.on_reconciliation_answer(now, peer, &step, answer, out)?
             }
             (Purpose::Sync(peer, SyncPurpose::Snapshot(asked)), answer) => {
-                self.on_snapshot(now, peer, asked, answer, out)?
+                self.on_snapshot_answer(now, peer, asked, answer, out)?
             }
             (Purpose::Probe(_) | Purpose::Ping(_), Answer::Probe(_))
             | (Purpose::Warning(_), Answer::Taken(_)) => {}
-            (Purpose::Ask(helper, about), Answer::Probe(probed)) => self.on_probed(
+            (Purpose::IndirectProbe(helper, about), Answer::Probe(probed)) => self.on_probe_result(
                 now,
                 about,
-                Some(probed.alive && self.is_witness(helper, about)),
+                Some(probed.alive && self.believes_report(helper, about)),
                 out,
             ),
-            (Purpose::Vouch(_, peer_call) | Purpose::Callback(_, peer_call), Answer::Probe(_)) => {
-                self.vouch(peer_call, true, out)
-            }
-            (Purpose::Witness(peer), Answer::Probe(probed)) => {
-                self.on_witnessed(now, peer, Ok(probed.alive), out)
+            (
+                Purpose::ProbeForPeer(_, peer_call) | Purpose::Callback(_, peer_call),
+                Answer::Probe(_),
+            ) => self.answer_probe_request(peer_call, true, out),
+            (Purpose::CallbackRequest(peer), Answer::Probe(probed)) => {
+                self.on_callback_result(now, peer, Ok(probed.alive), out)
             }
             (Purpose::Members(_, full), Answer::Members(list)) => {
-                self.merge_members(now, envelope.sender, list.members, out);
+                self.merge_and_spread_claims(now, envelope.sender, list.members, out);
                 match list.fingerprint {
                     _ if full => self.membership.on_complete(),
                     Some(fingerprint) => self.membership.on_changes_exchanged(fingerprint),
@@ -435,12 +442,12 @@ impl<S: Store> Node<S> {
                 }
             }
             (Purpose::Admission(_), Answer::Members(list)) => {
-                self.merge_members(now, envelope.sender, list.members, out);
+                self.merge_and_spread_claims(now, envelope.sender, list.members, out);
                 self.membership.on_complete();
             }
             (Purpose::Farewell, Answer::Members(_)) => {}
             (Purpose::Introduction(address, call), Answer::Members(list)) => {
-                self.on_introduction(
+                self.merge_introduced_members(
                     now,
                     &address,
                     call.is_some(),
@@ -448,7 +455,7 @@ impl<S: Store> Node<S> {
                     list.members,
                     out,
                 );
-                self.on_introduced(now, &address, call, Ok(envelope.sender), out);
+                self.on_introduction_ended(now, &address, call, Ok(envelope.sender), out);
             }
             (Purpose::Log(peer, asked), Answer::Log(answer)) => {
                 self.on_log_answer(now, peer, asked, *answer, out)
@@ -471,7 +478,7 @@ impl<S: Store> Node<S> {
                 self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out)
             }
             (purpose, _) => {
-                self.misbehaved(
+                self.report_misbehaviour(
                     envelope.sender,
                     Misbehaviour::Malformed,
                     "the response does not match the request".into(),
@@ -502,15 +509,14 @@ impl<S: Store> Node<S> {
         // A refusal and `Busy` are signs of life. An answer that is no message at all may come from
         // any program at that address.
         let silent = matches!(error, CallError::Unreachable | CallError::Malformed(_));
-        if let Some(peer) = purpose
-            .peer()
-            .filter(|_| silent && !matches!(purpose, Purpose::Witness(_) | Purpose::Callback(..)))
-        {
+        if let Some(peer) = purpose.peer().filter(|_| {
+            silent && !matches!(purpose, Purpose::CallbackRequest(_) | Purpose::Callback(..))
+        }) {
             self.membership.on_call_ended(peer, false);
         }
         if let Some(peer) = purpose
             .peer()
-            .filter(|peer| silent && self.is_judged(&purpose, *peer))
+            .filter(|peer| silent && self.detects_failure(&purpose, *peer))
         {
             self.on_unreached(now, peer, out);
         }
@@ -532,26 +538,28 @@ impl<S: Store> Node<S> {
             }),
             Purpose::Holds(_, call) => self.on_search_answer(call, None, out),
             Purpose::Introduction(address, call) => {
-                self.on_introduced(now, &address, call, Err(error), out)
+                self.on_introduction_ended(now, &address, call, Err(error), out)
             }
             Purpose::Join(address) => {
                 self.contacts
                     .on_join_ended(&address, false, now.instant, &mut self.rng)
             }
-            Purpose::Ask(_, about) | Purpose::Probe(about) => self.on_probed(now, about, None, out),
+            Purpose::IndirectProbe(_, about) | Purpose::Probe(about) => {
+                self.on_probe_result(now, about, None, out)
+            }
             Purpose::Ping(ping) if silent => self.membership.pings.on_failed(ping, now.instant),
             Purpose::Ping(ping) => self.membership.pings.end(ping.to),
-            Purpose::Vouch(_, peer_call) => self.vouch(peer_call, false, out),
+            Purpose::ProbeForPeer(_, peer_call) => self.answer_probe_request(peer_call, false, out),
             Purpose::Callback(peer, peer_call) => {
                 self.on_callback_failed(now, peer, peer_call, &error, out)
             }
-            Purpose::Witness(peer) => self.on_witnessed(now, peer, Err(error), out),
+            Purpose::CallbackRequest(peer) => self.on_callback_result(now, peer, Err(error), out),
             Purpose::Exchange(peer)
-                if self.credentials.is_some() && matches!(error, CallError::Refused(_)) =>
+                if self.is_closed_network() && matches!(error, CallError::Refused(_)) =>
             {
                 // The member has forgotten this node, for example because its disk was put back.
                 if let Some(target) = self.membership.target(peer) {
-                    self.show_admission(target, peer, out);
+                    self.send_admission(target, peer, out);
                 }
             }
             Purpose::Admission(peer) => {
@@ -577,7 +585,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Whether a failed call of this kind says something new about `peer`.
-    fn is_judged(&self, purpose: &Purpose, peer: NodeId) -> bool {
+    fn detects_failure(&self, purpose: &Purpose, peer: NodeId) -> bool {
         match purpose {
             // If the probe is over, it has taken this silence into account already, or another node
             // has reached the member since.
@@ -589,9 +597,9 @@ impl<S: Store> Node<S> {
             // helper does not answer, the cause may be the member that it was asked about, or a
             // lossy path: where one call in ten gets no answer, each probe would cause the next
             // one. An exchange finds whether the helper lives, as for every member.
-            Purpose::Vouch(..) | Purpose::Ask(..) => false,
+            Purpose::ProbeForPeer(..) | Purpose::IndirectProbe(..) => false,
             // These calls use no relay.
-            Purpose::Witness(_) | Purpose::Callback(..) => false,
+            Purpose::CallbackRequest(_) | Purpose::Callback(..) => false,
             // These calls spread news about a member. If their failures counted, one suspicion that
             // is told to all would cause the next ones.
             Purpose::Sync(_, SyncPurpose::Rumors) | Purpose::Members(..) => false,
@@ -628,14 +636,14 @@ impl Purpose {
             | Self::Admission(peer)
             | Self::Members(peer, _)
             | Self::Probe(peer)
-            | Self::Ask(peer, _)
+            | Self::IndirectProbe(peer, _)
             | Self::Log(peer, _)
             | Self::Write(peer, _)
             | Self::CatchUp(peer, _)
             | Self::Freeze(peer)
             | Self::Time(peer)
-            | Self::Vouch(peer, _)
-            | Self::Witness(peer)
+            | Self::ProbeForPeer(peer, _)
+            | Self::CallbackRequest(peer)
             | Self::Callback(peer, _)
             | Self::Warning(peer)
             | Self::Placement(peer, _)

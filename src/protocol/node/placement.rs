@@ -18,7 +18,7 @@ use crate::model::record::Record;
 use crate::model::time::Now;
 use crate::model::version::Payload;
 use crate::node::sync::Via;
-use crate::node::{After, HolderSearch, Node, Purpose, reply_no_holder};
+use crate::node::{AfterPersist, HolderSearch, Node, Purpose, reply_no_holder};
 use crate::placement::transfer::{Choice, MAX_WANTS};
 use crate::placement::{Context, Effect, Placement};
 use crate::planted::{Bug, is_planted};
@@ -108,11 +108,11 @@ impl<S: Store> Node<S> {
                     self.call(target, request, Purpose::Placement(peer, asked), out)
                 }
                 Effect::Persist(persist, key) => {
-                    self.after.insert(
+                    self.pending_persists.insert(
                         persist.id,
-                        After {
+                        AfterPersist {
                             keys: Vec::from_iter(key),
-                            ..After::default()
+                            ..AfterPersist::default()
                         },
                     );
                     out.push(Output::Persist(persist));
@@ -230,19 +230,19 @@ impl<S: Store> Node<S> {
                     // Several transfers may fetch one block. Only the first that reports it
                     // counts; the others end with it.
                     self.counters.blocks_fetched += u64::from(self.transfers.wants(hash));
-                    self.on_block_here(hash, out);
+                    self.on_block_stored(hash, out);
                     self.placement.on_fetched(now.instant, &self.records, hash);
                 }
                 Err(error) => {
                     self.counters.fetches_failed += 1;
                     match error {
-                        FetchError::WrongBytes => self.misbehaved(
+                        FetchError::WrongBytes => self.report_misbehaviour(
                             holder,
                             Misbehaviour::WrongBytes,
                             format!("the download of {hash} is corrupt"),
                             out,
                         ),
-                        FetchError::ShortBody => self.misbehaved(
+                        FetchError::ShortBody => self.report_misbehaviour(
                             holder,
                             Misbehaviour::ShortBody,
                             format!("the download of {hash} is truncated"),
@@ -269,7 +269,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    fn on_block_here(&mut self, hash: ContentHash, out: &mut Outbox) {
+    fn on_block_stored(&mut self, hash: ContentHash, out: &mut Outbox) {
         self.owed.on_block(hash);
         for call in self.transfers.drop_want(hash) {
             out.push(Output::Reply(call, Reply::Want(Ok(()))));
@@ -411,7 +411,7 @@ impl<S: Store> Node<S> {
     /// Takes blocks that are still missing from the store, from where the last page ended. This
     /// happens every second, and also when a transfer has brought something while the store may
     /// name more.
-    pub(super) fn refill(&mut self, now: Now) -> Result<(), StoreError> {
+    pub(super) fn refill_wants(&mut self, now: Now) -> Result<(), StoreError> {
         if now.instant < self.next_refill {
             return Ok(());
         }
@@ -461,11 +461,11 @@ impl<S: Store> Node<S> {
                 }
                 // The bytes have come without a transfer: a suspect has passed its check, or a
                 // client has sent them again.
-                Choice::Nobody if self.records.holds(hash)? => self.on_block_here(hash, out),
+                Choice::Nobody if self.records.holds(hash)? => self.on_block_stored(hash, out),
                 Choice::Nobody => {
                     out.push(Output::Event(Event::NoHolder(hash)));
                     reply_no_holder(self.transfers.pause(hash, now.instant), out);
-                    if self.credentials.is_some()
+                    if self.is_closed_network()
                         && !is_planted(Bug::FirstSizeKept)
                         && let Some(named) = self.with_placement(now, out, |placement, cx| {
                             placement.as_any_owner_names(cx, hash)
@@ -540,7 +540,11 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    pub(super) fn seek_copies(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn request_more_copies(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
         self.end_copy_waits(now.instant, out);
         for ask in self.copies.due(now.instant) {
             let peers = match self

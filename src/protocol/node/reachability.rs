@@ -12,8 +12,8 @@ use crate::io::{CallError, Event, Outbox, Output, Persist, Refusal};
 use crate::model::ids::NodeId;
 use crate::model::member::{MemberState, Reachability};
 use crate::model::time::Now;
-use crate::node::membership::MAX_VOUCHES;
-use crate::node::{After, Node, Purpose};
+use crate::node::membership::MAX_PROBE_REQUESTS;
+use crate::node::{AfterPersist, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::reconciliation::BUSY;
@@ -26,7 +26,7 @@ impl<S: Store> Node<S> {
     }
 
     /// The addresses of the members without relays that this node has lately failed to call back.
-    pub(super) fn uncallable(&self, now: Now) -> Vec<String> {
+    pub(super) fn uncallable_addresses(&self, now: Now) -> Vec<String> {
         let is_current = |address: &String| {
             self.membership.others().any(|(member, _)| {
                 member.address == *address
@@ -68,7 +68,7 @@ impl<S: Store> Node<S> {
             self.call(
                 target,
                 Request::Probe(self.own_probe()),
-                Purpose::Ask(peer, self.id()),
+                Purpose::IndirectProbe(peer, self.id()),
                 out,
             );
         }
@@ -84,7 +84,7 @@ impl<S: Store> Node<S> {
         self.call(
             target,
             Request::Callback(self.own_probe()),
-            Purpose::Witness(witness),
+            Purpose::CallbackRequest(witness),
             out,
         );
     }
@@ -97,7 +97,7 @@ impl<S: Store> Node<S> {
     }
 
     /// A witness says whether its callback has reached this node.
-    pub(super) fn on_witnessed(
+    pub(super) fn on_callback_result(
         &mut self,
         now: Now,
         witness: NodeId,
@@ -140,15 +140,15 @@ impl<S: Store> Node<S> {
                 .target(from)
                 .filter(|target| target.address == probe.address)
         };
-        let target = if self.credentials.is_some() {
+        let target = if self.is_closed_network() {
             signed()
         } else {
             Some(Target::new(Some(from), probe.address.clone()))
         };
         let target = target
-            .filter(|_| self.vouches.len() < MAX_VOUCHES && !self.leaving)
+            .filter(|_| self.probe_requests.len() < MAX_PROBE_REQUESTS && !self.leaving)
             .ok_or(BUSY)?;
-        self.vouches.set(call, now.instant + CALLBACK);
+        self.probe_requests.set(call, now.instant + CALLBACK);
         self.call(
             target,
             Request::Callback(probe),
@@ -170,11 +170,13 @@ impl<S: Store> Node<S> {
         match error {
             // The callback may have been held back.
             CallError::Busy => out.extend(
-                self.vouches
+                self.probe_requests
                     .remove(call)
                     .map(|_| Output::Answer(call, Err(BUSY))),
             ),
-            CallError::Refused(_) | CallError::Incompatible(_) => self.vouch(call, true, out),
+            CallError::Refused(_) | CallError::Incompatible(_) => {
+                self.answer_probe_request(call, true, out)
+            }
             CallError::Unreachable | CallError::AnotherNode(_) | CallError::Malformed(_) => {
                 if let Some(member) = self
                     .membership
@@ -183,16 +185,16 @@ impl<S: Store> Node<S> {
                 {
                     self.uncallable.note(&member.address, (), now.instant);
                 }
-                self.vouch(call, false, out);
+                self.answer_probe_request(call, false, out);
             }
         }
     }
 
     /// Begins to announce other relays, if the choice has changed. An open network has no relays.
     fn choose_relays(&mut self, out: &mut Outbox) {
-        if self.credentials.is_none()
+        if !self.is_closed_network()
             || self.leaving
-            || self.renounced.is_some()
+            || self.has_renounced_key()
             || !self.callbacks.choose_relays(&self.membership)
         {
             return;
@@ -201,10 +203,10 @@ impl<S: Store> Node<S> {
             return self.sign_claim(out);
         }
         let incarnation = Some(self.membership.next_incarnation());
-        let after = After {
+        let after = AfterPersist {
             incarnation,
             is_for_relays: true,
-            ..After::default()
+            ..AfterPersist::default()
         };
         self.persist(
             Persist {
@@ -233,7 +235,7 @@ impl<S: Store> Node<S> {
                     members: vec![self.membership.me().clone()],
                     ..Persist::default()
                 },
-                After::default(),
+                AfterPersist::default(),
                 out,
             );
         }

@@ -64,12 +64,12 @@ impl Readiness {
 impl<S: Store> Node<S> {
     /// Whether the network accepts this node.
     pub fn acceptance(&self) -> Acceptance {
-        if self.credentials.is_none() {
+        if !self.is_closed_network() {
             return Acceptance::Accepted;
         }
         let refusers = &self.readiness.refusers;
-        let is_refused = refusers.iter().any(|id| self.may_return(*id))
-            && self.answering().all(|id| refusers.contains(&id));
+        let is_refused = refusers.iter().any(|id| self.is_unforgotten(*id))
+            && self.answering_members().all(|id| refusers.contains(&id));
         // A node that is the only voter has recovered the network.
         let is_newcomer = self.readiness.expects_members
             && self.membership.others().next().is_none()
@@ -133,16 +133,20 @@ impl<S: Store> Node<S> {
     /// Whether this node has compared its records and its ledger with those of another node since
     /// its start. It need not, if all members from which it would take them have failed to answer.
     pub fn has_compared_state(&self) -> bool {
-        (self.readiness.has_compared_records || !self.alive().any(|id| self.membership.trusts(id)))
+        (self.readiness.has_compared_records
+            || !self.alive_members().any(|id| self.membership.trusts(id)))
             && self.has_compared_ledger()
     }
 
     /// The same for the ledger alone.
     pub fn has_compared_ledger(&self) -> bool {
-        self.readiness.has_compared_ledger || !self.alive().any(|id| self.is_own(id))
+        self.readiness.has_compared_ledger
+            || !self
+                .alive_members()
+                .any(|id| self.membership.shares_secrets(id))
     }
 
-    fn alive(&self) -> impl Iterator<Item = NodeId> {
+    fn alive_members(&self) -> impl Iterator<Item = NodeId> {
         self.membership
             .others()
             .filter(|(member, _)| member.state == MemberState::Alive)
@@ -158,7 +162,7 @@ impl<S: Store> Node<S> {
 
     /// Whether no live member has been heard since the start.
     pub fn is_cut_off(&self) -> bool {
-        self.answering().next().is_none()
+        self.answering_members().next().is_none()
     }
 
     /// How many clients have a durable write or message, and only wait for copies or for its
@@ -167,13 +171,13 @@ impl<S: Store> Node<S> {
         self.copies.count() + self.log_clients.awaiting_delivery()
     }
 
-    pub(super) fn may_return(&self, id: NodeId) -> bool {
+    pub(super) fn is_unforgotten(&self, id: NodeId) -> bool {
         self.membership
             .member(id)
             .is_some_and(|member| member.state != MemberState::Forgotten)
     }
 
-    fn answering(&self) -> impl Iterator<Item = NodeId> {
+    fn answering_members(&self) -> impl Iterator<Item = NodeId> {
         self.membership
             .others()
             .filter(|(member, heard)| member.state.is_live() && heard.is_some())
@@ -181,7 +185,8 @@ impl<S: Store> Node<S> {
     }
 
     fn hears_trusted_member(&self) -> bool {
-        self.answering().any(|id| self.membership.trusts(id))
+        self.answering_members()
+            .any(|id| self.membership.trusts(id))
     }
 
     /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted
@@ -203,7 +208,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Ends the wait for the first reconciliation if there is no trusted member to reconcile with.
-    pub(super) fn notice_solitude(&mut self, now: Now) {
+    pub(super) fn end_startup_if_alone(&mut self, now: Now) {
         if self.readiness.reconciled.is_some() || self.acceptance() != Acceptance::Accepted {
             return;
         }
@@ -220,10 +225,17 @@ impl<S: Store> Node<S> {
     }
 
     fn last_persist(&self) -> PersistId {
-        self.after.keys().next_back().copied().unwrap_or_default()
+        self.pending_persists
+            .keys()
+            .next_back()
+            .copied()
+            .unwrap_or_default()
     }
 
     fn is_stored(&self, last: PersistId) -> bool {
-        self.after.keys().next().is_none_or(|oldest| *oldest > last)
+        self.pending_persists
+            .keys()
+            .next()
+            .is_none_or(|oldest| *oldest > last)
     }
 }

@@ -30,8 +30,8 @@ use crate::model::record::Record;
 use crate::model::stamp::Stamp;
 use crate::model::time::{Instant, Now};
 use crate::node::sync::Via;
-use crate::node::writes::LISTENING;
-use crate::node::{Acceptance, MAX_RECONCILED_AT_ONCE, Node, Purpose};
+use crate::node::writes::DISCOVERY_WAIT;
+use crate::node::{Acceptance, MAX_PERSISTS_FOR_SYNC, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::catch_up::{CatchUp, Progress};
@@ -41,14 +41,14 @@ use crate::wire::{Answer, Envelope, Freeze, Frozen, MAX_PINS, MAX_RECORDS, Recor
 
 /// How long a node does not vote after it was told of a recovery. A guess: longer than copying the
 /// records takes.
-const FREEZE: Duration = Duration::from_secs(300);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a node waits before it tries another source.
 const SOURCE_PAUSE: Duration = Duration::from_millis(100);
 /// A recovery gives up after this many failed sources in a row. So does an only voter, which then
 /// goes on with what it has.
 const MAX_FAILURES: u32 = 8;
 /// A recovery waits for a survivor's slots until none has come for so many times [`SOURCE_PAUSE`].
-const MAX_LOOKS: u32 = 50;
+const MAX_IDLE_POLLS: u32 = 50;
 
 /// The catch-up and the recovery under way.
 #[derive(Debug, Default)]
@@ -107,12 +107,12 @@ impl<S: Store> Node<S> {
                 (self.repair.catch_up, self.repair.failures) =
                     (None, self.repair.failures.saturating_add(1))
             }
-            None if self.repair.recovery.is_some() => self.recover(now, is_due, out)?,
+            None if self.repair.recovery.is_some() => self.advance_recovery(now, is_due, out)?,
             None if is_due => self.choose_source(now, out),
             None => {}
         }
         // A snapshot brings most of the records more cheaply.
-        let has_room = self.after.len() <= MAX_RECONCILED_AT_ONCE
+        let has_room = self.pending_persists.len() <= MAX_PERSISTS_FOR_SYNC
             && self.records.room() >= MAX_RECORDS
             && !self.sync.is_taking_snapshot();
         let Some(catch_up) = self.repair.catch_up.as_mut().filter(|_| has_room) else {
@@ -135,12 +135,12 @@ impl<S: Store> Node<S> {
 
     fn begin_catch_up(&mut self, source: NodeId, needs: Option<(uuid::Uuid, u64)>) {
         self.repair.number += 1;
-        self.repair.catch_up = Some(CatchUp::new(source, needs, self.witnesses_beside(source)));
+        self.repair.catch_up = Some(CatchUp::new(source, needs, self.cross_checkers_for(source)));
     }
 
     /// This node's log, and the slot that a source must have applied; `None` if it needs no
     /// catch-up now.
-    fn needs(&self) -> Option<(Founding, u64)> {
+    fn gap_to_fill(&self) -> Option<(Founding, u64)> {
         let lacks = self.log.lacks().filter(|lacks| {
             self.repair.saving.is_none_or(|saving| saving < *lacks) && !self.log.is_joining()
         });
@@ -149,7 +149,7 @@ impl<S: Store> Node<S> {
 
     /// Begins a catch-up if this node needs one. A voter is the likeliest to be complete.
     fn choose_source(&mut self, now: Now, out: &mut Outbox) {
-        let Some((founding, lacks)) = self.needs() else {
+        let Some((founding, lacks)) = self.gap_to_fill() else {
             return;
         };
         let members = &self.membership;
@@ -170,7 +170,7 @@ impl<S: Store> Node<S> {
             .or_else(|| live().choose(&mut self.rng))
         {
             source if may_give_up && (source.is_none() || self.repair.failures >= MAX_FAILURES) => {
-                self.stop_vouching(now, out);
+                self.mark_records_as_doubted(now, out);
                 self.on_caught_up(now, self.log.decided(), out);
             }
             Some(source) => self.begin_catch_up(source, Some((founding.id, lacks))),
@@ -281,7 +281,7 @@ impl<S: Store> Node<S> {
             RecoverError::NotFounder
         } else if self.repair.recovery.is_some() {
             RecoverError::Busy
-        } else if self.concluding || self.leaving || self.log.is_joining() {
+        } else if self.is_stopping() || self.log.is_joining() {
             RecoverError::Interrupted
         } else {
             let awaited = self.freeze_all(now, false, out);
@@ -316,7 +316,7 @@ impl<S: Store> Node<S> {
             timeline: timeline.unwrap_or(0),
             is_over,
         };
-        self.freeze(now, freeze, out);
+        self.apply_freeze(now, freeze, out);
         let others = self.membership.others().map(|(member, _)| member.id);
         let live = others.filter(|id| self.membership.is_live(*id) && self.membership.trusts(*id));
         let targets: BTreeMap<_, _> = live
@@ -333,7 +333,7 @@ impl<S: Store> Node<S> {
         targets.into_keys().collect()
     }
 
-    fn freeze(&mut self, now: Now, freeze: Freeze, out: &mut Outbox) {
+    fn apply_freeze(&mut self, now: Now, freeze: Freeze, out: &mut Outbox) {
         let ours = self
             .log
             .founding()
@@ -342,7 +342,7 @@ impl<S: Store> Node<S> {
             let until = if freeze.is_over {
                 now.instant
             } else {
-                now.instant + FREEZE
+                now.instant + FREEZE_TIMEOUT
             };
             self.with_log(now, out, |replica, world, out| {
                 replica.freeze(world, until, out)
@@ -357,11 +357,11 @@ impl<S: Store> Node<S> {
         freeze: Freeze,
         out: &mut Outbox,
     ) -> Result<Frozen, StoreError> {
-        self.freeze(now, freeze, out);
-        self.frozen()
+        self.apply_freeze(now, freeze, out);
+        self.frozen_state()
     }
 
-    fn frozen(&self) -> Result<Frozen, StoreError> {
+    fn frozen_state(&self) -> Result<Frozen, StoreError> {
         let mut pinned = Vec::new();
         for hash in self.writes.pinned() {
             pinned.extend(self.records.holds(hash)?.then_some(hash));
@@ -438,12 +438,12 @@ impl<S: Store> Node<S> {
         };
         let source = self
             .survivor_ahead(survivors)
-            .filter(|_| looks < MAX_LOOKS && self.repair.failures < MAX_FAILURES);
+            .filter(|_| looks < MAX_IDLE_POLLS && self.repair.failures < MAX_FAILURES);
         self.repair
             .recovery
             .iter_mut()
             .for_each(|recovery| recovery.approach = source.map(|_| (self.log.decided(), looks)));
-        match (source, self.needs()) {
+        match (source, self.gap_to_fill()) {
             (None, _) => self.repair.failures = 0,
             (Some(_), _) if !is_due => {}
             (Some(source), None) => self.with_log(now, out, |replica, world, out| {
@@ -457,7 +457,12 @@ impl<S: Store> Node<S> {
     }
 
     /// Takes the next step of the recovery, while no catch-up is under way.
-    fn recover(&mut self, now: Now, is_due: bool, out: &mut Outbox) -> Result<(), StoreError> {
+    fn advance_recovery(
+        &mut self,
+        now: Now,
+        is_due: bool,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
         if self
             .repair
             .recovery
@@ -490,7 +495,7 @@ impl<S: Store> Node<S> {
         }
         let mut survivors = std::mem::take(&mut recovery.survivors);
         recovery.is_founding = true;
-        let own = self.frozen()?;
+        let own = self.frozen_state()?;
         let ancestor = own.founding.map(|founding| founding.ancestor());
         survivors.retain(|_, frozen| {
             frozen
@@ -542,7 +547,7 @@ impl<S: Store> Node<S> {
         if is_stranded
             && self.acceptance() == Acceptance::Accepted
             && is_needed()
-            && now.instant >= self.started + LISTENING
+            && now.instant >= self.started + DISCOVERY_WAIT
         {
             self.with_log(now, out, |replica, world, out| {
                 replica.found_again(world, None, &[], out)

@@ -23,7 +23,7 @@ use crate::store::Store;
 
 /// After this time, a node serves although it has not taken over. A large node needs hours for its
 /// copies.
-const TAKEOVER: Duration = Duration::from_secs(60);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Replacement {
@@ -49,7 +49,7 @@ impl<S: Store> Node<S> {
     /// Whether this node replaces a member, and still waits for its vote or its copies.
     pub fn is_taking_over(&self) -> bool {
         self.replacement.as_ref().is_some_and(|replacement| {
-            !replacement.has_taken_over && self.silent(&replacement.in_same_place).next().is_some()
+            !replacement.has_taken_over && self.unheard(&replacement.in_same_place).next().is_some()
         })
     }
 
@@ -64,7 +64,7 @@ impl<S: Store> Node<S> {
 
     /// Those of the predecessors that this node has not heard. One that answers is still running,
     /// and stays a member.
-    fn silent<'a>(&'a self, predecessors: &'a [NodeId]) -> impl Iterator<Item = NodeId> + 'a {
+    fn unheard<'a>(&'a self, predecessors: &'a [NodeId]) -> impl Iterator<Item = NodeId> + 'a {
         predecessors
             .iter()
             .copied()
@@ -72,7 +72,8 @@ impl<S: Store> Node<S> {
     }
 
     fn are_retired(&self, predecessors: &[NodeId]) -> bool {
-        self.silent(predecessors).all(|id| !self.may_return(id))
+        self.unheard(predecessors)
+            .all(|id| !self.is_unforgotten(id))
     }
 
     pub(super) fn retire_predecessors(&mut self, now: Now, out: &mut Outbox) {
@@ -86,19 +87,19 @@ impl<S: Store> Node<S> {
                 .map(|member| member.id)
                 .collect();
         }
-        let mut predecessors = Vec::from_iter(self.silent(&replacement.old_ids));
+        let mut predecessors = Vec::from_iter(self.unheard(&replacement.old_ids));
         // Until then this node may turn out to be hidden itself, so its address proves nothing.
         if !matches!(
             self.reachability(),
             Reachability::Unknown | Reachability::Checking
         ) {
-            predecessors.extend(self.silent(&replacement.in_same_place));
+            predecessors.extend(self.unheard(&replacement.in_same_place));
         }
         for id in predecessors {
             self.retire_if_gone(now, id, out);
         }
         if !replacement.has_taken_over && !replacement.in_same_place.is_empty() {
-            replacement.has_taken_over = now.instant.since(self.started) >= TAKEOVER
+            replacement.has_taken_over = now.instant.since(self.started) >= TAKEOVER_TIMEOUT
                 || self.has_vote_and_copies(&replacement);
         }
         self.replacement = Some(replacement);
@@ -112,7 +113,7 @@ impl<S: Store> Node<S> {
             && let Ok(member) = self.membership.forget(id, now.instant)
         {
             self.sync.rumors().spread_member(id, None);
-            self.keep_members(vec![member], None, out);
+            self.persist_members(vec![member], None, out);
         }
     }
 
@@ -124,7 +125,7 @@ impl<S: Store> Node<S> {
         if self.membership.me().may_vote()
             && self
                 .log
-                .awaits_new_voters(self.silent(predecessors), &self.membership)
+                .awaits_new_voters(self.unheard(predecessors), &self.membership)
         {
             return false;
         }

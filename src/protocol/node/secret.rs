@@ -52,14 +52,14 @@ pub(super) fn still_admitted(own: &NodeCredentials, stored: Member) -> Option<Me
 
 impl<S: Store> Node<S> {
     /// The claim with the admission first that this node can verify.
-    pub(super) fn facing(&self, claim: Member) -> Member {
+    pub(super) fn with_own_admission_first(&self, claim: Member) -> Member {
         match self.network() {
             Some(network) => claim.facing(network),
             None => claim,
         }
     }
 
-    /// Whether all signatures of a claim from [`Self::facing`] hold.
+    /// Whether all signatures of a claim from [`Self::with_own_admission_first`] hold.
     pub(super) fn is_proven(&self, claim: &Member) -> bool {
         let Some(own) = self
             .credentials

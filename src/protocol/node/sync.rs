@@ -18,7 +18,7 @@ use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
 use crate::model::version::Content;
-use crate::node::{After, MAX_RECONCILED_AT_ONCE, Node, Purpose};
+use crate::node::{AfterPersist, MAX_PERSISTS_FOR_SYNC, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::merge::{Belief, Present, merged, precedes_heir};
@@ -82,7 +82,7 @@ impl<S: Store> Node<S> {
                 Effect::Exchange(peer) => self.begin_exchange(now, peer, out),
                 Effect::Reconciled(peer) => self.on_reconciled(peer),
                 Effect::Malformed(peer, why) => {
-                    self.misbehaved(peer, Misbehaviour::Malformed, why.into(), out)
+                    self.report_misbehaviour(peer, Misbehaviour::Malformed, why.into(), out)
                 }
                 Effect::Output(output) => out.push(output),
             }
@@ -104,7 +104,7 @@ impl<S: Store> Node<S> {
     /// A peer opens an exchange, and the answer says what differs. If the records differ and there
     /// is a place for the peer, it gets the first cells too. This node never refuses an exchange,
     /// because the exchange is a heartbeat too.
-    pub(super) fn compare(
+    pub(super) fn answer_exchange(
         &mut self,
         now: Now,
         peer: NodeId,
@@ -152,7 +152,7 @@ impl<S: Store> Node<S> {
     }
 
     /// The answer to an exchange that this node opened.
-    pub(super) fn on_compared(
+    pub(super) fn on_exchange_answer(
         &mut self,
         now: Now,
         peer: NodeId,
@@ -181,9 +181,11 @@ impl<S: Store> Node<S> {
         if theirs.grants != self.ledger_fingerprint(peer) {
             self.send_ledger(peer, out);
         } else {
-            self.readiness.has_compared_ledger |= self.is_own(peer);
+            self.readiness.has_compared_ledger |= self.membership.shares_secrets(peer);
         }
-        if !self.leaves_to_log(now, &theirs) && !self.leaves_to_removal(now, &theirs) {
+        if !self.differs_by_recent_slots(now, &theirs)
+            && !self.differs_by_removed_tombstones(now, &theirs)
+        {
             self.with_sync(now, out, |sync, cx| {
                 sync.on_compared(cx, peer, target, &theirs)
             });
@@ -192,7 +194,7 @@ impl<S: Store> Node<S> {
 
     /// Whether to skip a reconciliation, because the records probably differ only in slots that are
     /// on their way.
-    fn leaves_to_log(&self, now: Now, theirs: &Compared) -> bool {
+    fn differs_by_recent_slots(&self, now: Now, theirs: &Compared) -> bool {
         let is_at_other_slot = theirs
             .log
             .is_some_and(|head| Some(head.founding) == self.log.founding());
@@ -210,7 +212,7 @@ impl<S: Store> Node<S> {
 
     /// Whether to skip a reconciliation, because the records probably differ in tombstones that are
     /// being removed.
-    fn leaves_to_removal(&self, now: Now, theirs: &Compared) -> bool {
+    fn differs_by_removed_tombstones(&self, now: Now, theirs: &Compared) -> bool {
         let gap = theirs.root.map_or(0, |root| {
             root.count.abs_diff(self.records.summary().root().count)
         });
@@ -239,7 +241,7 @@ impl<S: Store> Node<S> {
     }
 
     /// An answer to a step of a reconciliation.
-    pub(super) fn on_step(
+    pub(super) fn on_reconciliation_answer(
         &mut self,
         now: Now,
         peer: NodeId,
@@ -255,7 +257,7 @@ impl<S: Store> Node<S> {
         let belief = self.belief_in(peer, answer.complete.as_ref());
         let changed =
             self.merge_records(now, peer, answer.give.clone(), Via::Requested, belief, out)?;
-        if self.renounced.is_some() {
+        if self.has_renounced_key() {
             return Ok(());
         }
         self.with_sync(now, out, |sync, cx| {
@@ -265,7 +267,7 @@ impl<S: Store> Node<S> {
 
     /// Makes the calls of the snapshot and of the reconciliation that can be made now.
     pub(super) fn request_records(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        let may_persist = self.after.len() <= MAX_RECONCILED_AT_ONCE;
+        let may_persist = self.pending_persists.len() <= MAX_PERSISTS_FOR_SYNC;
         self.with_sync(now, out, |sync, cx| sync.take_snapshot(cx, may_persist));
         // While the disk is behind, or a guest has cost much, this node would drop most records. It
         // asks for them later.
@@ -274,12 +276,12 @@ impl<S: Store> Node<S> {
                 .sync
                 .reconciling_with()
                 .is_none_or(|peer| self.debt(now, peer) < allowance::PAUSE_THRESHOLD);
-        let may_ask = keeps_up && self.after.len() <= MAX_RECONCILED_AT_ONCE;
+        let may_ask = keeps_up && self.pending_persists.len() <= MAX_PERSISTS_FOR_SYNC;
         self.with_sync(now, out, |sync, cx| sync.reconcile(cx, may_ask))
     }
 
     /// An answer to a question of a snapshot.
-    pub(super) fn on_snapshot(
+    pub(super) fn on_snapshot_answer(
         &mut self,
         now: Now,
         peer: NodeId,
@@ -384,7 +386,7 @@ impl<S: Store> Node<S> {
                     Record::default()
                 };
                 if stored.is_live() {
-                    let versions = self.genuine(
+                    let versions = self.verify_versions(
                         now,
                         from,
                         id,
@@ -392,7 +394,7 @@ impl<S: Store> Node<S> {
                         belief.filter(self.records.floors(), &stored, versions),
                         out,
                     );
-                    self.on_unstored(id, &stored, &versions)?;
+                    self.note_unstored_versions(id, &stored, &versions)?;
                 }
                 continue;
             }
@@ -404,7 +406,7 @@ impl<S: Store> Node<S> {
             if !has_room && before.winner().is_none() {
                 continue;
             }
-            let versions = self.genuine(
+            let versions = self.verify_versions(
                 now,
                 from,
                 id,
@@ -412,7 +414,9 @@ impl<S: Store> Node<S> {
                 belief.filter(self.records.floors(), &before, versions),
                 out,
             );
-            if self.is_evidence(id) && self.is_outwritten(now, &before, &versions) {
+            if self.can_reveal_duplicate_key(id)
+                && self.renounce_if_record_conflicts(now, &before, &versions)
+            {
                 return Ok(vec![]);
             }
             if precedes_heir(&self.records, &collected, &before, &versions)? {
@@ -436,7 +440,7 @@ impl<S: Store> Node<S> {
             let Some(record) = merged(
                 ground,
                 versions,
-                self.credentials.is_some() && id.owner() != Some(OwnerId::FOUNDER),
+                self.is_closed_network() && id.owner() != Some(OwnerId::FOUNDER),
             ) else {
                 continue;
             };
@@ -448,7 +452,7 @@ impl<S: Store> Node<S> {
             return Ok(keys);
         }
         self.want_blocks(now, from, &changes, via)?;
-        self.persist_records(changes, false, After::default(), out);
+        self.persist_records(changes, false, AfterPersist::default(), out);
         let few = keys.len() <= crate::sync::rumors::MAX_PUSHED_ON;
         if via == Via::Rumor || via == Via::Given && few {
             for key in &keys {
@@ -511,7 +515,7 @@ impl<S: Store> Node<S> {
             .map(|entry| (self.records.key(entry.id), entry.versions.clone()))
             .collect();
         self.merge_records(now, from, show.records, Via::Shown, Belief::None, out)?;
-        if self.renounced.is_some() {
+        if self.has_renounced_key() {
             // The caller of this function refuses the call.
             return Ok(());
         }
@@ -534,7 +538,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         self.sync.check_shown(self.records.store(), keys)?;
-        if self.renounced.is_none() {
+        if !self.has_renounced_key() {
             for call in self.sync.take_covered_calls() {
                 out.push(Output::Answer(
                     call,
@@ -545,7 +549,7 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    pub(super) fn exchange(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn begin_due_exchanges(&mut self, now: Now, out: &mut Outbox) {
         if now.instant < self.sync.next_exchange() {
             return;
         }
@@ -568,8 +572,8 @@ impl<S: Store> Node<S> {
         };
         self.on_probe_begun(now, peer);
         self.counters.exchanges += 1;
-        if self.credentials.is_some() && !self.membership.has_met(peer) {
-            return self.show_admission(target, peer, out);
+        if self.is_closed_network() && !self.membership.has_met(peer) {
+            return self.send_admission(target, peer, out);
         }
         let request = Request::Exchange(self.digest(now));
         self.call(target, request, Purpose::Exchange(peer), out);

@@ -11,7 +11,7 @@ use crate::membership::clocks::Timekeepers;
 use crate::model::ids::NodeId;
 use crate::model::owner::OwnerId;
 use crate::model::time::{NetworkTime, Now, WallTime};
-use crate::node::{After, Node, Purpose};
+use crate::node::{AfterPersist, Node, Purpose};
 use crate::store::Store;
 use crate::wire::{LastVoteRequest, Request};
 
@@ -31,7 +31,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Takes a reading of this node's clocks, and returns it with the network's time.
-    pub(super) fn keep_time(&mut self, own: Now, out: &mut Outbox) -> Now {
+    pub(super) fn update_network_time(&mut self, own: Now, out: &mut Outbox) -> Now {
         self.clocks.on_own_reading(own);
         let epoch = self
             .log
@@ -41,8 +41,8 @@ impl<S: Store> Node<S> {
             let timekeepers = self.timekeepers();
             self.clocks.evaluate(&timekeepers);
             self.ask_for_time(&(&timekeepers.voters | self.clocks.doubts.parties()), out);
-            if self.clocks.doubts.must_be_stored() && self.renounced.is_none() {
-                self.persist_time(After::default(), out);
+            if self.clocks.doubts.must_be_stored() && !self.has_renounced_key() {
+                self.persist_time(AfterPersist::default(), out);
             }
         }
         self.clocks.time().correct(own)
@@ -64,9 +64,9 @@ impl<S: Store> Node<S> {
         let result = self.clocks.confirm(stated, &self.timekeepers());
         if result.is_ok() {
             self.persist_time(
-                After {
+                AfterPersist {
                     replies: vec![(call, Reply::ConfirmTime(result))],
-                    ..After::default()
+                    ..AfterPersist::default()
                 },
                 out,
             );
@@ -75,7 +75,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    fn persist_time(&mut self, after: After, out: &mut Outbox) {
+    fn persist_time(&mut self, after: AfterPersist, out: &mut Outbox) {
         let time = Some(Box::new(self.clocks.doubts.store()));
         self.persist(
             Persist {
@@ -118,7 +118,7 @@ impl<S: Store> Node<S> {
         Timekeepers {
             voters,
             observers,
-            has_peers: peers().any(|id| self.may_return(id)),
+            has_peers: peers().any(|id| self.is_unforgotten(id)),
         }
     }
 

@@ -24,14 +24,14 @@ use crate::model::stamp::Stamp;
 use crate::model::time::{Instant, Now};
 use crate::model::vector_clock::VectorClock;
 use crate::model::version::Version;
-use crate::node::{After, Node};
+use crate::node::{AfterPersist, Node};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::merge::Belief;
 use crate::wire::Completeness;
 
 /// Most tombstones that one persist removes.
-const AT_ONCE: usize = 512;
+const MAX_REMOVED_AT_ONCE: usize = 512;
 /// How often to look for tombstones that have arrived below the floor.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Up to so many differences are cheap to find, even beside those of writes that are on their way.
@@ -133,13 +133,13 @@ impl<S: Store> Node<S> {
         self.records.set_floors(floors, &mut persist);
         if persist.floors.is_some() {
             self.removal.next_at = Instant(0);
-            self.persist(persist, After::default(), out);
+            self.persist(persist, AfterPersist::default(), out);
         }
     }
 
     /// This node is about to count as complete, although another one may have a live version that
     /// it lacks.
-    pub(super) fn stop_vouching(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn mark_records_as_doubted(&mut self, now: Now, out: &mut Outbox) {
         if self.membership.others().next().is_some() && !is_planted(Bug::GiverUpVouches) {
             let floors = self.records.floors().clone();
             let doubted = Stamp::at(now.wall)
@@ -151,7 +151,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Removes the next tombstones below the floors, once the disk has the last removal.
-    pub(super) fn collect_tombstones(
+    pub(super) fn remove_tombstones(
         &mut self,
         now: Now,
         out: &mut Outbox,
@@ -160,7 +160,7 @@ impl<S: Store> Node<S> {
             || self
                 .removal
                 .persist
-                .is_some_and(|persist| self.after.contains_key(&persist))
+                .is_some_and(|persist| self.pending_persists.contains_key(&persist))
         {
             return Ok(());
         }
@@ -170,7 +170,7 @@ impl<S: Store> Node<S> {
         for (&log, &stamp) in floors.stamps.iter().filter(|_| store.has_room_for_log()) {
             for (_, blob) in store.collectable(
                 Floor { log, stamp },
-                AT_ONCE.min(self.records.room()) - changes.len(),
+                MAX_REMOVED_AT_ONCE.min(self.records.room()) - changes.len(),
             )? {
                 let key = self.records.key(blob);
                 let record = self.records.record(key)?;
@@ -186,7 +186,7 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         self.counters.tombstones_collected += changes.len() as u64;
-        let persist = self.change_records(changes, false, After::default());
+        let persist = self.change_records(changes, false, AfterPersist::default());
         (self.removal.persist, self.removal.last_at) = (Some(persist.id), Some(now.instant));
         out.push(Output::Persist(persist));
         Ok(())
@@ -213,7 +213,7 @@ impl<S: Store> Node<S> {
             changes.extend((rest != before).then_some((key, before, rest)));
         }
         if !changes.is_empty() {
-            let persist = self.change_records(changes, false, After::default());
+            let persist = self.change_records(changes, false, AfterPersist::default());
             out.push(Output::Persist(Persist {
                 dropped_at: Some(now.wall),
                 ..persist

@@ -31,14 +31,14 @@ use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::{Member, MemberState};
 use crate::model::owner::OwnerId;
 use crate::model::time::Now;
-use crate::node::{After, Node, Purpose};
+use crate::node::{AfterPersist, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::wire::{Answer, Envelope, Grants, MembersRequest, Request};
 
 /// How long a member that is to be expelled may take to give up its vote. With few nodes this takes
 /// some seconds.
-const VACATING: Duration = Duration::from_secs(10);
+const VOTE_HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often nodes that were expelled and still call are sent the proof of it.
 const PROOF_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -64,7 +64,7 @@ impl<S: Store> Node<S> {
     /// The member that has this key now. A key is named by the id made from it.
     pub fn member_with(&self, key: NodeId) -> Result<NodeId, NotAdmitted> {
         match self.membership.caller(key) {
-            _ if self.credentials.is_none() => Ok(key),
+            _ if !self.is_closed_network() => Ok(key),
             None => Err(NotAdmitted::Uninvited),
             Some(member) if member.is_expelled() => Err(NotAdmitted::Expelled),
             Some(member) if member.key_id() != key => Err(NotAdmitted::OldKey),
@@ -78,7 +78,7 @@ impl<S: Store> Node<S> {
         let member = self
             .member_with(key)
             .ok()
-            .filter(|_| self.credentials.is_some() && self.expelled.is_none())?;
+            .filter(|_| self.is_closed_network() && self.expelled.is_none())?;
         Some(self.membership.account(member))
     }
 
@@ -89,7 +89,7 @@ impl<S: Store> Node<S> {
 
     /// The id of a request's sender, if this node listens to it: to every member, and to a newcomer
     /// or a new key that shows its claim in an exchange of members.
-    pub(super) fn hears(
+    pub(super) fn authenticate(
         &self,
         now: Now,
         request: &Envelope<Request>,
@@ -106,7 +106,7 @@ impl<S: Store> Node<S> {
             return known;
         };
         let [own] = &members[..] else { return known };
-        let own = &self.facing(own.clone());
+        let own = &self.with_own_admission_first(own.clone());
         if own.key_id() != request.sender || own.incarnation > MODEST || !self.is_proven(own) {
             return known;
         }
@@ -117,7 +117,9 @@ impl<S: Store> Node<S> {
                 Err(NotAdmitted::Expelled)
             }
             Some(_) => Ok(own.id),
-            None => self.lets_in(now, Informant::Unknown, own).map(|()| own.id),
+            None => self
+                .check_newcomer(now, Informant::Unknown, own)
+                .map(|()| own.id),
         }
     }
 
@@ -147,22 +149,22 @@ impl<S: Store> Node<S> {
 
     /// Whether an answer may come from this network: it names a member as its sender, or has a
     /// valid claim of its sender.
-    pub(super) fn is_from_inside(&self, answer: &Envelope<Answer>) -> bool {
+    pub(super) fn is_from_member(&self, answer: &Envelope<Answer>) -> bool {
         match (self.membership.member(answer.sender), &answer.body) {
-            _ if self.credentials.is_none() => true,
+            _ if !self.is_closed_network() => true,
             (Some(member), _) => !member.is_expelled(),
             (None, Answer::Members(list)) => list
                 .members
                 .iter()
                 .find(|claim| claim.id == answer.sender)
-                .is_some_and(|own| self.is_proven(&self.facing(own.clone()))),
+                .is_some_and(|own| self.is_proven(&self.with_own_admission_first(own.clone()))),
             (None, _) => false,
         }
     }
 
     /// Shows this node's admission to a member of the closed network, and takes its list of
     /// members.
-    pub(super) fn show_admission(&mut self, target: Target, member: NodeId, out: &mut Outbox) {
+    pub(super) fn send_admission(&mut self, target: Target, member: NodeId, out: &mut Outbox) {
         let request = Request::Members(MembersRequest {
             members: vec![self.membership.me().clone()],
             full: true,
@@ -171,11 +173,16 @@ impl<S: Store> Node<S> {
     }
 
     /// What this node believes of a claim; `None` if nothing, or nothing new.
-    pub(super) fn credit(&mut self, now: Now, from: Informant, claim: Member) -> Option<Member> {
-        if self.credentials.is_none() {
+    pub(super) fn verify_claim(
+        &mut self,
+        now: Now,
+        from: Informant,
+        claim: Member,
+    ) -> Option<Member> {
+        if !self.is_closed_network() {
             return claim.proof.is_none().then_some(claim);
         }
-        let mut claim = self.facing(claim);
+        let mut claim = self.with_own_admission_first(claim);
         let is_mine = claim.id == self.id();
         if !is_mine {
             claim.state = self.believed_state(from, &claim);
@@ -189,7 +196,7 @@ impl<S: Store> Node<S> {
                 claim.overrides(held)
             }
         }) || self.membership.readmits(&claim);
-        let is_welcome = held.is_some() || self.lets_in(now, from, &claim).is_ok();
+        let is_welcome = held.is_some() || self.check_newcomer(now, from, &claim).is_ok();
         if !is_news || !is_welcome || claim.incarnation > MODEST {
             return None;
         }
@@ -243,7 +250,7 @@ impl<S: Store> Node<S> {
 
     /// Whether a node that is no member yet may become one now, if the signatures of its claim
     /// hold.
-    fn lets_in(&self, now: Now, from: Informant, claim: &Member) -> Result<(), NotAdmitted> {
+    fn check_newcomer(&self, now: Now, from: Informant, claim: &Member) -> Result<(), NotAdmitted> {
         let proof = claim.proof.as_ref().ok_or(NotAdmitted::Uninvited)?;
         let is_lost = || {
             !self.membership.others().any(|(member, _)| {
@@ -278,7 +285,7 @@ impl<S: Store> Node<S> {
     pub(super) fn may_write(&self, blob: BlobId) -> bool {
         let mine = self.membership.me().owner();
         let is_orphaned = |owner| self.membership.nodes_of(owner).all(Member::is_expelled);
-        self.credentials.is_none()
+        !self.is_closed_network()
             || blob
                 .owner()
                 .is_none_or(|owner| owner == mine || mine == OwnerId::FOUNDER && is_orphaned(owner))
@@ -286,8 +293,8 @@ impl<S: Store> Node<S> {
 
     /// Whether the record of a blob can show that another node has this one's key. Other owners can
     /// write any stamp of this node into the clocks of their own blobs and of common ones.
-    pub(super) fn is_evidence(&self, blob: BlobId) -> bool {
-        self.credentials.is_none() || blob.owner() == Some(self.membership.me().owner())
+    pub(super) fn can_reveal_duplicate_key(&self, blob: BlobId) -> bool {
+        !self.is_closed_network() || blob.owner() == Some(self.membership.me().owner())
     }
 
     /// Adds to the debt of a node's owner, unless the node is trusted.
@@ -328,9 +335,12 @@ impl<S: Store> Node<S> {
                     .network()
                     .is_some_and(|network| expulsion.holds(network, held)) =>
             {
-                self.expelling
-                    .push((call, held.expelled(expulsion), now.instant + VACATING));
-                return self.end_expelling(now, out);
+                self.expelling.push((
+                    call,
+                    held.expelled(expulsion),
+                    now.instant + VOTE_HANDOVER_TIMEOUT,
+                ));
+                return self.complete_expulsions(now, out);
             }
             Some(_) => ForgetError::OtherOwner,
         };
@@ -338,7 +348,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Expels the members that have given up their votes, or whose time for that is over.
-    pub(super) fn end_expelling(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn complete_expulsions(&mut self, now: Now, out: &mut Outbox) {
         self.membership.vacating.clear();
         for (call, member, until) in std::mem::take(&mut self.expelling) {
             let is_meant = |id: NodeId| match member.expulsion() {
@@ -377,9 +387,9 @@ impl<S: Store> Node<S> {
                 members,
                 ..Persist::default()
             },
-            After {
+            AfterPersist {
                 forgotten: Some((call, member)),
-                ..After::default()
+                ..AfterPersist::default()
             },
             out,
         );
@@ -423,7 +433,7 @@ impl<S: Store> Node<S> {
                     members: vec![own],
                     ..Persist::default()
                 },
-                After::default(),
+                AfterPersist::default(),
                 out,
             );
         }
@@ -447,12 +457,6 @@ impl<S: Store> Node<S> {
         &self.ledger
     }
 
-    /// Whether a node belongs to this node's owner, and is neither expelled nor outdated. An open
-    /// network has no owners.
-    pub(super) fn is_own(&self, node: NodeId) -> bool {
-        self.membership.shares_secrets(node)
-    }
-
     /// A client changes the ledger.
     pub(super) fn on_ledger_change(
         &mut self,
@@ -473,14 +477,14 @@ impl<S: Store> Node<S> {
         };
         if is_charge {
             // The client's write follows this persist, so the count is durable when the write is.
-            self.persist(persist, After::default(), out);
+            self.persist(persist, AfterPersist::default(), out);
             return out.push(Output::Reply(call, Reply::Ledger(Ok(()))));
         }
         self.persist(
             persist,
-            After {
+            AfterPersist {
                 granted: Some(call),
-                ..After::default()
+                ..AfterPersist::default()
             },
             out,
         );
@@ -496,12 +500,18 @@ impl<S: Store> Node<S> {
 
     /// The fingerprint of the ledger, if the peer may know it.
     pub(super) fn ledger_fingerprint(&self, peer: NodeId) -> Option<u64> {
-        self.is_own(peer).then(|| self.ledger.fingerprint())?
+        self.membership
+            .shares_secrets(peer)
+            .then(|| self.ledger.fingerprint())?
     }
 
     /// Sends the ledger to a peer, if the peer may know it.
     pub(super) fn send_ledger(&mut self, peer: NodeId, out: &mut Outbox) {
-        if let Some(target) = self.membership.target(peer).filter(|_| self.is_own(peer)) {
+        if let Some(target) = self
+            .membership
+            .target(peer)
+            .filter(|_| self.membership.shares_secrets(peer))
+        {
             self.call(
                 target,
                 Request::Grants(Grants {
@@ -515,7 +525,7 @@ impl<S: Store> Node<S> {
 
     /// A peer sends its ledger, and gets what it lacks.
     pub(super) fn on_grants(&mut self, peer: NodeId, theirs: Grants, out: &mut Outbox) -> Grants {
-        if !self.is_own(peer) {
+        if !self.membership.shares_secrets(peer) {
             return Grants::default();
         }
         self.merge_ledger(peer, theirs.ledger.clone(), out);
@@ -530,7 +540,7 @@ impl<S: Store> Node<S> {
 
     /// Takes a peer's entries, and persists the ledger if they change it.
     pub(super) fn merge_ledger(&mut self, peer: NodeId, mut theirs: Ledger, out: &mut Outbox) {
-        if !self.is_own(peer) {
+        if !self.membership.shares_secrets(peer) {
             return;
         }
         // A secret waits until this node knows of the expulsions before it. Otherwise this node
@@ -549,7 +559,7 @@ impl<S: Store> Node<S> {
                     ledger: Some(Arc::clone(&self.ledger)),
                     ..Persist::default()
                 },
-                After::default(),
+                AfterPersist::default(),
                 out,
             );
         }

@@ -12,36 +12,36 @@ use crate::store::Store;
 use crate::wire::Request;
 
 impl<S: Store> Node<S> {
-    pub(super) fn work(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        if self.leaving || self.renounced.is_some() {
+    pub(super) fn run_due_tasks(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+        if self.leaving || self.has_renounced_key() {
             return Ok(());
         }
         self.notice_lateness(now);
         self.membership.pass(now.instant);
         self.end_held_back(now, out)?;
-        self.end_vouches(now.instant, out);
-        self.probe(now, out);
-        self.bury(now, out);
-        self.beat(now, out);
-        self.make_contacts(now, out);
-        self.end_expelling(now, out);
+        self.expire_probe_requests(now.instant, out);
+        self.advance_probes(now, out);
+        self.declare_suspects_dead(now, out);
+        self.run_heartbeats(now, out);
+        self.make_due_contacts(now, out);
+        self.complete_expulsions(now, out);
         self.retire_predecessors(now, out);
-        self.exchange(now, out);
+        self.begin_due_exchanges(now, out);
         self.request_records(now, out)?;
-        self.notice_solitude(now);
+        self.end_startup_if_alone(now);
         self.notice_reachability(now, out);
         self.repair_records(now, out)?;
-        self.collect_tombstones(now, out)?;
+        self.remove_tombstones(now, out)?;
         self.order_writes(now, out)?;
-        self.keep_log(now, out);
+        self.advance_log(now, out);
         self.sync.end_waits(now.instant, out);
         self.with_sync(now, out, |sync, cx| sync.show_records(cx))?;
         self.place_blocks(now, out)?;
-        self.refill(now)?;
+        self.refill_wants(now)?;
         self.start_transfers(now, out)?;
         self.send_acks(out)?;
-        self.seek_copies(now, out)?;
-        self.ping(now, out);
+        self.request_more_copies(now, out)?;
+        self.send_pings(now, out);
         self.with_placement(now, out, |placement, cx| placement.seek_second_copies(cx))?;
         self.with_sync(now, out, |sync, cx| sync.send_rumors(cx))
     }
@@ -54,7 +54,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         // A node that has given up its identity makes no calls.
-        if self.renounced.is_some() {
+        if self.has_renounced_key() {
             return;
         }
         let call = OwnCall(self.ids.next());

@@ -22,7 +22,7 @@ use crate::model::record::Record;
 use crate::model::time::Now;
 use crate::model::version::Payload;
 use crate::node::sync::Via;
-use crate::node::{After, Copying, Node, Purpose};
+use crate::node::{AfterPersist, Node, Purpose, WantedCopies};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::merge::merged;
@@ -32,7 +32,7 @@ use crate::writes::{Context, Effect, Writes, consistency};
 
 /// How long after its start a node that has met no other one listens, before it founds a log
 /// unasked.
-pub(super) const LISTENING: Duration = Duration::from_secs(2);
+pub(super) const DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 
 /// The slots of outcomes that these changes decide.
 fn decided_outcomes(changes: &[LogChange]) -> impl Iterator<Item = (u64, &Outcomes)> {
@@ -132,7 +132,7 @@ impl<S: Store> Node<S> {
                             keeping,
                             ..Persist::default()
                         },
-                        After::default(),
+                        AfterPersist::default(),
                         out,
                     );
                     self.writes.on_collecting(persist_id);
@@ -156,7 +156,7 @@ impl<S: Store> Node<S> {
                         // The acks are counted from the beginning.
                         written.copies = 1;
                     }
-                    self.acknowledge(now, call, written, Copying { wanted, timeout }, out);
+                    self.acknowledge(now, call, written, WantedCopies { wanted, timeout }, out);
                 }
                 Effect::Output(output) => out.push(output),
             }
@@ -165,7 +165,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Whether the log must order a write and, if so, which settings must be live for it.
-    pub(super) fn ordering_of(
+    pub(super) fn path_of(
         &self,
         blob: BlobId,
         write: &Write,
@@ -221,7 +221,7 @@ impl<S: Store> Node<S> {
         asked: PinRequest,
         out: &mut Outbox,
     ) -> Result<Option<Refusal>, StoreError> {
-        if self.concluding || self.leaving {
+        if self.is_stopping() {
             return Ok(Some(BUSY));
         }
         self.with_writes(now, out, |writes, cx| {
@@ -241,7 +241,7 @@ impl<S: Store> Node<S> {
             let requests = std::mem::take(&mut submission.requests);
             submission.requests = requests
                 .into_iter()
-                .filter_map(|request| self.genuine_request(now, from, request, out))
+                .filter_map(|request| self.verify_request(now, from, request, out))
                 .collect();
         }
         self.with_writes(now, out, |writes, cx| {
@@ -287,7 +287,7 @@ impl<S: Store> Node<S> {
     /// Whether to found a log because no bootstrap node will name a founder. Up to three nodes all
     /// vote from the beginning, so at most one of their logs finds a majority.
     fn may_found_unasked(&self, now: Now) -> bool {
-        if !self.standalone || self.credentials.is_some() || self.log.founding().is_some() {
+        if !self.standalone || self.is_closed_network() || self.log.founding().is_some() {
             return false;
         }
         let met = self.membership.met_count();
@@ -297,7 +297,7 @@ impl<S: Store> Node<S> {
             && registrations
                 .values()
                 .all(|registered| *registered != Some(true))
-            && (met > 0 || !may_hear_of_others || now.instant >= self.started + LISTENING)
+            && (met > 0 || !may_hear_of_others || now.instant >= self.started + DISCOVERY_WAIT)
             && met <= 2
             && self
                 .membership
@@ -387,7 +387,7 @@ impl<S: Store> Node<S> {
     pub(super) fn stop_writes(&mut self, error: &WriteError, out: &mut Outbox) {
         // An upload keeps its bytes only until the reply, so a write without a pin must reach the
         // disk first.
-        if let Some(last) = self.after.values_mut().next_back() {
+        if let Some(last) = self.pending_persists.values_mut().next_back() {
             last.replies.extend(
                 self.writes
                     .take_unpinned()
