@@ -12,7 +12,6 @@ use crate::io::{CallError, Event, Outbox, Output, Persist, Refusal};
 use crate::model::ids::NodeId;
 use crate::model::member::{MemberState, Reachability};
 use crate::model::time::Now;
-use crate::node::membership::MAX_PROBE_REQUESTS;
 use crate::node::{AfterPersist, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -145,9 +144,7 @@ impl<S: Store> Node<S> {
         } else {
             Some(Target::new(Some(from), probe.address.clone()))
         };
-        let target = target
-            .filter(|_| self.probe_requests.len() < MAX_PROBE_REQUESTS && !self.leaving)
-            .ok_or(BUSY)?;
+        let target = target.filter(|_| self.may_probe_for_peer()).ok_or(BUSY)?;
         self.probe_requests.set(call, now.instant + CALLBACK);
         self.call(
             target,
