@@ -26,6 +26,7 @@ mod log;
 mod membership;
 mod missed;
 mod peers;
+mod persists;
 mod placement;
 mod reachability;
 mod readiness;
@@ -43,20 +44,19 @@ mod writes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 pub use self::access::AccessSnapshot;
-use self::commands::refuse;
-use self::membership::key_change_error;
+use self::membership::{StoredMembers, key_change_error};
 pub use self::missed::MissedRestrictions;
+use self::persists::{AfterPersist, RecordUpdate};
 pub use self::readiness::{Acceptance, STARTUP_WAIT};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
 use crate::io::{
-    CallError, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output,
-    Persist, Refusal, Reply, Unavailable, WriteError, Written,
+    AdoptError, CallError, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox,
+    Output, Reply, SayError, Unavailable, WriteError,
 };
 use crate::log::conflict::Conflict;
 use crate::log::replica::{LogPurpose, Replica};
@@ -73,9 +73,9 @@ use crate::membership::probing::Probes;
 use crate::membership::reachability::Callbacks;
 use crate::model::admission::{Credentials, Expulsion};
 use crate::model::error::StoreError;
-use crate::model::grant::ledger::{Ledger, LedgerError};
+use crate::model::grant::ledger::Ledger;
 use crate::model::ids::{NodeId, PublicKey};
-use crate::model::item::{ItemHasher, RecordKey};
+use crate::model::item::ItemHasher;
 use crate::model::layout::PlacementConfig;
 use crate::model::member::{Member, MemberState, Reachability};
 use crate::model::stamp::HybridClock;
@@ -88,14 +88,17 @@ use crate::schedule::Schedule;
 use crate::store::Store;
 use crate::sync::records::Records;
 use crate::sync::{RecordSync, SyncPurpose};
-use crate::wire::{Envelope, VERSION};
+use crate::wire::{Answer, Envelope, VERSION};
 use crate::writes::{WritePurpose, Writes};
 
 /// Most senders whose misbehaviour is counted separately. Further senders are counted together.
 pub const MAX_SENDERS: usize = 1024;
 
-/// With more persists than this under way, a reconciliation waits for the disk.
+/// While more persists than this are under way, the node requests no further records from peers.
 const MAX_PERSISTS_FOR_SYNC: usize = 64;
+
+/// A time at which every timeout has passed.
+const END_OF_TIME: Instant = Instant(u64::MAX);
 
 /// The configuration of a node.
 #[derive(Debug, Clone)]
@@ -112,7 +115,8 @@ pub struct Config {
     pub placement: PlacementConfig,
     /// Whether to found a log if this node belongs to none.
     pub found: bool,
-    /// The operator named no bootstrap node. So this node may found a log when a request needs one.
+    /// Whether the operator has named no bootstrap node. This node may then found a log when a
+    /// request needs one.
     pub standalone: bool,
     /// Most nodes that vote on messages; up to [`crate::log::epoch::MAX_VOTERS`].
     pub voters: usize,
@@ -130,8 +134,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// A node of an open network that has no bootstrap node, sends no heartbeats and founds
-    /// nothing.
+    /// Returns the configuration of a node in an open network that has no bootstrap node, sends no
+    /// heartbeats and founds no log.
     pub fn new(cluster: &str, address: String) -> Self {
         Self {
             cluster: cluster.into(),
@@ -160,97 +164,91 @@ pub struct Identity {
     pub incarnation: u64,
 }
 
-/// The purpose of a call that this node makes.
+/// Why this node has made a call. It decides how the result of the call is handled.
 #[derive(Debug, Clone)]
 enum Purpose {
+    /// Compares digests with a member, which also probes the member.
     Exchange(NodeId),
     /// Takes the place of an exchange with a member of a closed network that may not know this node
     /// yet.
     Admission(NodeId),
     Sync(NodeId, SyncPurpose),
-    /// Whether the whole lists are exchanged.
-    Members(NodeId, bool),
+    /// Exchanges the whole member lists if `full` is set, and otherwise their recent changes.
+    Members {
+        peer: NodeId,
+        full: bool,
+    },
     Acks(NodeId),
+    /// Sends the ledger of access keys.
     Grants(NodeId),
+    /// Asks a member whether it holds a block, for a client's search.
     Holds(NodeId, ClientCall),
     Placement(NodeId, crate::placement::PlacementPurpose),
     Log(NodeId, LogPurpose),
     Write(NodeId, WritePurpose),
-    /// For the catch-up with that number.
+    /// Belongs to the catch-up with that number.
     CatchUp(NodeId, u64),
+    /// Tells a member that a recovery begins, or has failed.
     Freeze(NodeId),
     /// Asks a voter for the time on its clock.
     Time(NodeId),
+    /// Exchanges members with the node at an address. An operator may wait for the result.
     Introduction(String, Option<ClientCall>),
     /// The second direct call of a probe.
     Probe(NodeId),
     /// Asks a member for which a client waits whether it still answers.
     Ping(Ping),
-    /// Asks the first node whether it reaches the second.
-    IndirectProbe(NodeId, NodeId),
-    /// A probe of that node on a peer's behalf.
+    /// Asks `helper` whether it reaches `member`.
+    IndirectProbe {
+        helper: NodeId,
+        member: NodeId,
+    },
+    /// Probes a member on behalf of the peer that has made this call.
     ProbeForPeer(NodeId, PeerCall),
-    /// Asks that member for a callback.
+    /// Asks a member to call this node back.
     CallbackRequest(NodeId),
-    /// The callback for which that member has asked.
+    /// The callback for which a member has asked.
     Callback(NodeId, PeerCall),
-    /// Tells a suspect that it is suspected, and calls it thereby.
+    /// Tells a suspect that it is suspected. Its answer ends the suspicion.
     Warning(NodeId),
+    /// Tells a member that this node leaves.
     Farewell,
+    /// Registers at the bootstrap node with that address.
     Join(String),
 }
 
-/// What to do when a persist is on disk.
-#[derive(Debug, Default)]
-struct AfterPersist {
-    keys: Vec<RecordKey>,
-    write: Option<(ClientCall, Written, RecordKey, WantedCopies)>,
-    incarnation: Option<u64>,
-    /// The incarnation announces other relays, and refutes nothing.
-    is_for_relays: bool,
-    /// Replies that reveal what is being persisted.
-    replies: Vec<(ClientCall, Reply)>,
-    forgotten: Option<(ClientCall, Member)>,
-    /// The client that issued or revoked a key.
-    granted: Option<ClientCall>,
-}
-
-impl AfterPersist {
-    /// The disk failed. Clients that wait for this persist get an error, and no one ever hears of
-    /// the changes.
-    fn fail(self, error: &StoreError, out: &mut Outbox) {
-        let calls = self
-            .write
-            .map(|(call, ..)| call)
-            .into_iter()
-            .chain(self.replies.into_iter().map(|(call, _)| call));
-        out.extend(
-            calls.map(|call| {
-                Output::Reply(call, Reply::Write(Err(WriteError::Store(error.clone()))))
-            }),
-        );
-        let forget = self.forgotten.map(|(call, _)| {
-            Output::Reply(call, Reply::Forget(Err(ForgetError::Store(error.clone()))))
-        });
-        out.extend(forget);
-        out.extend(self.granted.map(|call| {
-            Output::Reply(call, Reply::Ledger(Err(LedgerError::Store(error.clone()))))
-        }));
-    }
-}
-
-/// How many copies a write wants, and how long it waits for them.
+/// Why a core has stopped. It decides which errors the clients get.
 #[derive(Debug, Clone, Copy)]
-struct WantedCopies {
-    wanted: usize,
-    timeout: Duration,
+struct StopReason<'a> {
+    error: &'a StoreError,
+    /// Whether another node has this node's key. Otherwise the store has failed.
+    is_key_taken: bool,
 }
 
-/// A search for holders under way.
-#[derive(Debug)]
-struct HolderSearch {
-    found: crate::io::Holders,
-    open: usize,
+impl StopReason<'_> {
+    fn write_error(self) -> WriteError {
+        if self.is_key_taken {
+            WriteError::KeyTaken
+        } else {
+            WriteError::Store(self.error.clone())
+        }
+    }
+
+    fn say_error(self) -> SayError {
+        if self.is_key_taken {
+            SayError::KeyTaken
+        } else {
+            SayError::Store(self.error.clone())
+        }
+    }
+
+    fn adopt_error(self) -> AdoptError {
+        if self.is_key_taken {
+            AdoptError::KeyTaken
+        } else {
+            AdoptError::Store(self.error.clone())
+        }
+    }
 }
 
 /// One member of the network, without its sockets, files, clock and threads.
@@ -263,14 +261,15 @@ pub struct Node<S> {
     records: Records<S>,
     clock: HybridClock,
     clocks: Clocks,
-    /// The log and the number of the epoch from whose voters the network's time was last derived.
+    /// The id of the log and the number of the epoch from whose voters the network's time was last
+    /// derived.
     timed_epoch: Option<(uuid::Uuid, u64)>,
     membership: Membership,
     contacts: Contacts,
     /// Shared with snapshots and persists, and copied on write.
     ledger: Arc<Ledger>,
     log: Replica,
-    /// Persists and clients' answers that follow from the log and are not finished.
+    /// The log's unfinished persists, and the clients that wait for the log.
     log_clients: LogClients,
     /// See [`Config::standalone`].
     standalone: bool,
@@ -280,10 +279,11 @@ pub struct Node<S> {
     writes: Writes,
     repair: recovery::Repair,
     removal: tombstones::Removal,
-    /// Failed calls about the log that the replica has not heard of yet.
+    /// Failed calls of the log, which have not been reported to the replica yet.
     unanswered: Vec<(NodeId, LogPurpose)>,
     uniqueness: Uniqueness,
-    /// Why this core gives up its identity. It ends as soon as all its persists are on disk.
+    /// The evidence that another node has this node's key. Once it is set, the core stops as soon
+    /// as all its persists are on disk.
     renounced: Option<Conflict>,
     /// `None` if heartbeats are off.
     lan: Option<Lan>,
@@ -301,28 +301,31 @@ pub struct Node<S> {
     zoned_layout: Option<u32>,
     copies: Copies,
     owed: Owed,
-    searches: BTreeMap<ClientCall, HolderSearch>,
+    searches: BTreeMap<ClientCall, placement::HolderSearch>,
+    /// The calls that wait for their answers.
     calls: BTreeMap<OwnCall, Purpose>,
-    /// Calls that were held back instead of made.
+    /// Calls that this node was not allowed to make. They fail as busy in the next round of tasks.
     held_back: Vec<OwnCall>,
+    /// The persists on their way to the disk, and what to do when each is durable.
     pending_persists: BTreeMap<PersistId, AfterPersist>,
     counters: Counters,
     misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
     rng: ChaCha8Rng,
     ids: Sequence,
+    /// When to read the next page of missing blocks from the store.
     next_refill: Instant,
+    /// The last hash of the previous page, if the store may list more.
     refill_after: Option<crate::model::ids::ContentHash>,
-    /// Shows that this node is out of its closed network. It then neither calls others nor answers
-    /// them.
+    /// The proof that this node was expelled from its closed network. The node then neither calls
+    /// others nor answers them.
     expelled: Option<Expulsion>,
-    /// Members that are expelled as soon as they have no vote, at that time at the latest, and who
-    /// waits for it.
-    expelling: Vec<(ClientCall, Member, Instant)>,
+    /// The expulsions that wait until their members have given up their votes.
+    expelling: Vec<trust::PendingExpulsion>,
     /// When the next node that was expelled may be sent the proof of it.
     next_proof: Instant,
     /// Why another node refused to exchange members; `None` once one has answered.
     refused: Option<String>,
-    /// Why the nodes at single addresses refuse that.
+    /// The addresses that have refused to exchange members, each with its reason.
     refusals: Incidents<String>,
     /// The protocol versions of incompatible members; at most one entry for each member.
     incompatible: BTreeMap<NodeId, u32>,
@@ -335,17 +338,20 @@ pub struct Node<S> {
     has_started_full: bool,
     /// `None` unless the node is still joining, or this is its first run in a closed network.
     replacement: Option<replacement::Replacement>,
-    /// Clients no longer wait for other nodes.
+    /// Set in the first step of a graceful shutdown. Clients then no longer wait for other nodes.
     concluding: bool,
+    /// Set in the second step of a graceful shutdown. The node has said goodbye, and begins no new
+    /// work.
     leaving: bool,
+    /// Why this core has stopped. It then refuses every input.
     stopped: Option<StoreError>,
 }
 
 impl<S: Store> Node<S> {
-    /// Builds a node over `store`; `members` and `introduced` are what it remembers of others.
-    /// Counts the store's items once.
+    /// Builds a node over `store`. `members` and the `introduced` addresses are those that earlier
+    /// runs have persisted. This reads all items of the store once, to count them.
     ///
-    /// The same `seed` and inputs give the same outputs.
+    /// Given the same `seed` and inputs, a node produces the same outputs.
     pub fn new(
         config: Config,
         identity: Identity,
@@ -355,54 +361,35 @@ impl<S: Store> Node<S> {
         seed: [u8; 32],
         now: Now,
     ) -> Result<Self, StoreError> {
-        let me = Member {
-            id: NodeId::from_public_key(&identity.key.0),
+        let id = NodeId::from_public_key(&identity.key.0);
+        let stored = StoredMembers::new(members, id, config.credentials.as_ref());
+        let mut me = Member {
+            id,
             address: config.address,
             incarnation: identity.incarnation,
             state: MemberState::Alive,
             key: identity.key,
             proof: None,
         };
-        let hasher = ItemHasher::new(&config.cluster);
-        // What the node knows from before it came into a closed network does not count there.
-        let (own, mut members): (Vec<_>, Vec<_>) =
-            members.into_iter().partition(|member| member.id == me.id);
-        members.retain(|member| config.credentials.is_none() == member.proof.is_none());
-        let stored = members.len();
         if let Some(credentials) = &config.credentials {
-            members = members
-                .into_iter()
-                .filter_map(|member| secret::still_admitted(&credentials.node, member))
-                .collect();
+            me = credentials.sign_claim_with(me, stored.own_relays);
         }
-        let expects_members = members.len() < stored
-            || config
-                .credentials
-                .as_ref()
-                .is_some_and(|own| !own.node.began_alone());
-        let network = config
-            .credentials
-            .as_ref()
-            .map(|credentials| credentials.node.network);
-        let expelled = own.iter().find_map(|own| {
-            own.expulsion()
-                .filter(|expulsion| network.is_some_and(|network| expulsion.holds(network, own)))
-        });
-        let is_new = config.is_joining || identity.incarnation == 1 && network.is_some();
-        let relays = own.first().map_or(vec![], |own| own.relays().to_vec());
-        let me = if let Some(credentials) = &config.credentials {
-            credentials.sign_claim_with(me, relays)
+
+        let hasher = ItemHasher::new(&config.cluster);
+        let is_first_run = identity.incarnation == 1;
+        let is_new = config.is_joining || (is_first_run && config.credentials.is_some());
+        let found_at = if !config.found || !me.may_vote() {
+            None
+        } else if config.bootstraps.is_empty() && introduced.is_empty() {
+            Some(now.instant)
         } else {
-            me
+            Some(now.instant + log::FOUNDING_DELAY)
         };
+
         Ok(Self {
             log: Replica::new(me.id, config.voters, store.log(), now.instant)?
                 .with(config.votes, config.retention),
-            log_clients: LogClients::new(
-                config.found && me.may_vote(),
-                config.bootstraps.is_empty() && introduced.is_empty(),
-                now.instant,
-            ),
+            log_clients: LogClients::new(found_at, now.instant),
             // With fewer voters, two founders could each be a majority of their own.
             standalone: config.standalone && config.voters >= 3,
             votes: config.votes,
@@ -426,7 +413,7 @@ impl<S: Store> Node<S> {
             callbacks: Callbacks::new(me.relays().to_vec(), now.instant),
             last_reachability: Reachability::Unknown,
             uncallable: Incidents::default(),
-            membership: Membership::new(me, members, hasher, now.instant),
+            membership: Membership::new(me, stored.others, hasher, now.instant),
             contacts: Contacts::new(config.bootstraps, introduced, now.instant),
             uniqueness: Uniqueness::new(identity.incarnation),
             renounced: None,
@@ -447,14 +434,14 @@ impl<S: Store> Node<S> {
             ids: Sequence::default(),
             next_refill: now.instant,
             refill_after: None,
-            expelled,
+            expelled: stored.own_expulsion,
             expelling: vec![],
             next_proof: now.instant,
             refused: None,
             refusals: Incidents::default(),
             incompatible: BTreeMap::new(),
             foreign_callers: Incidents::default(),
-            readiness: readiness::Readiness::new(expects_members),
+            readiness: readiness::Readiness::new(stored.expects_members),
             replacement: is_new.then(|| replacement::Replacement::new(config.old_ids)),
             concluding: false,
             leaving: false,
@@ -467,19 +454,20 @@ impl<S: Store> Node<S> {
         self.membership.me().id
     }
 
-    /// This core follows one that ended with its identity: it continues the counters, and keeps its
-    /// new key whatever others say.
+    /// Takes over from a core that has stopped because its key was taken. This core continues the
+    /// counters, and never gives up its new key.
     pub fn follow(&mut self, counters: Counters) {
         self.counters = counters;
         self.uniqueness.be_sure();
     }
 
-    /// This core follows one whose store failed and was opened again: it continues the counters.
+    /// Takes over from a core whose store failed and was opened again. This core continues the
+    /// counters.
     pub fn resume(&mut self, counters: Counters) {
         self.counters = counters;
     }
 
-    /// The store has failed. Clients that wait get an answer, and this core does nothing more.
+    /// Stops this core because the store has failed. Clients that wait get an answer.
     pub fn fail(&mut self, error: StoreError, out: &mut Outbox) {
         if self.stopped.is_none() {
             self.terminate(error.clone(), Output::Stop(error), out);
@@ -501,25 +489,19 @@ impl<S: Store> Node<S> {
         self.counters
     }
 
-    /// Handles an input and appends the resulting outputs to `out`. `own` is the time on this
+    /// Handles an input and appends the resulting outputs to `out`. `own_time` is the time on this
     /// node's own clocks.
-    pub fn handle(&mut self, own: Now, input: Input, out: &mut Outbox) {
+    pub fn handle(&mut self, own_time: Now, input: Input, out: &mut Outbox) {
         if let Some(error) = &self.stopped {
-            refuse(error, false, input, &self.cluster, out);
+            let reason = StopReason {
+                error,
+                is_key_taken: false,
+            };
+            self.refuse_input(reason, input, out);
             return;
         }
-        let mut now = self.update_network_time(own, out);
-        let done = match &self.renounced {
-            Some(conflict) => {
-                self.dispatch_after_renouncing(now, input, &key_change_error(conflict), out)
-            }
-            None => self.dispatch(now, input, out).and_then(|()| {
-                // The input may have brought the reading of a clock.
-                now = self.update_network_time(own, out);
-                self.run_due_tasks(now, out)
-            }),
-        };
-        if let Err(error) = done.and_then(|()| self.persist_log(now, out)) {
+
+        if let Err(error) = self.process(own_time, input, out) {
             self.fail(error, out);
         }
         self.attach_first_time(out);
@@ -528,7 +510,24 @@ impl<S: Store> Node<S> {
         self.check();
     }
 
-    /// The time at which [`Input::Tick`] must come at the latest; `None` if nothing becomes due.
+    /// Dispatches an input, runs the tasks that have become due, and persists the changes of the
+    /// log.
+    fn process(&mut self, own_time: Now, input: Input, out: &mut Outbox) -> Result<(), StoreError> {
+        let mut now = self.update_network_time(own_time, out);
+        if let Some(conflict) = &self.renounced {
+            let error = key_change_error(conflict);
+            self.dispatch_after_renouncing(now, input, &error, out)?;
+        } else {
+            self.dispatch(now, input, out)?;
+            // The input may have brought the reading of another node's clock.
+            now = self.update_network_time(own_time, out);
+            self.run_due_tasks(now, out)?;
+        }
+        self.persist_log(now, out)
+    }
+
+    /// Returns the latest time at which [`Input::Tick`] must come, or `None` if nothing becomes
+    /// due.
     pub fn deadline(&self) -> Option<Instant> {
         // A node that is leaving begins nothing new, so nothing becomes due.
         if self.stopped.is_some() || self.has_renounced_key() || self.leaving {
@@ -548,176 +547,81 @@ impl<S: Store> Node<S> {
             self.copies.deadline(),
             self.lan.as_ref().map(Lan::deadline),
             Some(self.sync.deadline()),
+            // Calls that were held back are due at once.
             (!self.held_back.is_empty()).then_some(Instant(0)),
             Some(self.next_refill),
-            self.expelling.iter().map(|(.., until)| *until).min(),
+            self.expelling.iter().map(|pending| pending.deadline).min(),
         ];
         timers.into_iter().flatten().min()
     }
 
+    /// Passes an input to its handler.
     fn dispatch(&mut self, now: Now, input: Input, out: &mut Outbox) -> Result<(), StoreError> {
         match input {
             Input::Tick => {}
             Input::Command(call, command) => self.on_command(now, call, command, out)?,
-            Input::Request(call, request) => {
-                let answer = self.on_request(now, call, request, out)?;
-                let ended = self.renounced.as_ref().map(|_| Refusal::Stopped {
-                    cluster: self.cluster.clone(),
-                });
-                out.extend(
-                    ended
-                        .map(Err)
-                        .or(answer)
-                        .map(|answer| Output::Answer(call, answer)),
-                );
-            }
+            Input::Request(call, request) => self.on_request(now, call, request, out)?,
             Input::Answered(call, result) => self.on_answered(now, call, result, out)?,
             Input::Joined(call, result) => self.on_joined(now, call, result, out),
-            Input::Persisted(persist_id, result) => {
-                self.on_persisted(now, persist_id, result, out)?
-            }
+            Input::Persisted(id, result) => self.on_persisted(now, id, result, out)?,
             Input::Fetched(transfer, results) => self.on_fetched(now, transfer, results, out),
-            Input::Inspected(call, whole) => self.with_placement(now, out, |placement, cx| {
-                placement.on_inspected(cx, call, &whole)
-            })?,
+            Input::Inspected(inquirer, intact) => {
+                self.with_placement(now, out, |placement, cx| {
+                    placement.on_inspected(cx, inquirer, &intact)
+                })?
+            }
             Input::Datagram(bytes) => self.on_datagram(now, &bytes, out),
         }
         Ok(())
     }
 
-    fn on_persisted(
-        &mut self,
-        now: Now,
-        persist_id: PersistId,
-        result: Result<(), StoreError>,
-        out: &mut Outbox,
-    ) -> Result<(), StoreError> {
-        let Some(after) = self.pending_persists.remove(&persist_id) else {
-            return Ok(());
-        };
-        if let Err(error) = result {
-            after.fail(&error, out);
-            self.placement.on_persist_failed(persist_id, out);
-            return Err(error);
-        }
-        self.records.on_persisted(persist_id, &after.keys);
-        self.unlist_stored_restrictions(&after.keys)?;
-        self.on_log_persisted(now, persist_id, out)?;
-        self.writes.on_persisted(persist_id);
-        self.answer_visibility_waits(&after.keys, out)?;
-        out.extend(
-            after
-                .replies
-                .into_iter()
-                .map(|(call, reply)| Output::Reply(call, reply)),
-        );
-        out.extend(
-            after
-                .forgotten
-                .map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))),
-        );
-        out.extend(
-            after
-                .granted
-                .map(|call| Output::Reply(call, Reply::Ledger(Ok(())))),
-        );
-        self.with_placement(now, out, |placement, cx| {
-            placement.on_persisted(cx, persist_id, &after.keys)
-        })?;
-        self.owed.reconsider(after.keys);
-        if let Some(incarnation) = after.incarnation {
-            self.membership.raise(incarnation);
-            self.sign_claim(out);
-            if !after.is_for_relays {
-                self.counters.refutations += 1;
-                out.push(Output::Event(Event::Refuted(incarnation)));
-            }
-            self.sync
-                .rumors()
-                .spread_member(self.membership.me().id, None);
-        }
-        if let Some((call, written, key, copying)) = after.write {
-            self.with_sync(now, out, |sync, cx| sync.push_fresh(cx, key, &[]));
-            self.acknowledge(now, call, written, copying, out);
-        }
-        Ok(())
-    }
-
-    /// Answers the client of a write that is durable here, or lets it wait for its copies.
-    fn acknowledge(
-        &mut self,
-        now: Now,
-        call: ClientCall,
-        written: Written,
-        copying: WantedCopies,
-        out: &mut Outbox,
-    ) {
-        if copying.wanted > 1 && !self.concluding && !self.leaving && !self.has_renounced_key() {
-            let key = self.records.key(written.blob);
-            self.copies.wait(
-                call,
-                written,
-                key,
-                copying.wanted,
-                now.instant,
-                now.instant + copying.timeout,
-            );
-        } else {
-            out.push(Output::Reply(call, Reply::Write(Ok(written))));
-        }
-    }
-
-    /// Ends the core. Clients that wait for the disk, a block or copies get an answer.
+    /// Stops this core for good. Every client that still waits gets a reply, and `last_output` then
+    /// tells the runtime to build a new core.
     fn terminate(&mut self, error: StoreError, last_output: Output, out: &mut Outbox) {
-        let is_key_taken = matches!(last_output, Output::IdentityTaken(_));
-        self.log_clients.stop(&error, is_key_taken, out);
-        self.stop_writes(
-            &if is_key_taken {
-                WriteError::KeyTaken
-            } else {
-                WriteError::Store(error.clone())
-            },
-            out,
-        );
+        let reason = StopReason {
+            error: &error,
+            is_key_taken: matches!(last_output, Output::IdentityTaken(_)),
+        };
+        self.log_clients.stop(reason, out);
+        self.stop_writes(&reason.write_error(), out);
+
         for (persist_id, after) in std::mem::take(&mut self.pending_persists) {
             after.fail(&error, out);
             self.placement.on_persist_failed(persist_id, out);
         }
         for purpose in std::mem::take(&mut self.calls).into_values() {
             if let Purpose::Introduction(_, Some(call)) = purpose {
-                out.push(Output::Reply(
-                    call,
-                    Reply::Introduce(Err(CallError::Refused(error.to_string()))),
-                ));
+                let reply = Reply::Introduce(Err(CallError::Refused(error.to_string())));
+                out.push(Output::Reply(call, reply));
             }
         }
-        for (call, ..) in std::mem::take(&mut self.expelling) {
-            out.push(Output::Reply(
-                call,
-                Reply::Forget(Err(ForgetError::Store(error.clone()))),
-            ));
+        for pending in std::mem::take(&mut self.expelling) {
+            let reply = Reply::Forget(Err(ForgetError::Store(error.clone())));
+            out.push(Output::Reply(pending.call, reply));
         }
         self.end_waits(out);
         for (call, search) in std::mem::take(&mut self.searches) {
-            out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
+            out.push(Output::Reply(call, Reply::Holders(Some(search.result))));
         }
+
         out.push(last_output);
         self.stopped = Some(error);
     }
 
-    /// Stops all fetches, probes and pushes. Clients that wait for copies get the number reached;
-    /// clients that wait for a block learn that there is no holder.
+    /// Ends every wait for other nodes, as if its timeout had passed. Clients that wait for copies
+    /// get the number reached, and clients that wait for a block learn that there is no holder.
     fn end_waits(&mut self, out: &mut Outbox) {
-        self.expire_probe_requests(Instant(u64::MAX), out);
+        self.expire_probe_requests(END_OF_TIME, out);
         self.stop_writes(&WriteError::Unavailable(Unavailable::Stopping), out);
-        self.sync.end_waits(Instant(u64::MAX), out);
+        self.sync.end_waits(END_OF_TIME, out);
         self.placement.stop(out);
-        self.end_copy_waits(Instant(u64::MAX), out);
+        self.end_copy_waits(END_OF_TIME, out);
         self.placement.fail_second_copies(out);
         reply_no_holder(self.transfers.drop_all(), out);
     }
 
-    /// Tells the clients whose timeout for copies has passed how many copies there are.
+    /// Replies to the writes whose wait for copies has timed out at `now`, with the number of
+    /// copies reached.
     fn end_copy_waits(&mut self, now: Instant, out: &mut Outbox) {
         for (call, written) in self.copies.on_deadline(now) {
             out.push(Output::Reply(call, Reply::Write(Ok(written))));
@@ -739,6 +643,7 @@ impl<S: Store> Node<S> {
         self.concluding || self.leaving
     }
 
+    /// Wraps a message with this node's protocol version, cluster name, id and incarnation.
     fn envelope<T>(&self, body: T) -> Envelope<T> {
         let me = self.membership.me();
         Envelope {
@@ -750,76 +655,38 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Counts and reports a peer's misbehaviour.
+    /// Sends the answer to a peer's call.
+    fn send_answer(&self, call: PeerCall, answer: Answer, out: &mut Outbox) {
+        out.push(Output::Answer(call, Ok(self.envelope(answer))));
+    }
+
+    /// Counts a peer's misbehaviour, and reports it as an event. Once the table of counts is full,
+    /// new senders are counted together under the nil id.
     fn report_misbehaviour(
         &mut self,
         sender: NodeId,
         kind: Misbehaviour,
-        what: String,
+        details: String,
         out: &mut Outbox,
     ) {
-        let known = self.misbehaviour.contains_key(&(sender, kind));
-        let sender = if known || self.misbehaviour.len() < MAX_SENDERS {
+        let has_entry = self.misbehaviour.contains_key(&(sender, kind));
+        let sender = if has_entry || self.misbehaviour.len() < MAX_SENDERS {
             sender
         } else {
             NodeId(uuid::Uuid::nil())
         };
         *self.misbehaviour.entry((sender, kind)).or_default() += 1;
-        out.push(Output::Event(Event::Misbehaved(sender, kind, what)));
+        out.push(Output::Event(Event::Misbehaved(sender, kind, details)));
     }
 
-    /// Persists the changed members that this node has met, and reports the new state of every
-    /// changed member.
-    fn persist_members(&mut self, mut changed: Vec<Member>, refute: Option<u64>, out: &mut Outbox) {
-        let refute = refute.filter(|_| !self.leaving);
-        if self.has_renounced_key() || changed.is_empty() && refute.is_none() {
-            return;
-        }
-        out.extend(
-            changed
-                .iter()
-                .map(|member| Output::Event(Event::MemberChanged(member.id, member.state))),
-        );
-        // Nobody can invent members of a closed network, and it must not forget any.
-        changed.retain(|member| self.membership.has_met(member.id) || member.proof.is_some());
-        if changed.is_empty() && refute.is_none() {
-            return;
-        }
-        if refute.is_some() {
-            self.membership.health.on_strain();
-        }
-        let after = AfterPersist {
-            incarnation: refute,
-            ..AfterPersist::default()
-        };
-        self.persist(
-            Persist {
-                members: changed,
-                incarnation: refute,
-                ..Persist::default()
-            },
-            after,
-            out,
-        );
-    }
-
-    /// Asks for a change to be made durable, and numbers it. `after` says what to do then.
-    fn persist(&mut self, persist: Persist, after: AfterPersist, out: &mut Outbox) -> PersistId {
-        let persist_id = PersistId(self.ids.next());
-        self.pending_persists.insert(persist_id, after);
-        out.push(Output::Persist(Persist {
-            id: persist_id,
-            ..persist
-        }));
-        persist_id
-    }
-
-    /// Asserts what must hold at all times. Debug builds call this after every input.
+    /// Asserts the invariants of all parts. Debug builds call this after every input.
     pub fn check(&self) {
         self.membership.check();
         self.contacts.check();
         self.log.check();
-        self.lan.iter().for_each(Lan::check);
+        if let Some(lan) = &self.lan {
+            lan.check();
+        }
         self.probes.check();
         self.callbacks.check();
         self.sync.check();
@@ -830,9 +697,7 @@ impl<S: Store> Node<S> {
 
 /// Tells the clients that waited for a block that no holder could be reached.
 fn reply_no_holder(waiters: Vec<ClientCall>, out: &mut Outbox) {
-    out.extend(
-        waiters
-            .into_iter()
-            .map(|call| Output::Reply(call, Reply::Want(Err(NoHolder)))),
-    );
+    for call in waiters {
+        out.push(Output::Reply(call, Reply::Want(Err(NoHolder))));
+    }
 }

@@ -76,8 +76,8 @@ impl AccessSnapshot {
         &self.ledger
     }
 
-    /// Whether this node has had the ledger of another node since its start, or has no node to ask.
-    /// Until then it cannot tell a wrong credential from a new one.
+    /// Returns whether this node has received the ledger of another node since its start, or has no
+    /// node to ask. Until then it cannot tell a wrong credential from a new one.
     pub fn knows_all_keys(&self) -> bool {
         self.members.knows_all_keys
     }
@@ -90,10 +90,13 @@ impl AccessSnapshot {
 
     /// Checks that a key from the ledger is valid at `now`. The caller checks the client's secret.
     pub fn check_key(&self, key: &IssuedKey, now: WallTime) -> Result<(), Invalid> {
-        let generation = (key.owner_key, key.expulsions);
         if now >= key.until {
             Err(Invalid::Expired(key.until))
-        } else if self.members.generations.is_exposed(generation) {
+        } else if self
+            .members
+            .generations
+            .is_exposed(key.owner_key, key.expulsions)
+        {
             Err(Invalid::Exposed)
         } else {
             Ok(())
@@ -116,21 +119,23 @@ impl AccessSnapshot {
         }
     }
 
-    /// Checks that a stored link has not ended with its creator, an expulsion or its time. The
-    /// caller checks the rest.
+    /// Checks that a stored link has not expired, that its creator is not revoked, and that no
+    /// expelled node knows it. The caller checks the rest.
     pub fn check_stored_link(&self, link: &StoredLink, now: WallTime) -> Result<(), Invalid> {
+        let (owner_key, expulsions) = link.generation;
         if now >= link.until {
             Err(Invalid::Expired(link.until))
         } else if self.ledger.is_revoked(link.creator.id(), link.until) {
             Err(Invalid::Revoked)
-        } else if self.members.generations.is_exposed(link.generation) {
+        } else if self.members.generations.is_exposed(owner_key, expulsions) {
             Err(Invalid::Exposed)
         } else {
             Ok(())
         }
     }
 
-    /// The public keys with which a node may have signed shared links that are valid here.
+    /// Returns the public keys with which `signer` may have signed shared links, or why its links
+    /// are invalid on this node.
     pub fn signer_keys(&self, signer: NodeId) -> Result<&[PublicKey], Invalid> {
         match self.members.signers.get(&signer) {
             Some(Ok(keys)) => Ok(keys),
@@ -144,8 +149,8 @@ impl AccessSnapshot {
         self.members.owners.get(name).copied()
     }
 
-    /// Whether this node trusts the member with that key; an error if no member has it. An open
-    /// network trusts every node.
+    /// Returns whether this node trusts the member with that key, or an error if no member has the
+    /// key. An open network trusts every node.
     pub fn trusts(&self, key: NodeId) -> Result<bool, NotAdmitted> {
         if self.members.is_closed {
             Ok(self.caller(key)?.is_trusted)
@@ -154,8 +159,9 @@ impl AccessSnapshot {
         }
     }
 
-    /// The node that has connected with that key, if it is a member and belongs to this node's
-    /// owner. With `for_secrets`, it must also be one that may know the owner's secrets.
+    /// Returns where to reach the member that has connected with `key`, if it belongs to this
+    /// node's owner. With `for_secrets`, the member must also be allowed to know the owner's
+    /// secrets.
     pub fn own_caller(&self, key: NodeId, for_secrets: bool) -> Option<Target> {
         let caller = self.caller(key).ok()?;
         if for_secrets && !caller.shares_secrets {
@@ -169,6 +175,7 @@ impl AccessSnapshot {
         self.caller(key).ok()?.account
     }
 
+    /// Looks up the member that calls with `key`, or returns why the key is not admitted.
     fn caller(&self, key: NodeId) -> Result<&Caller, NotAdmitted> {
         match self.members.callers.get(&key) {
             Some(Ok(caller)) => Ok(caller),
@@ -187,8 +194,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// The snapshot that replaces `previous`, which this core has taken earlier. Returns `None`,
-    /// and copies nothing, if nothing has changed.
+    /// Returns the snapshot that replaces `previous`, which this core has taken earlier. Returns
+    /// `None`, and copies nothing, if nothing has changed.
     pub fn access_if_changed(&self, previous: &AccessSnapshot) -> Option<AccessSnapshot> {
         if previous.members.revision != self.access_revision() {
             return Some(self.access());
@@ -198,6 +205,8 @@ impl<S: Store> Node<S> {
                 || *previous.members == self.member_access(),
             "the revision must change with everything that a snapshot says about members"
         );
+
+        // The core copies a shared ledger to change it, so an equal pointer means an equal ledger.
         if Arc::ptr_eq(&previous.ledger, &self.ledger) {
             return None;
         }
@@ -207,6 +216,7 @@ impl<S: Store> Node<S> {
         })
     }
 
+    /// Returns a value that changes whenever the result of [`Self::member_access`] changes.
     fn access_revision(&self) -> Revision {
         Revision {
             membership: self.membership.revision(),
@@ -216,9 +226,11 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Builds the part of a snapshot that follows from the member list.
     fn member_access(&self) -> MemberAccess {
         let others = self.membership.others().map(|(member, _)| member);
         let members: Vec<&Member> = others.chain([self.membership.me()]).collect();
+
         let mut owners = BTreeMap::new();
         for member in &members {
             if let Some(name) = member.owner_name()
@@ -236,6 +248,7 @@ impl<S: Store> Node<S> {
             .iter()
             .map(|member| (member.id, self.signer_keys(member)))
             .collect();
+
         MemberAccess {
             revision: self.access_revision(),
             is_closed: self.is_closed_network(),
@@ -247,17 +260,24 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Returns the rights of the member that calls with `key`, or why the key is not admitted.
     fn caller_with(&self, key: NodeId) -> Result<Caller, NotAdmitted> {
         let id = self.member_with(key)?;
-        let is_own = self.membership.is_own(id);
+        let own_target = if self.membership.is_own(id) {
+            self.membership.target(id)
+        } else {
+            None
+        };
         Ok(Caller {
             is_trusted: self.membership.trusts(id),
             shares_secrets: self.membership.shares_secrets(id),
             account: self.account_of(key),
-            own_target: self.membership.target(id).filter(|_| is_own),
+            own_target,
         })
     }
 
+    /// Returns the public keys with which `signer` may have signed shared links. Links are valid
+    /// here only if their signer shares this node's secrets.
     fn signer_keys(&self, signer: &Member) -> Result<Vec<PublicKey>, Invalid> {
         if self.membership.shares_secrets(signer.id) {
             Ok(signer.admitted_keys().collect())

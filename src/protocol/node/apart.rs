@@ -20,50 +20,58 @@ const LASTING: Duration = Duration::from_secs(5);
 const RECENT: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
-struct Met {
+struct OtherLog {
     founding: Founding,
-    first: Instant,
-    last: Instant,
+    first_met: Instant,
+    last_met: Instant,
     is_reported: bool,
 }
 
 /// The other logs, by their ids.
 #[derive(Debug, Default)]
-pub(super) struct OtherLogs(BTreeMap<Uuid, Met>);
+pub(super) struct OtherLogs(BTreeMap<Uuid, OtherLog>);
 
 impl OtherLogs {
-    /// This node has met a node of that log. `is_urgent` says that requests fail because of another
-    /// log. Returns whether the log is reported from now on.
+    /// Notes that this node has met a node of another log. Returns true if that log must be
+    /// reported now, which happens only once.
+    ///
+    /// A log is reported when it has been met for [`LASTING`], or at once if `is_urgent` says that
+    /// requests fail because of another log.
     pub(super) fn on_met(&mut self, founding: Founding, is_urgent: bool, now: Instant) -> bool {
-        self.0.retain(|_, met| now.since(met.last) < RECENT);
+        self.0.retain(|_, log| now.since(log.last_met) < RECENT);
         if self.0.len() >= MAX_LOGS && !self.0.contains_key(&founding.id) {
             return false;
         }
-        let met = self.0.entry(founding.id).or_insert(Met {
+        let log = self.0.entry(founding.id).or_insert(OtherLog {
             founding,
-            first: now,
-            last: now,
+            first_met: now,
+            last_met: now,
             is_reported: false,
         });
-        met.last = now;
-        (is_urgent || now.since(met.first) >= LASTING)
-            && !std::mem::replace(&mut met.is_reported, true)
+        log.last_met = now;
+
+        let is_due = is_urgent || now.since(log.first_met) >= LASTING;
+        if log.is_reported || !is_due {
+            return false;
+        }
+        log.is_reported = true;
+        true
     }
 
     pub(super) fn find(&self, id: Uuid) -> Option<Founding> {
-        self.0.get(&id).map(|met| met.founding)
+        self.0.get(&id).map(|log| log.founding)
     }
 
     pub(super) fn forget(&mut self, id: Uuid) {
         self.0.remove(&id);
     }
 
-    /// The logs that an operator should know of.
+    /// Returns the reported logs that this node has met recently.
     pub(super) fn reported(&self, now: Instant) -> Vec<Founding> {
         self.0
             .values()
-            .filter(|met| met.is_reported && now.since(met.last) < RECENT)
-            .map(|met| met.founding)
+            .filter(|log| log.is_reported && now.since(log.last_met) < RECENT)
+            .map(|log| log.founding)
             .collect()
     }
 }

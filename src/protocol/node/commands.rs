@@ -2,11 +2,12 @@
 //!
 //! A client receives the reply to a write only after the new version is durable on this node.
 
-use crate::calls::{ClientCall, PersistId};
+use rand::Rng;
+
+use crate::calls::ClientCall;
 use crate::io::{
-    AdoptError, CallError, Command, ConfirmTimeError, ForgetError, Input, NoHolder, Outbox, Output,
-    Persist, RecordChange, RecoverError, Refusal, Reply, SayError, Status, Unavailable, Write,
-    WriteError, Written,
+    CallError, Command, ConfirmTimeError, ForgetError, Input, NoHolder, Outbox, Output,
+    RecoverError, Reply, Status, Unavailable, Write, WriteError, Written,
 };
 use crate::model::admission::NotAdmitted;
 use crate::model::condition::{Change, Rejection};
@@ -16,14 +17,17 @@ use crate::model::ids::BlobId;
 use crate::model::item::RecordKey;
 use crate::model::layout::{Contribution, LayoutError, NoPlace};
 use crate::model::record::Record;
-use crate::model::time::{Instant, Now};
+use crate::model::time::Now;
 use crate::model::vector_clock::VectorClock;
-use crate::model::version::Version;
-use crate::node::{AfterPersist, Node, WantedCopies};
+use crate::model::version::{Content, Version};
+use crate::node::persists::{PendingWrite, WantedCopies};
+use crate::node::writes::WritePath;
+use crate::node::{AfterPersist, END_OF_TIME, Node, RecordUpdate, StopReason};
 use crate::store::Store;
 use crate::sync::write::{new_content, new_version};
 
 impl<S: Store> Node<S> {
+    /// Passes a client's command to its handler.
     pub(super) fn on_command(
         &mut self,
         now: Now,
@@ -32,22 +36,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         match command {
-            Command::Write(mut write) => {
-                if let Some(why) = self.lack_of_place_for(&write) {
-                    out.push(Output::Reply(
-                        call,
-                        Reply::Write(Err(WriteError::NoPlace(why))),
-                    ));
-                    return Ok(());
-                }
-                write.copies = write
-                    .copies
-                    .min(self.placement.copies().unwrap_or(usize::MAX));
-                let key = write.blob.map(|blob| self.records.key(blob));
-                if let Err(error) = self.on_write(now, call, write, out)? {
-                    self.refuse_write(call, key, error, out);
-                }
-            }
+            Command::Write(write) => self.on_write(now, call, write, out)?,
             Command::Barrier(barrier) => self.on_barrier(now, call, barrier, out),
             Command::Recover => self.on_recover(now, call, out),
             Command::MakeVisible(blob) => self.on_make_visible(now, call, blob, out),
@@ -80,50 +69,97 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// A write that takes over its blocks needs no room. It counts for a guest's share, unless its
-    /// parts have.
+    /// Returns why the network has no room for a write, or `None` if it has room.
     fn lack_of_place_for(&self, write: &Write) -> Option<NoPlace> {
         let Change::Put(payload) = &write.change else {
             return None;
         };
-        match write.sources.first() {
-            None => return self.lack_of_place(payload.size),
-            Some(source) if source.is_hidden() => return None,
-            Some(_) => {}
+        let Some(source) = write.sources.first() else {
+            return self.lack_of_place(payload.size);
+        };
+
+        // The write takes over existing blocks, so only a guest's quota can forbid it. The parts of
+        // an upload, which are hidden records, have already counted against that quota.
+        if source.is_hidden() {
+            return None;
         }
         self.contribution(self.membership.me().owner(), payload.size)
             .filter(Contribution::is_overdrawn)
             .map(NoPlace::BeyondShare)
     }
 
-    /// Makes a new version and asks for it to be persisted; the client gets its reply when the
-    /// version is durable. The inner error is for the client.
+    /// Begins a client's write. The client gets its reply when the write is refused or durable.
     fn on_write(
+        &mut self,
+        now: Now,
+        call: ClientCall,
+        mut write: Write,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        if let Some(reason) = self.lack_of_place_for(&write) {
+            let reply = Reply::Write(Err(WriteError::NoPlace(reason)));
+            out.push(Output::Reply(call, reply));
+            return Ok(());
+        }
+        // A client cannot wait for more copies than the network keeps.
+        if let Some(replicas) = self.placement.copies() {
+            write.copies = write.copies.min(replicas);
+        }
+
+        let key = write.blob.map(|blob| self.records.key(blob));
+        if let Err(error) = self.route_write(now, call, write, out)? {
+            self.refuse_write(call, key, error, out);
+        }
+        Ok(())
+    }
+
+    /// Submits a write for ordering if it needs that, and otherwise performs it on this node. The
+    /// inner error is for the client.
+    fn route_write(
         &mut self,
         now: Now,
         call: ClientCall,
         write: Write,
         out: &mut Outbox,
     ) -> Result<Result<(), WriteError>, StoreError> {
-        if self.records.room() == 0 || write.copies > 1 && self.copies.is_full() {
+        let cannot_wait_for_copies = write.copies > 1 && self.copies.is_full();
+        if self.records.room() == 0 || cannot_wait_for_copies {
             return Ok(Err(WriteError::Busy));
         }
         let blob = write.blob.unwrap_or_else(|| self.new_blob_id());
         if !self.may_write(blob) {
             return Ok(Err(WriteError::OtherOwner));
         }
-        // No other node can write a new GUID, so this one can judge its condition alone.
-        if write.blob.is_some()
-            && let Some(bucket) = self.path_of(blob, &write)?
-        {
+
+        let path = if write.blob.is_some() {
+            self.path_of(blob, &write)?
+        } else {
+            // No other node can write a new GUID, so this node can judge the condition alone.
+            WritePath::Plain
+        };
+        match path {
+            WritePath::Plain => self.perform_plain_write(now, call, blob, &write, out),
             // The leader cannot tell whether plain parts will outlast its decision.
-            if write.has_plain_sources() {
-                return Ok(Err(Rejection::SourceGone.into()));
+            WritePath::Ordered { .. } if write.has_plain_sources() => {
+                Ok(Err(Rejection::SourceGone.into()))
             }
-            return self.with_writes(now, out, |writes, cx| {
-                writes.on_write(cx, call, (blob, bucket), write)
-            });
+            WritePath::Ordered { settings } => self.with_writes(now, out, |writes, cx| {
+                writes.on_write(cx, call, (blob, settings), write)
+            }),
         }
+    }
+
+    /// Judges a write by this node's records alone, and persists its new version. The inner error
+    /// is for the client.
+    fn perform_plain_write(
+        &mut self,
+        now: Now,
+        call: ClientCall,
+        blob: BlobId,
+        write: &Write,
+        out: &mut Outbox,
+    ) -> Result<Result<(), WriteError>, StoreError> {
+        // A plain write can take over only the blocks of plain parts.
         if !write
             .sources
             .iter()
@@ -132,106 +168,111 @@ impl<S: Store> Node<S> {
             return Ok(Err(Rejection::SourceGone.into()));
         }
         let key = self.records.key(blob);
-        let before = self.records.record(key)?;
-        let version = match self.plain_version(now, key, &write, &before)? {
-            Ok(version) => version,
-            Err(error) => return Ok(Err(error)),
-        };
-        let payload = version.content.payload().cloned();
-        let replaced = before.is_live();
-        let written = Written {
-            blob,
-            version: version.id(),
-            payload,
-            replaced,
-            is_repeat: false,
-            copies: 1,
-        };
-        let mut record = before.clone();
-        let changed = record.insert(version);
-        debug_assert!(
-            changed && record.versions().len() == 1,
-            "a write must supersede every version in the record"
-        );
-        self.counters.writes += 1;
-        let write_after = Some((
-            call,
-            written,
-            key,
-            WantedCopies {
-                wanted: write.copies,
-                timeout: write.timeout,
-            },
-        ));
-        self.persist_records(
-            vec![(key, before, record)],
-            true,
-            AfterPersist {
-                write: write_after,
-                ..AfterPersist::default()
-            },
-            out,
-        );
-        Ok(Ok(()))
-    }
-
-    /// Judges a write by this node's record alone, and makes its version. The inner error is for
-    /// the client.
-    fn plain_version(
-        &mut self,
-        now: Now,
-        key: RecordKey,
-        write: &Write,
-        before: &Record,
-    ) -> Result<Result<Version, WriteError>, StoreError> {
-        if let Some((owner, bucket)) = key.blob.owner().zip(write.condition.empty_bucket())
+        let old = self.records.record(key)?;
+        if let Some(owner) = blob.owner()
+            && let Some(bucket) = write.condition.empty_bucket()
             && self.records.store().has_objects(owner, bucket)?
         {
             return Ok(Err(Rejection::BucketNotEmpty.into()));
         }
-        let me = self.id();
-        // Other nodes may still have a tombstone that is collected here, and it would win over a
-        // concurrent write.
-        let may_be_collected = key.blob.is_of_key() && before.winner().is_none();
-        let collected = if may_be_collected {
+
+        let content = match new_content(&self.records, key, write, &old)? {
+            Ok(content) => content,
+            Err(error) => return Ok(Err(error)),
+        };
+        let version = match self.make_plain_version(now, blob, write, &old, content) {
+            Ok(version) => version,
+            Err(error) => return Ok(Err(error)),
+        };
+
+        let written = Written {
+            blob,
+            version: version.id(),
+            payload: version.content.payload().cloned(),
+            replaced: old.is_live(),
+            is_repeat: false,
+            copies: 1,
+        };
+        let mut new = old.clone();
+        let changed = new.insert(version);
+        debug_assert!(
+            changed && new.versions().len() == 1,
+            "a write must supersede every version in the record"
+        );
+        self.counters.writes += 1;
+
+        let copies = WantedCopies {
+            count: write.copies,
+            timeout: write.timeout,
+        };
+        let after = AfterPersist {
+            write: Some(PendingWrite {
+                call,
+                written,
+                key,
+                copies,
+            }),
+            ..AfterPersist::default()
+        };
+        let persist = self.change_records(vec![RecordUpdate { key, old, new }], after);
+        out.push(Output::Persist(persist));
+        Ok(Ok(()))
+    }
+
+    /// Checks the preconditions of a plain write against the `old` record, and makes the version
+    /// that supersedes it.
+    fn make_plain_version(
+        &mut self,
+        now: Now,
+        blob: BlobId,
+        write: &Write,
+        old: &Record,
+        content: Content,
+    ) -> Result<Version, WriteError> {
+        write.condition.judge(blob, old, &content)?;
+
+        // Garbage collection may have removed a tombstone of this key here. Other nodes may still
+        // have that tombstone, and it would win unless the new version covers it.
+        let may_have_had_tombstone = blob.is_of_key() && old.winner().is_none();
+        let removed_writes = if may_have_had_tombstone {
             self.seen_below_floors()
         } else {
             VectorClock::default()
         };
-        Ok(
-            new_content(&self.records, key, write, before)?.and_then(|content| {
-                write.condition.judge(key.blob, before, &content)?;
-                let mut version = new_version(
-                    &mut self.clock,
-                    now,
-                    self.clocks.time(),
-                    content,
-                    before,
-                    &collected,
-                    me,
-                )?;
-                if let Change::Restore(source) = write.change {
-                    // The fields of later releases belong to the content.
-                    let date = version.date();
-                    version.more = before
-                        .version(source)
-                        .map(|source| source.more.clone())
-                        .unwrap_or_default();
-                    version.set_date(date);
-                }
-                version.heir.clone_from(&write.heir);
-                self.credentials
-                    .iter()
-                    .for_each(|credentials| credentials.sign_version(key.blob, &mut version));
-                Ok(version)
-            }),
-        )
+        let me = self.id();
+        let time = self.clocks.time();
+        let mut version = new_version(
+            &mut self.clock,
+            now,
+            time,
+            content,
+            old,
+            &removed_writes,
+            me,
+        )?;
+
+        if let Change::Restore(source_id) = write.change {
+            // The extra fields, which later releases may add, are restored with the content. Only
+            // the date stays that of the new version.
+            let date = version.date();
+            version.more = old
+                .version(source_id)
+                .map(|source| source.more.clone())
+                .unwrap_or_default();
+            version.set_date(date);
+        }
+        version.heir.clone_from(&write.heir);
+        if let Some(credentials) = &self.credentials {
+            credentials.sign_version(blob, &mut version);
+        }
+        Ok(version)
     }
 
-    /// Refuses a write. The refusal reveals the state of the record. If that state includes a
-    /// change of this node's own that the disk does not have yet, the refusal waits for that
-    /// persist.
-    pub(super) fn refuse_write(
+    /// Replies to a write with an error.
+    ///
+    /// The error reveals the state of the record. So if this node has written a version of the
+    /// record that is not durable yet, the reply waits for the persist of that version.
+    fn refuse_write(
         &mut self,
         call: ClientCall,
         key: Option<RecordKey>,
@@ -239,75 +280,60 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         let reply = Reply::Write(Err(error));
-        let change = key.and_then(|key| self.records.own_change(key));
-        match change.and_then(|persist_id| self.pending_persists.get_mut(&persist_id)) {
-            Some(after) => after.replies.push((call, reply)),
-            None => out.push(Output::Reply(call, reply)),
+        if let Some(key) = key
+            && let Some(persist_id) = self.records.own_change(key)
+            && let Some(after) = self.pending_persists.get_mut(&persist_id)
+        {
+            after.replies.push((call, reply));
+        } else {
+            out.push(Output::Reply(call, reply));
         }
     }
 
-    /// Changes records outside the log, in the overlay, and asks for them to be persisted together.
-    pub(super) fn persist_records(
-        &mut self,
-        changes: Vec<(RecordKey, Record, Record)>,
-        own: bool,
-        after: AfterPersist,
-        out: &mut Outbox,
-    ) {
-        let persist = self.change_records(changes, own, after);
-        out.push(Output::Persist(persist));
-    }
-
-    /// The same, but the caller has to output the persist.
-    pub(super) fn change_records(
-        &mut self,
-        changes: Vec<(RecordKey, Record, Record)>,
-        own: bool,
-        mut after: AfterPersist,
-    ) -> Persist {
-        let persist_id = PersistId(self.ids.next());
-        let mut persist = Persist {
-            id: persist_id,
-            records: Vec::with_capacity(changes.len()),
-            ..Persist::default()
-        };
-        for (key, before, record) in changes {
-            self.writes
-                .on_change_outside_log(&self.records, (key.blob, &before, &record));
-            self.writes
-                .on_record_changed(&self.log, (key.blob, &before, &record), &mut persist);
-            self.placement.on_record_changed(persist_id, key, &before);
-            let state = self
-                .records
-                .put(key, &before, record.clone(), persist_id, own);
-            after.keys.push(key);
-            persist.records.push(RecordChange { key, record, state });
-        }
-        self.pending_persists.insert(persist_id, after);
-        persist
-    }
-
+    /// Draws a random GUID that names this node's owner.
     fn new_blob_id(&mut self) -> BlobId {
-        use rand::Rng;
         let mut bytes = [0; 16];
         self.rng.fill_bytes(&mut bytes);
         BlobId::random(self.membership.me().owner(), bytes)
     }
 
+    /// Begins a graceful shutdown: stops making clients wait for other nodes, and gives up this
+    /// node's vote if that helps the other voters.
     fn on_conclude(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
         self.concluding = true;
-        self.expelling
-            .iter_mut()
-            .for_each(|(.., until)| *until = now.instant);
+
+        // Pending expulsions take effect now, even if their members still vote.
+        for pending in &mut self.expelling {
+            pending.deadline = now.instant;
+        }
         self.complete_expulsions(now, out);
-        self.end_copy_waits(Instant(u64::MAX), out);
+
+        self.end_copy_waits(END_OF_TIME, out);
         self.placement.fail_second_copies(out);
-        self.end_delivery_waits(out);
+        self.log_clients.end_delivery_waits(out);
         self.writes.conclude(now.instant);
         self.retire(now, call, out);
     }
 
-    /// The status of this node. It can be read even after the core has ended.
+    /// Refuses a client's command or a peer's request because this core has stopped, or is about
+    /// to. Ignores all other inputs.
+    pub(super) fn refuse_input(&self, reason: StopReason<'_>, input: Input, out: &mut Outbox) {
+        match input {
+            Input::Command(call, command) => {
+                out.push(Output::Reply(call, reply_when_stopped(&command, reason)))
+            }
+            Input::Request(call, _) => self.refuse_as_stopped(call, out),
+            Input::Tick
+            | Input::Answered(..)
+            | Input::Joined(..)
+            | Input::Persisted(..)
+            | Input::Fetched(..)
+            | Input::Inspected(..)
+            | Input::Datagram(_) => {}
+        }
+    }
+
+    /// Returns the status of this node. It can be read even after the core has stopped.
     pub fn status(&self, now: Now) -> Result<Status, StoreError> {
         Ok(Status {
             id: self.id(),
@@ -326,7 +352,7 @@ impl<S: Store> Node<S> {
             refusals: self
                 .refusals
                 .recent(now.instant)
-                .map(|(address, why)| (address.clone(), why.clone()))
+                .map(|(address, reason)| (address.clone(), reason.clone()))
                 .collect(),
             incompatible: self.incompatible_members().collect(),
             foreign_callers: self
@@ -347,38 +373,11 @@ impl<S: Store> Node<S> {
     }
 }
 
-/// The answers of a core that has stopped, or that ends with its key.
-pub(super) fn refuse(
-    error: &StoreError,
-    key_taken: bool,
-    input: Input,
-    cluster: &str,
-    out: &mut Outbox,
-) {
-    let (call, command) = match input {
-        Input::Command(call, command) => (call, command),
-        Input::Request(call, _) => {
-            return out.push(Output::Answer(
-                call,
-                Err(Refusal::Stopped {
-                    cluster: cluster.to_owned(),
-                }),
-            ));
-        }
-        Input::Tick
-        | Input::Answered(..)
-        | Input::Joined(..)
-        | Input::Persisted(..)
-        | Input::Fetched(..)
-        | Input::Inspected(..)
-        | Input::Datagram(_) => return,
-    };
-    let reply = match command {
-        Command::Write(_) => Reply::Write(Err(if key_taken {
-            WriteError::KeyTaken
-        } else {
-            WriteError::Store(error.clone())
-        })),
+/// Returns the reply that a stopped core gives to `command`.
+fn reply_when_stopped(command: &Command, reason: StopReason<'_>) -> Reply {
+    let error = reason.error;
+    match command {
+        Command::Write(_) => Reply::Write(Err(reason.write_error())),
         Command::Barrier(_) => Reply::Barrier(Err(Unavailable::Stopping)),
         Command::Recover => Reply::Recover(Err(RecoverError::Interrupted)),
         Command::MakeVisible(_) => Reply::Visible(false),
@@ -391,22 +390,13 @@ pub(super) fn refuse(
         Command::Introduce(_) | Command::Meet(_) => {
             Reply::Introduce(Err(CallError::Refused(error.to_string())))
         }
-        Command::Say(_) => Reply::Say(Err(if key_taken {
-            SayError::KeyTaken
-        } else {
-            SayError::Store(error.clone())
-        })),
-        Command::AdoptLog(_) => Reply::AdoptLog(Err(if key_taken {
-            AdoptError::KeyTaken
-        } else {
-            AdoptError::Store(error.clone())
-        })),
+        Command::Say(_) => Reply::Say(Err(reason.say_error())),
+        Command::AdoptLog(_) => Reply::AdoptLog(Err(reason.adopt_error())),
         Command::Forget(_) | Command::Expel(..) => {
             Reply::Forget(Err(ForgetError::Store(error.clone())))
         }
         Command::ConfirmTime(_) => Reply::ConfirmTime(Err(ConfirmTimeError::Stopped)),
         Command::Conclude => Reply::Concluded,
         Command::Leave => Reply::Left,
-    };
-    out.push(Output::Reply(call, reply));
+    }
 }

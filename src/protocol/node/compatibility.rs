@@ -8,23 +8,23 @@
 
 use crate::io::{Event, Outbox, Output};
 use crate::model::ids::NodeId;
-use crate::model::member::MemberState;
 use crate::node::Node;
 use crate::store::Store;
 use crate::wire::Incompatible;
 
 impl<S: Store> Node<S> {
-    /// A call to that member has shown its version.
+    /// Notes that a member has answered with an incompatible protocol version. Reports that as an
+    /// event, unless the version is already known.
     pub(super) fn on_incompatible(&mut self, peer: NodeId, error: Incompatible, out: &mut Outbox) {
         self.incompatible
             .retain(|id, _| self.membership.member(*id).is_some());
-        if let Some(member) = self.membership.member(peer)
-            && self.incompatible.insert(peer, error.theirs) != Some(error.theirs)
-        {
-            out.push(Output::Event(Event::NotTaken(
-                member.address.clone(),
-                error.to_string(),
-            )));
+        let Some(member) = self.membership.member(peer) else {
+            return;
+        };
+        let previous_version = self.incompatible.insert(peer, error.theirs);
+        if previous_version != Some(error.theirs) {
+            let event = Event::NotTaken(member.address.clone(), error.to_string());
+            out.push(Output::Event(event));
         }
     }
 
@@ -36,20 +36,20 @@ impl<S: Store> Node<S> {
             .filter(|(id, _)| self.is_unforgotten(*id))
     }
 
-    /// Whether most trusted members, counting this node, are incompatible with it.
+    /// Returns whether a majority of the trusted members is incompatible with this node. This node
+    /// counts as one of those members.
     pub(super) fn is_outnumbered(&self) -> bool {
-        let against = self
+        let incompatible = self
             .incompatible_members()
             .filter(|(id, _)| self.membership.trusts(*id))
             .count();
-        let others = self
-            .membership
-            .others()
-            .filter(|(member, _)| member.state != MemberState::Forgotten);
-        against > 0
-            && 2 * against
-                > 1 + others
-                    .filter(|(member, _)| self.membership.trusts(member.id))
-                    .count()
+        if incompatible == 0 {
+            return false;
+        }
+        let trusted_others = self
+            .unforgotten_members()
+            .filter(|id| self.membership.trusts(*id))
+            .count();
+        2 * incompatible > trusted_others + 1
     }
 }

@@ -9,6 +9,8 @@
 //!    a version before the expulsion would keep it while the other nodes reject it, and they would
 //!    never converge.
 
+use std::time::Duration;
+
 use crate::io::{Misbehaviour, Outbox};
 use crate::membership::allowance;
 use crate::model::horizon::Horizon;
@@ -23,7 +25,9 @@ use crate::wire::WriteRequest;
 use crate::writes::may_write;
 
 impl<S: Store> Node<S> {
-    /// Those of a peer's versions of a blob that count, if they would change `ours`.
+    /// Returns those of a peer's versions of a blob that this node may merge into `ours`. A trusted
+    /// peer's versions all pass. Of an untrusted peer's versions, only the new ones with a valid
+    /// signature pass.
     pub(super) fn verify_versions(
         &mut self,
         now: Now,
@@ -36,19 +40,17 @@ impl<S: Store> Node<S> {
         if self.membership.trusts(from) {
             return theirs;
         }
-        let mut genuine = Record::default();
-        for version in theirs
-            .versions()
-            .iter()
-            .filter(|version| !ours.covers(version))
-        {
-            if self.verify_version(now, from, blob, version, out) {
-                genuine.insert(version.clone());
+        let mut verified = Record::default();
+        for version in theirs.versions() {
+            if !ours.covers(version) && self.verify_version(now, from, blob, version, out) {
+                verified.insert(version.clone());
             }
         }
-        genuine
+        verified
     }
 
+    /// Returns whether a version from an untrusted peer was signed by a member that may write it.
+    /// The cost of the check is charged to the peer's owner.
     fn verify_version(
         &mut self,
         now: Now,
@@ -57,47 +59,42 @@ impl<S: Store> Node<S> {
         version: &Version,
         out: &mut Outbox,
     ) -> bool {
-        // News of the signer may be on its way. A later exchange brings the version again.
-        let Some((signer, network)) = version
-            .signer()
-            .and_then(|signer| self.membership.member(signer))
-            .zip(self.network())
-        else {
+        let Some(network) = self.network() else {
             return false;
         };
-        if !Horizon::at(now.wall).reaches_easily(version.stamp)
-            || self.debt(now, from) >= allowance::REFUSAL_THRESHOLD
-        {
+        // An unknown signer may have just joined. A later exchange brings the version again.
+        let Some(signer) = version.signer().and_then(|id| self.membership.member(id)) else {
+            return false;
+        };
+        // Nodes with slower clocks would refuse a stamp that is almost too far ahead.
+        if !Horizon::at(now.wall).reaches_easily(version.stamp) {
             return false;
         }
-        let may = may_write(signer, blob) || is_planted(Bug::OwnerUnchecked);
-        let is_entitled = if version.writer.is_log() {
+        if self.is_over_allowance(now, from) {
+            return false;
+        }
+
+        let is_ordered = version.writer.is_log();
+        let is_entitled = if is_ordered {
             signer.may_vote()
         } else {
-            may
+            may_write(signer, blob) || is_planted(Bug::OwnerUnchecked)
         };
-        let is_genuine = is_entitled
+        let is_valid = is_entitled
             && (signer.has_written(network, blob, version) || is_planted(Bug::VersionUnchecked));
-        self.charge(
-            now,
-            from,
-            signer
-                .keys()
-                .map(|_| allowance::SIGNATURE)
-                .sum::<std::time::Duration>(),
-        );
-        if !may && !version.writer.is_log() {
-            self.report_misbehaviour(
-                from,
-                Misbehaviour::Malformed,
-                format!("blob {blob} was written by a node of the wrong owner"),
-                out,
-            );
+
+        // The signature may have to be checked against each key that the signer has had.
+        let price: Duration = signer.keys().map(|_| allowance::SIGNATURE).sum();
+        self.charge(now, from, price);
+        if !is_entitled && !is_ordered {
+            let details = format!("blob {blob} was written by a node of the wrong owner");
+            self.report_misbehaviour(from, Misbehaviour::Malformed, details, out);
         }
-        is_genuine
+        is_valid
     }
 
-    /// What counts of a request that an untrusted node submits; `None` if it may not submit it.
+    /// Checks a request for an ordered write from an untrusted node. Returns the request without
+    /// the versions that fail verification, or `None` if the node may not submit it.
     pub(super) fn verify_request(
         &mut self,
         now: Now,
@@ -105,27 +102,21 @@ impl<S: Store> Node<S> {
         mut request: WriteRequest,
         out: &mut Outbox,
     ) -> Option<WriteRequest> {
-        if self.debt(now, from) >= allowance::REFUSAL_THRESHOLD {
+        if self.is_over_allowance(now, from) {
             return None;
         }
-        self.charge(
-            now,
-            from,
-            allowance::SIGNATURE * 2 + allowance::of_logging(request.weight()),
-        );
+        let price = allowance::SIGNATURE * 2 + allowance::of_logging(request.weight());
+        self.charge(now, from, price);
+
         let sender = self.membership.member(from)?;
         if !may_write(sender, request.id.blob) && !is_planted(Bug::ProposerUnchecked) {
             return None;
         }
+
         for entry in &mut request.seen {
-            entry.versions = self.verify_versions(
-                now,
-                from,
-                entry.id,
-                &Record::default(),
-                std::mem::take(&mut entry.versions),
-                out,
-            );
+            let versions = std::mem::take(&mut entry.versions);
+            entry.versions =
+                self.verify_versions(now, from, entry.id, &Record::default(), versions, out);
         }
         request
             .seen

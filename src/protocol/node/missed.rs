@@ -9,6 +9,7 @@
 //! 3. If the node cannot know what it has missed, all records count: after a start with a full disk
 //!    until the first reconciliation, when it has missed too much, and while its store has failed.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::model::object::Acl;
 use crate::model::record::Record;
 use crate::model::summary::Root;
 use crate::model::vector_clock::VectorClock;
-use crate::model::version::Payload;
+use crate::model::version::{Payload, Version};
 use crate::node::Node;
 use crate::store::Store;
 use crate::sync::reconciliation::MAX_FOUND;
@@ -49,31 +50,37 @@ impl MissedRestrictions {
         !self.is_incomplete && self.records.is_empty()
     }
 
-    /// Whether a listed record has all versions that were missed; `None` if it is not listed.
+    /// Returns whether `record` has all the missed versions of a listed blob, or `None` if the blob
+    /// is not listed.
     fn is_covered_by(&self, blob: BlobId, record: &Record) -> Option<bool> {
         let missed = self.records.get(&blob)?;
-        Some(
-            record
-                .join()
-                .causal_cmp(missed)
-                .is_some_and(|order| order.is_ge()),
-        )
+        let order = record.join().causal_cmp(missed);
+        Some(matches!(order, Some(Ordering::Greater | Ordering::Equal)))
+    }
+
+    fn list(&mut self, blob: BlobId, latest: &Record) {
+        Arc::make_mut(&mut self.records).insert(blob, latest.join());
+    }
+
+    fn unlist(&mut self, blob: BlobId) {
+        Arc::make_mut(&mut self.records).remove(&blob);
     }
 }
 
 impl<S: Store> Node<S> {
-    /// The changes of access that this node's store lacks.
+    /// Returns the records whose stored state may grant more access than their latest state does.
     pub fn missed_restrictions(&self) -> MissedRestrictions {
-        let is_uninformed = self.has_started_full && self.awaits_trusted_member();
+        let has_not_learned_yet = self.has_started_full && self.awaits_trusted_member();
         let cannot_learn = self.stopped.is_some() && self.has_other_members();
-        let is_incomplete = self.missed.is_incomplete || is_uninformed || cannot_learn;
+        let is_incomplete = self.missed.is_incomplete || has_not_learned_yet || cannot_learn;
         MissedRestrictions {
             records: Arc::clone(&self.missed.records),
             is_incomplete,
         }
     }
 
-    /// There is no room to merge a peer's genuine `versions` into the `stored` record.
+    /// Updates the list of missed restrictions for a peer's verified `versions`, which the disk has
+    /// no room to merge into the `stored` record.
     pub(super) fn note_unstored_versions(
         &mut self,
         blob: BlobId,
@@ -81,29 +88,45 @@ impl<S: Store> Node<S> {
         versions: &Record,
     ) -> Result<(), StoreError> {
         let mut latest = stored.clone();
-        if !latest.merge(versions) {
+        let has_changed = latest.merge(versions);
+        if !has_changed {
             return Ok(());
         }
-        let is_own = blob
-            .owner()
-            .is_none_or(|owner| owner == self.membership.me().owner());
-        let listed = self.missed.records.len();
-        match (
-            self.missed.is_covered_by(blob, &latest),
-            self.may_restrict(blob, stored, &latest)?,
-        ) {
-            // A peer that lags behind cannot undo what another one has shown.
-            (Some(false), _) | (None, false) => {}
-            (Some(true), false) => _ = Arc::make_mut(&mut self.missed.records).remove(&blob),
-            // Another owner's changes must not end all public reads here.
-            (None, true) if !is_own && listed >= MAX_LISTED / 2 => {}
-            (None, true) if listed >= MAX_LISTED => self.missed.is_incomplete = true,
-            (_, true) => _ = Arc::make_mut(&mut self.missed.records).insert(blob, latest.join()),
+
+        let restricts = self.may_restrict(blob, stored, &latest)?;
+        match self.missed.is_covered_by(blob, &latest) {
+            // A peer that lags behind cannot undo what another peer has shown.
+            Some(false) => {}
+            Some(true) if restricts => self.missed.list(blob, &latest),
+            // A later change has undone the restriction.
+            Some(true) => self.missed.unlist(blob),
+            None if restricts => self.list_new_restriction(blob, &latest),
+            None => {}
         }
         Ok(())
     }
 
-    /// Takes those of the records off the list that the store has caught up on.
+    /// Adds a record to the list of missed restrictions. If the list is full, all records count as
+    /// possibly restricted.
+    fn list_new_restriction(&mut self, blob: BlobId, latest: &Record) {
+        let listed = self.missed.records.len();
+        let own_owner = self.membership.me().owner();
+        let is_foreign = blob.owner().is_some_and(|owner| owner != own_owner);
+        if is_foreign && listed >= MAX_LISTED / 2 {
+            // Another owner must not be able to fill the list, which would end all public reads
+            // here.
+            return;
+        }
+
+        if listed >= MAX_LISTED {
+            self.missed.is_incomplete = true;
+        } else {
+            self.missed.list(blob, latest);
+        }
+    }
+
+    /// Removes records from the list of missed restrictions once the store has caught up on them.
+    /// `keys` are the records that have just become durable.
     pub(super) fn unlist_stored_restrictions(
         &mut self,
         keys: &[RecordKey],
@@ -114,19 +137,21 @@ impl<S: Store> Node<S> {
             }
             let stored = self.records.store().record(*key)?.unwrap_or_default();
             if !stored.is_live() || self.missed.is_covered_by(key.blob, &stored) == Some(true) {
-                Arc::make_mut(&mut self.missed.records).remove(&key.blob);
+                self.missed.unlist(key.blob);
             }
         }
         Ok(())
     }
 
-    /// A peer has shown its root. A full node repeats the same reconciliation again and again, so
-    /// it would never see the differences that are beyond the limit of one.
-    pub(super) fn notice_backlog(&mut self, peer: NodeId, theirs: Root) {
-        let gap = theirs
-            .count
-            .saturating_sub(self.records.summary().root().count);
-        if gap >= MAX_FOUND as u64 / 2
+    /// Treats all records as possibly restricted if this node's disk is full, and a trusted peer
+    /// has far more records.
+    ///
+    /// One reconciliation finds a limited number of differences. A full node stores none of them
+    /// and finds the same ones again, so it would never see the rest.
+    pub(super) fn notice_backlog(&mut self, peer: NodeId, their_root: Root) {
+        let our_count = self.records.summary().root().count;
+        let lacking = their_root.count.saturating_sub(our_count);
+        if lacking >= MAX_FOUND as u64 / 2
             && self.membership.trusts(peer)
             && !self.records.has_room_on_disk(0)
         {
@@ -134,8 +159,9 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// A reconciliation with `peer` has ended. If there was room, this node now has what it could
-    /// not list.
+    /// Stops treating all records as possibly restricted, after a reconciliation with `peer`. If
+    /// the peer is trusted and the disk had room, this node has now stored the changes that it
+    /// could not list.
     pub(super) fn end_backlog(&mut self, peer: NodeId) {
         if self.missed.is_incomplete
             && self.membership.trusts(peer)
@@ -145,8 +171,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Whether strangers may be allowed less by the `latest` state of a record than by the `stored`
-    /// one.
+    /// Returns whether the `latest` state of a record may allow strangers less than the `stored`
+    /// state does.
     fn may_restrict(
         &self,
         blob: BlobId,
@@ -154,31 +180,34 @@ impl<S: Store> Node<S> {
         latest: &Record,
     ) -> Result<bool, StoreError> {
         if let Some(old) = BucketSettings::of(stored) {
-            let is_harmless = |new: BucketSettings| {
-                new.incarnation == old.incarnation && keeps_access(&old.config, new.config)
+            let Some(new) = BucketSettings::of(latest) else {
+                return Ok(true);
             };
-            return Ok(!BucketSettings::of(latest).is_some_and(is_harmless));
+            let is_recreated = new.incarnation != old.incarnation;
+            return Ok(is_recreated || !keeps_access(&old.config, new.config));
         }
+
         let Some(old) = stored.winner().and_then(|winner| winner.content.payload()) else {
             return Ok(false);
         };
-        // The objects that are replaced in a bucket with releases are its heads, whose bytes have
-        // the passwords.
-        if let Some((owner, object)) = blob.owner().zip(old.object()) {
-            let settings =
-                self.records
-                    .record(self.records.key(BlobId::of_key(owner, &object.bucket, "")))?;
+        // In a bucket with releases, the only objects that change are its heads, which contain the
+        // site's passwords.
+        if let Some(owner) = blob.owner()
+            && let Some(object) = old.object()
+        {
+            let settings_key = self.records.key(BlobId::of_key(owner, &object.bucket, ""));
+            let settings = self.records.record(settings_key)?;
             if BucketSettings::of(&settings).is_some_and(|settings| settings.config.has_releases())
             {
                 return Ok(true);
             }
         }
-        Ok(!latest.versions().iter().all(|version| {
-            version
-                .content
-                .payload()
-                .is_some_and(|new| is_as_public(old, new))
-        }))
+
+        let restricts = |version: &Version| match version.content.payload() {
+            Some(new) => !is_as_public(old, new),
+            None => true,
+        };
+        Ok(latest.versions().iter().any(restricts))
     }
 }
 
@@ -189,7 +218,8 @@ fn keeps_access(old: &BucketConfig, new: BucketConfig) -> bool {
         .public
         .iter()
         .all(|prefix| new.has_public_prefix(prefix));
-    let rest = BucketConfig {
+    // Undo the changes that are known to be harmless. Any change that remains may take access away.
+    let remaining = BucketConfig {
         public: old.public.clone(),
         is_listable: old.is_listable && new.is_listable,
         max_bytes: old.max_bytes,
@@ -201,13 +231,16 @@ fn keeps_access(old: &BucketConfig, new: BucketConfig) -> bool {
         tags: old.tags.clone(),
         ..new
     };
-    keeps_prefixes && rest == *old
+    keeps_prefixes && remaining == *old
 }
 
-/// Whether the `new` version of a file is public wherever the `old` one is.
+/// Returns whether the `new` version of a file is public wherever the `old` version is.
 fn is_as_public(old: &Payload, new: &Payload) -> bool {
-    match old.object().zip(new.object()) {
-        Some((old, new)) => new.acl == old.acl || new.acl == Some(Acl::PublicRead),
-        None => new.is_public_blob() || !old.is_public_blob(),
+    if let Some(old_object) = old.object()
+        && let Some(new_object) = new.object()
+    {
+        new_object.acl == old_object.acl || new_object.acl == Some(Acl::PublicRead)
+    } else {
+        new.is_public_blob() || !old.is_public_blob()
     }
 }

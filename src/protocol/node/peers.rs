@@ -19,31 +19,78 @@ use crate::sync::SyncPurpose;
 use crate::sync::reconciliation::{BUSY, items_of, sketches_of};
 use crate::sync::snapshot::page_of;
 use crate::wire::{
-    Answer, Digest, Envelope, HoldsAnswer, ItemsAnswer, MemberList, MembersRequest,
-    PartitionsAnswer, Probed, Request, SnapshotAnswer, Taken, check_version,
+    Answer, Digest, Envelope, HoldsAnswer, ItemsAnswer, ItemsRequest, MemberList, MembersRequest,
+    PartitionsAnswer, Probed, Request, SnapshotAnswer, SnapshotRequest, Taken, check_version,
 };
 
+/// What this node sends back for a peer's request.
+type Response = Result<Answer, Refusal>;
+
 impl<S: Store> Node<S> {
-    /// Handles a request. Returns the answer, or `None` if the answer goes out as an output of its
-    /// own.
+    /// Handles a peer's request. The response goes out now, or when the work that it waits for is
+    /// done.
     pub(super) fn on_request(
         &mut self,
         now: Now,
         call: PeerCall,
         request: Envelope<Request>,
         out: &mut Outbox,
-    ) -> Result<Option<Result<Envelope<Answer>, Refusal>>, StoreError> {
-        let from = match self.check_request(now, &request, out) {
-            Ok(from) => from,
-            Err(refusal) => return Ok(Some(Err(refusal))),
+    ) -> Result<(), StoreError> {
+        let response = match self.admit_request(now, &request, out) {
+            Ok(from) => self.serve_request(now, from, call, request.body, out)?,
+            Err(refusal) => Some(Err(refusal)),
         };
+
+        if self.has_renounced_key() {
+            // The request has shown that another node has this node's key.
+            self.refuse_as_stopped(call, out);
+        } else if let Some(response) = response {
+            let response = response.map(|answer| self.envelope(answer));
+            out.push(Output::Answer(call, response));
+        }
+        Ok(())
+    }
+
+    /// Refuses a peer's call because this core has stopped, or is about to.
+    pub(super) fn refuse_as_stopped(&self, call: PeerCall, out: &mut Outbox) {
+        let cluster = self.cluster.clone();
+        out.push(Output::Answer(call, Err(Refusal::Stopped { cluster })));
+    }
+
+    /// Decides whether to serve a request, and returns the id of its sender. A valid request counts
+    /// as a sign of life even if this node is too busy for it.
+    fn admit_request(
+        &mut self,
+        now: Now,
+        request: &Envelope<Request>,
+        out: &mut Outbox,
+    ) -> Result<NodeId, Refusal> {
+        let from = self.check_request(now, request, out)?;
         self.on_heard_from(now, from, request.incarnation, out);
         self.callbacks.on_called(from, now.instant);
-        if let Err(refusal) = self.reserve_capacity(now, from, &request.body) {
-            return Ok(Some(Err(refusal)));
-        }
+        self.reserve_capacity(now, from, &request.body)?;
         self.ask_for_log(now, from, &request.body, out);
-        let answer = match request.body {
+        Ok(from)
+    }
+
+    /// Passes an admitted request to its handler. Returns the response, or `None` if the handler
+    /// sends the response itself.
+    fn serve_request(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        call: PeerCall,
+        request: Request,
+        out: &mut Outbox,
+    ) -> Result<Option<Response>, StoreError> {
+        let answer = match request {
+            Request::Handoff(_) | Request::Garbage(_) if self.leaving => {
+                return Ok(Some(Err(BUSY)));
+            }
+            Request::Pin(_) if self.is_stopping() => return Ok(Some(Err(BUSY))),
+            Request::Freeze(_) if self.membership.owner_of(from) != Some(OwnerId::FOUNDER) => {
+                return Ok(Some(Err(BUSY)));
+            }
             Request::Probe(probe) => match self.on_probe(now, call, probe, out) {
                 Some(alive) => Answer::Probe(Probed { alive }),
                 None => return Ok(None),
@@ -53,84 +100,55 @@ impl<S: Store> Node<S> {
                 Ok(None) => return Ok(None),
                 Err(refusal) => return Ok(Some(Err(refusal))),
             },
-            Request::Log(said) => {
-                self.on_log_call(now, from, call, *said, out)?;
+            Request::Log(request) => {
+                self.on_log_call(now, from, call, *request, out)?;
                 return Ok(None);
             }
             Request::Show(show) => {
                 self.on_show(now, from, call, show, out)?;
                 return Ok(None);
             }
-            Request::Handoff(_) | Request::Garbage(_) if self.leaving => {
-                return Ok(Some(Err(BUSY)));
+            Request::Handoff(request) => {
+                self.with_placement(now, out, |placement, cx| {
+                    placement.on_handoff(cx, from, call, request)
+                })?;
+                return Ok(None);
             }
-            Request::Handoff(asked) => {
-                return self
-                    .with_placement(now, out, |placement, cx| {
-                        placement.on_handoff(cx, from, call, asked)
-                    })
-                    .map(|()| None);
+            Request::Pin(request) => {
+                self.with_writes(now, out, |writes, cx| {
+                    writes.on_pin_request(cx, from, call, request)
+                })?;
+                return Ok(None);
             }
-            Request::Keeps(asked) => Answer::Keeps(Placement::on_keeps(&self.records, asked)?),
+            Request::Garbage(request) => {
+                self.with_writes(now, out, |writes, cx| {
+                    writes.on_garbage(cx, from, call, request)
+                });
+                return Ok(None);
+            }
+            Request::Cells(request) => {
+                let cells = self
+                    .sync
+                    .on_cells(&self.membership, from, &request, now.instant);
+                return Ok(Some(cells.map(Answer::Cells)));
+            }
+            Request::Keeps(request) => Answer::Keeps(Placement::on_keeps(&self.records, request)?),
             Request::Layout(theirs) => {
                 self.with_placement(now, out, |placement, cx| {
                     placement.merge_layout(cx, from, theirs)
                 });
                 Answer::Layout(self.placement.layout().clone())
             }
-            Request::Exchange(digest) => {
-                Answer::Exchange(self.answer_exchange(now, from, digest, out))
-            }
-            Request::Cells(cells) => {
-                match self
-                    .sync
-                    .on_cells(&self.membership, from, &cells, now.instant)
-                {
-                    Ok(cells) => Answer::Cells(cells),
-                    Err(refusal) => return Ok(Some(Err(refusal))),
-                }
-            }
+            Request::Exchange(digest) => Answer::Exchange(self.on_exchange(now, from, digest, out)),
             Request::Partitions(_) => Answer::Partitions(self.partitions()),
-            Request::Pin(asked) => return Ok(self.on_pin(now, from, call, asked, out)?.map(Err)),
-            Request::Submit(submission) => {
-                Answer::Submitted(self.on_submission(now, from, submission, out))
-            }
-            Request::Barrier(asked) => Answer::Barrier(self.on_last_vote(asked)),
-            Request::Garbage(asked) => {
-                self.with_writes(now, out, |writes, cx| {
-                    writes.on_garbage(cx, from, call, asked)
-                });
-                return Ok(None);
-            }
-            Request::Freeze(_) if self.membership.owner_of(from) != Some(OwnerId::FOUNDER) => {
-                return Ok(Some(Err(BUSY)));
-            }
+            Request::Submit(batch) => Answer::Submitted(self.on_submission(now, from, batch, out)),
+            Request::Barrier(request) => Answer::Barrier(self.on_last_vote(request)),
             Request::Freeze(freeze) => Answer::Frozen(Box::new(self.on_freeze(now, freeze, out)?)),
-            Request::Sketches(sketches) => Answer::Sketches(sketches_of(&sketches, &self.records)?),
-            Request::Items(items) => Answer::Items(ItemsAnswer {
-                complete: self.completeness(),
-                ..items_of(&items, &self.records)?
-            }),
-            Request::Records(records) => Answer::Records(self.on_records(now, from, records, out)?),
-            Request::Snapshot(range) => {
-                self.counters.snapshot_pages_served += 1;
-                Answer::Snapshot(SnapshotAnswer {
-                    complete: self.completeness(),
-                    ..page_of(&range, &self.records)?
-                })
-            }
-            Request::Members(MembersRequest { members, full }) => {
-                self.merge_and_spread_claims(now, from, members, out);
-                let members = if full {
-                    self.membership.list()
-                } else {
-                    self.membership.recent_changes(now.instant)
-                };
-                Answer::Members(MemberList {
-                    members,
-                    fingerprint: Some(self.membership.fingerprint()),
-                })
-            }
+            Request::Sketches(request) => Answer::Sketches(sketches_of(&request, &self.records)?),
+            Request::Items(request) => Answer::Items(self.on_items(&request)?),
+            Request::Records(request) => Answer::Records(self.on_records(now, from, request, out)?),
+            Request::Snapshot(range) => Answer::Snapshot(self.on_snapshot(&range)?),
+            Request::Members(request) => Answer::Members(self.on_members(now, from, request, out)),
             Request::Rumors(rumors) => {
                 self.on_rumors(now, from, rumors, out)?;
                 Answer::Taken(Taken {})
@@ -140,13 +158,46 @@ impl<S: Store> Node<S> {
                 Answer::Taken(Taken {})
             }
             Request::Grants(grants) => Answer::Grants(self.on_grants(from, grants, out)),
-            Request::Holds(holds) => Answer::Holds(HoldsAnswer {
-                holds: self.holds(&holds)?,
+            Request::Holds(question) => Answer::Holds(HoldsAnswer {
+                holds: self.holds(&question)?,
             }),
         };
-        Ok(Some(Ok(self.envelope(answer))))
+        Ok(Some(Ok(answer)))
     }
 
+    /// Merges a peer's claims, and answers with this node's.
+    fn on_members(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        request: MembersRequest,
+        out: &mut Outbox,
+    ) -> MemberList {
+        self.merge_and_spread_claims(now, from, request.members, out);
+        MemberList {
+            members: self.claims_to_send(now, request.full),
+            fingerprint: Some(self.membership.fingerprint()),
+        }
+    }
+
+    /// Answers a request for a page of the digests of this node's records.
+    fn on_items(&self, request: &ItemsRequest) -> Result<ItemsAnswer, StoreError> {
+        Ok(ItemsAnswer {
+            complete: self.completeness(),
+            ..items_of(request, &self.records)?
+        })
+    }
+
+    /// Answers a request for a page of a snapshot of this node's records.
+    fn on_snapshot(&mut self, range: &SnapshotRequest) -> Result<SnapshotAnswer, StoreError> {
+        self.counters.snapshot_pages_served += 1;
+        Ok(SnapshotAnswer {
+            complete: self.completeness(),
+            ..page_of(range, &self.records)?
+        })
+    }
+
+    /// Answers a request for the roots of all partitions of this node's records.
     fn partitions(&self) -> PartitionsAnswer {
         PartitionsAnswer {
             roots: self.records.summary().partitions().to_vec(),
@@ -154,41 +205,48 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// If this node belongs to no log and the peer to one, asks it for that. So does a node that
-    /// waits for the log of a recovery.
+    /// Begins an exchange with the sender of `request` if that peer has a log which this node may
+    /// have to join. The exchange brings the head of that log.
     fn ask_for_log(&mut self, now: Now, peer: NodeId, request: &Request, out: &mut Outbox) {
-        let has_one = matches!(
-            request,
-            Request::Log(_) | Request::Exchange(Digest { log: Some(_), .. })
-        );
-        let is_asked = || {
-            self.calls
-                .values()
-                .any(|purpose| matches!(purpose, Purpose::Exchange(asked) if *asked == peer))
+        let may_join = match self.log.founding() {
+            None => matches!(
+                request,
+                Request::Log(_) | Request::Exchange(Digest { log: Some(_), .. })
+            ),
+            // A node that does not vote may be waiting for the new log of a recovery.
+            Some(ours) => {
+                matches!(request, Request::Log(call) if call.log != ours.id) && self.log.abstains()
+            }
         };
-        let is_another = matches!(request, Request::Log(call) if self.log.founding().is_some_and(|ours| ours.id != call.log));
-        if (has_one && self.log.founding().is_none() || is_another && self.log.abstains())
-            && !self.log.is_joining()
-            && !is_asked()
-        {
+        if may_join && !self.log.is_joining() && !self.is_exchanging_with(peer) {
             self.begin_exchange(now, peer, out);
         }
     }
 
-    /// A peer that compares records with this node's, or takes them, needs a place. While this node
-    /// takes a snapshot, it gets all records from it and reconciles with no peer. A guest that has
-    /// cost much gets nothing for a moment.
+    fn is_exchanging_with(&self, peer: NodeId) -> bool {
+        self.calls
+            .values()
+            .any(|purpose| matches!(purpose, Purpose::Exchange(id) if *id == peer))
+    }
+
+    /// Applies the limits on a peer's requests, and refuses the request as busy if it exceeds one.
+    ///
+    /// A guest's request is charged to its allowance. A request that reads many records needs one
+    /// of a limited number of sessions.
     fn reserve_capacity(
         &mut self,
         now: Now,
         peer: NodeId,
         request: &Request,
     ) -> Result<(), Refusal> {
-        if self.debt(now, peer) >= allowance::REFUSAL_THRESHOLD {
+        if self.is_over_allowance(now, peer) {
             return Err(BUSY);
         }
         self.charge(now, peer, allowance::of_request(request));
+
         match request {
+            // While this node takes a snapshot, it gets all records from that and reconciles with
+            // no peer.
             Request::Cells(_) | Request::Sketches(_) | Request::Items(_) | Request::Records(_)
                 if self.sync.is_taking_snapshot() =>
             {
@@ -221,46 +279,50 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Refuses a request that is not for this node, or that breaks a rule, before anything changes.
-    /// Returns its sender.
+    /// Checks a request's version, cluster, size limits and sender, before it can change any state.
+    /// Returns the id of the sender.
     fn check_request(
         &mut self,
         now: Now,
         request: &Envelope<Request>,
         out: &mut Outbox,
     ) -> Result<NodeId, Refusal> {
-        let (kind, refusal) = if let Err(error) = check_version(request.version) {
-            (Misbehaviour::Foreign, Refusal::Incompatible(error))
-        } else if request.cluster != self.cluster {
-            (
-                Misbehaviour::Foreign,
-                Refusal::OtherCluster {
-                    ours: self.cluster.clone(),
-                    theirs: request.cluster.clone(),
-                },
-            )
-        } else if request.sender == self.membership.me().key_id() {
+        let sender = request.sender;
+        if let Err(error) = check_version(request.version) {
+            let refusal = Refusal::Incompatible(error);
+            self.report_misbehaviour(sender, Misbehaviour::Foreign, refusal.to_string(), out);
+            return Err(refusal);
+        }
+        if request.cluster != self.cluster {
+            let refusal = Refusal::OtherCluster {
+                ours: self.cluster.clone(),
+                theirs: request.cluster.clone(),
+            };
+            self.report_misbehaviour(sender, Misbehaviour::Foreign, refusal.to_string(), out);
+            return Err(refusal);
+        }
+        if sender == self.membership.me().key_id() {
             self.on_request_from_self(now, &request.body);
             return Err(Refusal::FromSelf);
-        } else if let Err(error) = request.validate(Horizon::at(now.wall)) {
-            (
-                Misbehaviour::Malformed,
-                Refusal::Malformed(error.to_string()),
-            )
-        } else {
-            // This is no misbehaviour: news of a new member may be on its way.
-            let heard = self.authenticate(now, request);
-            if heard == Err(NotAdmitted::Expelled) {
-                self.notify_expelled(now, request.sender);
-            } else if heard == Err(NotAdmitted::Uninvited) {
-                self.on_uninvited(now, &request.body, out);
-            }
-            return Ok(heard?);
-        };
-        self.report_misbehaviour(request.sender, kind, refusal.to_string(), out);
-        Err(refusal)
+        }
+        if let Err(error) = request.validate(Horizon::at(now.wall)) {
+            let refusal = Refusal::Malformed(error.to_string());
+            self.report_misbehaviour(sender, Misbehaviour::Malformed, refusal.to_string(), out);
+            return Err(refusal);
+        }
+
+        // An unknown sender is no misbehaviour, because news of a new member may be on its way.
+        let result = self.authenticate(now, request);
+        if result == Err(NotAdmitted::Expelled) {
+            self.notify_expelled(now, sender);
+        } else if result == Err(NotAdmitted::Uninvited) {
+            self.on_uninvited(now, &request.body, out);
+        }
+        result.map_err(Refusal::NotAdmitted)
     }
 
+    /// Handles the result of a call that this node has made. A valid answer also tells the failure
+    /// detector that the peer is alive.
     pub(super) fn on_answered(
         &mut self,
         now: Now,
@@ -271,35 +333,33 @@ impl<S: Store> Node<S> {
         let Some(purpose) = self.calls.remove(&call) else {
             return Ok(());
         };
-        match self.check_answer(now, &purpose, result, out) {
-            Ok(envelope) => {
-                self.clear_incidents(envelope.sender);
-                self.membership.on_call_ended(envelope.sender, true);
-                self.readiness.refusers.remove(&envelope.sender);
-                self.on_heard_from(now, envelope.sender, envelope.incarnation, out);
-                // A node that was probed on a peer's behalf is not met yet: it answered at the
-                // address that the peer gave.
-                if let Some(peer) = purpose.peer().filter(|_| {
-                    !matches!(purpose, Purpose::ProbeForPeer(..) | Purpose::Callback(..))
-                }) {
-                    self.mark_as_met(now, peer, out);
-                }
-                if matches!(
-                    purpose,
-                    Purpose::Exchange(_) | Purpose::Admission(_) | Purpose::Probe(_)
-                ) {
-                    self.membership.health.on_success();
-                }
-                self.on_answer(now, purpose, envelope, out)
-            }
+        let envelope = match self.check_answer(now, &purpose, result, out) {
+            Ok(envelope) => envelope,
             Err(error) => {
                 self.on_no_answer(now, purpose, error, out);
-                Ok(())
+                return Ok(());
             }
+        };
+
+        self.clear_incidents(envelope.sender);
+        self.membership.on_call_ended(envelope.sender, true);
+        self.readiness.refusers.remove(&envelope.sender);
+        self.on_heard_from(now, envelope.sender, envelope.incarnation, out);
+
+        // These calls may have gone to an address that a request named, so they do not prove the
+        // address in the member list.
+        let is_on_request = matches!(purpose, Purpose::ProbeForPeer(..) | Purpose::Callback(..));
+        if !is_on_request && let Some(peer) = purpose.peer() {
+            self.mark_as_met(now, peer, out);
         }
+        if purpose.is_direct_probe() {
+            self.membership.health.on_success();
+        }
+        self.on_answer(now, purpose, envelope, out)
     }
 
-    /// Checks an answer like a request, and also that it comes from the node that was called.
+    /// Checks an answer's version, cluster and size limits, and that it comes from the member that
+    /// was called. Reports misbehaviour, and an address that another node has taken over.
     fn check_answer(
         &mut self,
         now: Now,
@@ -307,92 +367,88 @@ impl<S: Store> Node<S> {
         result: Result<Envelope<Answer>, CallError>,
         out: &mut Outbox,
     ) -> Result<Envelope<Answer>, CallError> {
-        let expected = purpose.peer();
-        let envelope = match (result, expected) {
+        let envelope = match (result, purpose.peer()) {
             (Ok(envelope), _) => envelope,
-            (Err(CallError::AnotherNode(found)), Some(peer)) => {
-                return Err(self.on_address_taken(now, purpose, peer, found, out));
+            (Err(CallError::AnotherNode(actual)), Some(expected)) => {
+                self.on_wrong_node(now, purpose, expected, actual, out);
+                return Err(CallError::Unreachable);
             }
-            (Err(error), _) => {
-                if let (CallError::Malformed(what), Some(peer)) = (&error, expected) {
-                    self.report_misbehaviour(peer, Misbehaviour::Malformed, what.clone(), out);
-                }
-                return Err(error);
+            (Err(CallError::Malformed(details)), Some(peer)) => {
+                self.report_misbehaviour(peer, Misbehaviour::Malformed, details.clone(), out);
+                return Err(CallError::Malformed(details));
             }
+            (Err(error), _) => return Err(error),
         };
+
+        let sender = envelope.sender;
         check_version(envelope.version).map_err(CallError::Incompatible)?;
         if envelope.cluster != self.cluster {
-            self.report_misbehaviour(
-                envelope.sender,
-                Misbehaviour::Foreign,
-                "wrong cluster name".into(),
-                out,
-            );
-            return Err(CallError::Refused(format!(
-                "the peer belongs to the cluster {:?}",
-                envelope.cluster
-            )));
+            let details = "wrong cluster name".into();
+            self.report_misbehaviour(sender, Misbehaviour::Foreign, details, out);
+            let reason = format!("the peer belongs to the cluster {:?}", envelope.cluster);
+            return Err(CallError::Refused(reason));
         }
-        if let Some(peer) = expected.filter(|peer| *peer != envelope.sender) {
-            return Err(self.on_address_taken(now, purpose, peer, envelope.sender, out));
+        if let Some(expected) = purpose.peer()
+            && expected != sender
+        {
+            self.on_wrong_node(now, purpose, expected, sender, out);
+            return Err(CallError::Unreachable);
         }
         if let Err(error) = envelope.validate(Horizon::at(now.wall)) {
-            self.report_misbehaviour(
-                envelope.sender,
-                Misbehaviour::Malformed,
-                error.to_string(),
-                out,
-            );
+            self.report_misbehaviour(sender, Misbehaviour::Malformed, error.to_string(), out);
             return Err(CallError::Malformed(error.to_string()));
         }
         if !self.is_from_member(&envelope) {
-            return Err(CallError::Refused(
-                "the peer is not a member of this closed network".into(),
-            ));
+            let reason = "the peer is not a member of this closed network".into();
+            return Err(CallError::Refused(reason));
         }
         Ok(envelope)
     }
 
-    /// The node `found` is where `peer` should be, so `peer` is not reached.
-    fn on_address_taken(
+    /// Handles a call that has reached the node `actual` at the address of the member `expected`.
+    /// Declares that member dead, unless there may be another explanation.
+    fn on_wrong_node(
         &mut self,
         now: Now,
         purpose: &Purpose,
-        peer: NodeId,
-        found: NodeId,
+        expected: NodeId,
+        actual: NodeId,
         out: &mut Outbox,
-    ) -> CallError {
-        // Two homes may use the same private address. If either end is hidden, this only means that
-        // there is no direct route.
-        let has_relays = |id| {
-            self.membership
-                .member(id)
-                .is_some_and(|member| !member.relays().is_empty())
+    ) {
+        // Two networks behind NAT may use the same private address. So if either end needs relays,
+        // a wrong node only shows that there is no direct route.
+        if matches!(purpose, Purpose::Callback(..)) || self.has_relays(expected) {
+            return;
+        }
+
+        // In a closed network, the member may have a new key, which it shows when it is asked for
+        // its members. A node with relays asks too, because no member can call it to tell it so.
+        let may_be_new_key = match self.member_with(actual) {
+            Ok(member) => member == expected,
+            Err(_) => true,
         };
-        if matches!(purpose, Purpose::Callback(..)) || has_relays(peer) {
-            return CallError::Unreachable;
-        }
-        let is_hidden = has_relays(self.id());
-        // In a closed network it may be the same node with a new key, which it shows when it is
-        // asked for its members. A hidden node asks too, because no member can call it to tell it
-        // so.
-        let may_be_it = self
-            .member_with(found)
-            .ok()
-            .is_none_or(|found| found == peer);
-        if let Some(target) = self.membership.target(peer).filter(|_| may_be_it) {
+        if may_be_new_key && let Some(target) = self.membership.target(expected) {
             self.introduce(target.address, None, out);
-            return CallError::Unreachable;
+            return;
         }
-        if is_hidden {
-            return CallError::Unreachable;
+        if self.has_relays(self.id()) {
+            return;
         }
-        let struck = self.membership.on_address_taken(peer, now.instant);
-        self.persist_members(struck.into_iter().collect(), None, out);
-        out.push(Output::Event(Event::AddressTaken(peer, found)));
-        CallError::Unreachable
+
+        if let Some(dead) = self.membership.on_address_taken(expected, now.instant) {
+            self.persist_members(vec![dead], None, out);
+        }
+        out.push(Output::Event(Event::AddressTaken(expected, actual)));
     }
 
+    fn has_relays(&self, id: NodeId) -> bool {
+        self.membership
+            .member(id)
+            .is_some_and(|member| !member.relays().is_empty())
+    }
+
+    /// Passes a valid answer to the part of the node that has made the call. An answer of the wrong
+    /// kind counts as a failed call.
     fn on_answer(
         &mut self,
         now: Now,
@@ -403,9 +459,10 @@ impl<S: Store> Node<S> {
         if let Purpose::CatchUp(_, number) = purpose {
             return self.on_catch_up_answer(now, number, envelope, out);
         }
+        let sender = envelope.sender;
         match (purpose, envelope.body) {
-            (Purpose::Write(peer, asked), answer) => self.with_writes(now, out, |writes, cx| {
-                writes.on_answer(cx, peer, asked, Some(answer))
+            (Purpose::Write(peer, purpose), answer) => self.with_writes(now, out, |writes, cx| {
+                writes.on_answer(cx, peer, purpose, Some(answer))
             }),
             (Purpose::Freeze(peer), Answer::Frozen(frozen)) => self.on_frozen(peer, Some(*frozen)),
             (Purpose::Time(peer), Answer::Barrier(vote)) => self.clocks.on_reading(peer, vote.time),
@@ -415,55 +472,44 @@ impl<S: Store> Node<S> {
             (Purpose::Sync(peer, SyncPurpose::Reconcile(step)), answer) => {
                 self.on_reconciliation_answer(now, peer, &step, answer, out)?
             }
-            (Purpose::Sync(peer, SyncPurpose::Snapshot(asked)), answer) => {
-                self.on_snapshot_answer(now, peer, asked, answer, out)?
+            (Purpose::Sync(peer, SyncPurpose::Snapshot(question)), answer) => {
+                self.on_snapshot_answer(now, peer, question, answer, out)?
             }
-            (Purpose::Probe(_) | Purpose::Ping(_), Answer::Probe(_))
-            | (Purpose::Warning(_), Answer::Taken(_)) => {}
-            (Purpose::IndirectProbe(helper, about), Answer::Probe(probed)) => self.on_probe_result(
-                now,
-                about,
-                Some(probed.alive && self.believes_report(helper, about)),
-                out,
-            ),
-            (
-                Purpose::ProbeForPeer(_, peer_call) | Purpose::Callback(_, peer_call),
-                Answer::Probe(_),
-            ) => self.answer_probe_request(peer_call, true, out),
+            (Purpose::IndirectProbe { helper, member }, Answer::Probe(probed)) => {
+                let is_alive = probed.alive && self.believes_report(helper, member);
+                self.on_probe_result(now, member, Some(is_alive), out);
+            }
+            (Purpose::ProbeForPeer(_, call) | Purpose::Callback(_, call), Answer::Probe(_)) => {
+                self.answer_probe_request(call, Probed { alive: true }, out)
+            }
             (Purpose::CallbackRequest(peer), Answer::Probe(probed)) => {
                 self.on_callback_result(now, peer, Ok(probed.alive), out)
             }
-            (Purpose::Members(_, full), Answer::Members(list)) => {
-                self.merge_and_spread_claims(now, envelope.sender, list.members, out);
-                match list.fingerprint {
-                    _ if full => self.membership.on_complete(),
-                    Some(fingerprint) => self.membership.on_changes_exchanged(fingerprint),
-                    None => {}
-                }
-            }
-            (Purpose::Admission(_), Answer::Members(list)) => {
-                self.merge_and_spread_claims(now, envelope.sender, list.members, out);
+            (
+                Purpose::Members { full: true, .. } | Purpose::Admission(_),
+                Answer::Members(list),
+            ) => {
+                self.merge_and_spread_claims(now, sender, list.members, out);
                 self.membership.on_complete();
             }
-            (Purpose::Farewell, Answer::Members(_)) => {}
-            (Purpose::Introduction(address, call), Answer::Members(list)) => {
-                self.merge_introduced_members(
-                    now,
-                    &address,
-                    call.is_some(),
-                    envelope.sender,
-                    list.members,
-                    out,
-                );
-                self.on_introduction_ended(now, &address, call, Ok(envelope.sender), out);
+            (Purpose::Members { full: false, .. }, Answer::Members(list)) => {
+                self.merge_and_spread_claims(now, sender, list.members, out);
+                if let Some(fingerprint) = list.fingerprint {
+                    self.membership.on_changes_exchanged(fingerprint);
+                }
             }
-            (Purpose::Log(peer, asked), Answer::Log(answer)) => {
-                self.on_log_answer(now, peer, asked, *answer, out)
+            (Purpose::Introduction(address, operator), Answer::Members(list)) => {
+                self.merge_introduced_members(now, &address, operator, sender, list.members, out);
+                self.on_introduction_ended(now, &address, operator, Ok(sender), out);
             }
-            (Purpose::Placement(peer, asked), answer) if asked.expects(&answer) => self
-                .with_placement(now, out, |placement, cx| {
-                    placement.on_answer(cx, peer, asked, Some(answer))
-                }),
+            (Purpose::Log(peer, purpose), Answer::Log(answer)) => {
+                self.on_log_answer(now, peer, purpose, *answer, out)
+            }
+            (Purpose::Placement(peer, purpose), answer) if purpose.expects(&answer) => {
+                self.with_placement(now, out, |placement, cx| {
+                    placement.on_answer(cx, peer, purpose, Some(answer))
+                });
+            }
             (Purpose::Sync(peer, SyncPurpose::Rumors), Answer::Taken(_)) => {
                 self.sync.rumors().on_ended(peer, true)
             }
@@ -473,28 +519,24 @@ impl<S: Store> Node<S> {
             (Purpose::Grants(peer), Answer::Grants(grants)) => {
                 self.merge_ledger(peer, grants.ledger, out)
             }
-            (Purpose::Acks(_), Answer::Taken(_)) => {}
             (Purpose::Holds(peer, call), Answer::Holds(answer)) => {
-                self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out)
+                self.on_search_answer(call, answer.holds.then_some(peer), out)
             }
+            // These answers are only signs of life.
+            (Purpose::Probe(_) | Purpose::Ping(_), Answer::Probe(_))
+            | (Purpose::Warning(_) | Purpose::Acks(_), Answer::Taken(_))
+            | (Purpose::Farewell, Answer::Members(_)) => {}
             (purpose, _) => {
-                self.report_misbehaviour(
-                    envelope.sender,
-                    Misbehaviour::Malformed,
-                    "the response does not match the request".into(),
-                    out,
-                );
-                self.on_no_answer(
-                    now,
-                    purpose,
-                    CallError::Malformed("the response does not match the request".into()),
-                    out,
-                );
+                let details = String::from("the response does not match the request");
+                self.report_misbehaviour(sender, Misbehaviour::Malformed, details.clone(), out);
+                self.on_no_answer(now, purpose, CallError::Malformed(details), out);
             }
         }
         Ok(())
     }
 
+    /// Handles a failed call: informs the failure detector, and then the part of the node that has
+    /// made the call.
     pub(super) fn on_no_answer(
         &mut self,
         now: Now,
@@ -503,79 +545,59 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         self.counters.calls_failed += 1;
-        if let (CallError::Incompatible(error), Some(peer)) = (&error, purpose.peer()) {
-            self.on_incompatible(peer, *error, out);
+        if let Some(peer) = purpose.peer() {
+            self.on_call_to_member_failed(now, peer, &purpose, &error, out);
         }
-        // A refusal and `Busy` are signs of life. An answer that is no message at all may come from
-        // any program at that address.
-        let silent = matches!(error, CallError::Unreachable | CallError::Malformed(_));
-        if let Some(peer) = purpose.peer().filter(|_| {
-            silent && !matches!(purpose, Purpose::CallbackRequest(_) | Purpose::Callback(..))
-        }) {
-            self.membership.on_call_ended(peer, false);
-        }
-        if let Some(peer) = purpose
-            .peer()
-            .filter(|peer| silent && self.detects_failure(&purpose, *peer))
-        {
-            self.on_unreached(now, peer, out);
-        }
-        if let (Some(lan), Some(peer), false) = (&mut self.lan, purpose.peer(), silent) {
-            lan.on_sign_of_life(peer);
-        }
+
         match purpose {
-            Purpose::Sync(peer, asked) => {
-                self.with_sync(now, out, |sync, cx| sync.on_failed(cx, peer, asked, &error))
-            }
-            Purpose::Log(peer, asked) => self.unanswered.push((peer, asked)),
-            Purpose::Write(peer, asked) => self.with_writes(now, out, |writes, cx| {
-                writes.on_answer(cx, peer, asked, None)
+            Purpose::Sync(peer, purpose) => self.with_sync(now, out, |sync, cx| {
+                sync.on_failed(cx, peer, purpose, &error)
+            }),
+            Purpose::Log(peer, purpose) => self.unanswered.push((peer, purpose)),
+            Purpose::Write(peer, purpose) => self.with_writes(now, out, |writes, cx| {
+                writes.on_answer(cx, peer, purpose, None)
             }),
             Purpose::CatchUp(_, number) => self.on_catch_up_failed(now, number, &error),
             Purpose::Freeze(peer) => self.on_frozen(peer, None),
-            Purpose::Placement(peer, asked) => self.with_placement(now, out, |placement, cx| {
-                placement.on_answer(cx, peer, asked, None)
+            Purpose::Placement(peer, purpose) => self.with_placement(now, out, |placement, cx| {
+                placement.on_answer(cx, peer, purpose, None)
             }),
             Purpose::Holds(_, call) => self.on_search_answer(call, None, out),
-            Purpose::Introduction(address, call) => {
-                self.on_introduction_ended(now, &address, call, Err(error), out)
+            Purpose::Introduction(address, operator) => {
+                self.on_introduction_ended(now, &address, operator, Err(error), out)
             }
             Purpose::Join(address) => {
                 self.contacts
                     .on_join_ended(&address, false, now.instant, &mut self.rng)
             }
-            Purpose::IndirectProbe(_, about) | Purpose::Probe(about) => {
-                self.on_probe_result(now, about, None, out)
+            Purpose::IndirectProbe { member, .. } | Purpose::Probe(member) => {
+                self.on_probe_result(now, member, None, out)
             }
-            Purpose::Ping(ping) if silent => self.membership.pings.on_failed(ping, now.instant),
+            Purpose::Ping(ping) if is_silence(&error) => {
+                self.membership.pings.on_failed(ping, now.instant)
+            }
             Purpose::Ping(ping) => self.membership.pings.end(ping.to),
-            Purpose::ProbeForPeer(_, peer_call) => self.answer_probe_request(peer_call, false, out),
-            Purpose::Callback(peer, peer_call) => {
-                self.on_callback_failed(now, peer, peer_call, &error, out)
+            Purpose::ProbeForPeer(_, call) => {
+                self.answer_probe_request(call, Probed { alive: false }, out)
             }
+            Purpose::Callback(peer, call) => self.on_callback_failed(now, peer, call, &error, out),
             Purpose::CallbackRequest(peer) => self.on_callback_result(now, peer, Err(error), out),
-            Purpose::Exchange(peer)
-                if self.is_closed_network() && matches!(error, CallError::Refused(_)) =>
-            {
-                // The member has forgotten this node, for example because its disk was put back.
-                if let Some(target) = self.membership.target(peer) {
+            Purpose::Exchange(peer) => {
+                // A member of a closed network that refuses an exchange has forgotten this node,
+                // for example because its disk was restored.
+                if self.is_closed_network()
+                    && matches!(error, CallError::Refused(_))
+                    && let Some(target) = self.membership.target(peer)
+                {
                     self.send_admission(target, peer, out);
                 }
             }
             Purpose::Admission(peer) => {
-                if let (CallError::Refused(why), Some(target)) =
-                    (error, self.membership.target(peer))
-                {
-                    // A guest must not be able to stop this node's writes.
-                    if self.membership.trusts(peer) {
-                        self.readiness.refusers.insert(peer);
-                        self.refused = Some(why.clone());
-                    }
-                    self.on_refused(now, target.address, why, out);
+                if let CallError::Refused(reason) = error {
+                    self.on_admission_refused(now, peer, reason, out);
                 }
             }
-            Purpose::Exchange(_)
-            | Purpose::Members(..)
+            Purpose::Members { .. }
             | Purpose::Time(_)
             | Purpose::Acks(_)
             | Purpose::Grants(_)
@@ -584,7 +606,50 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Whether a failed call of this kind says something new about `peer`.
+    /// Tells the failure detector what a failed call says about the member that was called.
+    fn on_call_to_member_failed(
+        &mut self,
+        now: Now,
+        peer: NodeId,
+        purpose: &Purpose,
+        error: &CallError,
+        out: &mut Outbox,
+    ) {
+        if let CallError::Incompatible(error) = error {
+            self.on_incompatible(peer, *error, out);
+        }
+        if !is_silence(error) {
+            if let Some(lan) = &mut self.lan {
+                lan.on_sign_of_life(peer);
+            }
+            return;
+        }
+
+        // Callbacks use no relay, so they can fail although the member is reachable.
+        if !matches!(purpose, Purpose::CallbackRequest(_) | Purpose::Callback(..)) {
+            self.membership.on_call_ended(peer, false);
+        }
+        if self.detects_failure(purpose, peer) {
+            self.on_unreached(now, peer, out);
+        }
+    }
+
+    /// Records that a member has refused this node's admission.
+    fn on_admission_refused(&mut self, now: Now, peer: NodeId, reason: String, out: &mut Outbox) {
+        let Some(target) = self.membership.target(peer) else {
+            return;
+        };
+        // Only a trusted member's refusal affects readiness. A guest must not be able to stop this
+        // node's writes.
+        if self.membership.trusts(peer) {
+            self.readiness.refusers.insert(peer);
+            self.refused = Some(reason.clone());
+        }
+        self.on_refused(now, target.address, reason, out);
+    }
+
+    /// Returns whether the silence of `peer` in a call with this purpose should lead to an indirect
+    /// probe.
     fn detects_failure(&self, purpose: &Purpose, peer: NodeId) -> bool {
         match purpose {
             // If the probe is over, it has taken this silence into account already, or another node
@@ -597,17 +662,17 @@ impl<S: Store> Node<S> {
             // helper does not answer, the cause may be the member that it was asked about, or a
             // lossy path: where one call in ten gets no answer, each probe would cause the next
             // one. An exchange finds whether the helper lives, as for every member.
-            Purpose::ProbeForPeer(..) | Purpose::IndirectProbe(..) => false,
+            Purpose::ProbeForPeer(..) | Purpose::IndirectProbe { .. } => false,
             // These calls use no relay.
             Purpose::CallbackRequest(_) | Purpose::Callback(..) => false,
             // These calls spread news about a member. If their failures counted, one suspicion that
             // is told to all would cause the next ones.
-            Purpose::Sync(_, SyncPurpose::Rumors) | Purpose::Members(..) => false,
+            Purpose::Sync(_, SyncPurpose::Rumors) | Purpose::Members { .. } => false,
             // All nodes ask the same few voters.
             Purpose::Time(_) => false,
             // Pings only decide whom this node's clients wait for.
             Purpose::Ping(_) => false,
-            Purpose::Placement(_, asked) => asked.detects_failures(),
+            Purpose::Placement(_, purpose) => purpose.detects_failures(),
             Purpose::Sync(
                 _,
                 SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) | SyncPurpose::Show,
@@ -627,16 +692,30 @@ impl<S: Store> Node<S> {
     }
 }
 
+/// Returns whether an error gives no sign of life of the called member. A refusal and `Busy` are
+/// signs of life, but a malformed answer may come from any program at that address.
+fn is_silence(error: &CallError) -> bool {
+    matches!(error, CallError::Unreachable | CallError::Malformed(_))
+}
+
 impl Purpose {
-    /// The member called.
+    /// Returns whether the call is one of SWIM's direct probes.
+    fn is_direct_probe(&self) -> bool {
+        matches!(
+            self,
+            Self::Exchange(_) | Self::Admission(_) | Self::Probe(_)
+        )
+    }
+
+    /// Returns the member that was called, or `None` if the purpose names no member.
     fn peer(&self) -> Option<NodeId> {
         match self {
             Self::Exchange(peer)
             | Self::Sync(peer, _)
             | Self::Admission(peer)
-            | Self::Members(peer, _)
+            | Self::Members { peer, .. }
             | Self::Probe(peer)
-            | Self::IndirectProbe(peer, _)
+            | Self::IndirectProbe { helper: peer, .. }
             | Self::Log(peer, _)
             | Self::Write(peer, _)
             | Self::CatchUp(peer, _)

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::calls::{ClientCall, TransferId};
 use crate::io::{Event, FetchError, Holders, Misbehaviour, NoHolder, Outbox, Output, Reply};
+use crate::model::blocks::Block;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::RecordKey;
@@ -16,9 +17,8 @@ use crate::model::layout::{Contribution, NetworkSettings, NoPlace, PlacementStat
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::time::Now;
-use crate::model::version::Payload;
 use crate::node::sync::Via;
-use crate::node::{AfterPersist, HolderSearch, Node, Purpose, reply_no_holder};
+use crate::node::{AfterPersist, Node, Purpose, RecordUpdate, reply_no_holder};
 use crate::placement::transfer::{Choice, MAX_WANTS};
 use crate::placement::{Context, Effect, Placement};
 use crate::planted::{Bug, is_planted};
@@ -32,6 +32,15 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many missing blocks are taken from the store at a time.
 const REFILL_PAGE: usize = 512;
 
+/// A client's search for the holders of a blob.
+#[derive(Debug)]
+pub(super) struct HolderSearch {
+    /// The holders that have been found so far.
+    pub(super) result: Holders,
+    /// How many of the calls to other members have not ended yet.
+    open_calls: usize,
+}
+
 impl<S: Store> Node<S> {
     /// The settings of the network, as far as this node knows.
     pub fn settings(&self) -> NetworkSettings {
@@ -43,8 +52,8 @@ impl<S: Store> Node<S> {
         self.placement.status()
     }
 
-    /// The other live nodes that probably keep a block, the likeliest first; `None` if every node
-    /// keeps everything.
+    /// Returns the other live nodes that probably keep a block, the likeliest first. Returns `None`
+    /// if every node keeps everything.
     pub fn likely_holders(&self, hash: ContentHash, size: u64) -> Option<Vec<NodeId>> {
         self.placement.likely_holders(&self.membership, hash, size)
     }
@@ -54,7 +63,7 @@ impl<S: Store> Node<S> {
         self.placement.copies().is_none()
     }
 
-    /// Whether this node gives no space, because it is being drained.
+    /// Returns whether this node is being drained, which means that it offers no space for blocks.
     pub fn is_draining(&self) -> bool {
         self.placement
             .status()
@@ -69,8 +78,8 @@ impl<S: Store> Node<S> {
             .lack_of_place(&self.membership, self.records.store(), size)
     }
 
-    /// A guest's quota, and its usage after `more` bytes. `None` for the founder, and if every node
-    /// keeps everything.
+    /// Returns a guest's quota, and its usage after `more` bytes. Returns `None` for the founder,
+    /// and if every node keeps everything.
     pub fn contribution(&self, guest: OwnerId, more: u64) -> Option<Contribution> {
         self.placement
             .contribution(self.records.store(), guest, more)
@@ -104,22 +113,18 @@ impl<S: Store> Node<S> {
         let result = step(placement, &mut cx);
         for effect in cx.effects {
             match effect {
-                Effect::Call(target, request, peer, asked) => {
-                    self.call(target, request, Purpose::Placement(peer, asked), out)
+                Effect::Call(target, request, peer, purpose) => {
+                    self.call(target, request, Purpose::Placement(peer, purpose), out)
                 }
                 Effect::Persist(persist, key) => {
-                    self.pending_persists.insert(
-                        persist.id,
-                        AfterPersist {
-                            keys: Vec::from_iter(key),
-                            ..AfterPersist::default()
-                        },
-                    );
+                    let after = AfterPersist {
+                        keys: Vec::from_iter(key),
+                        ..AfterPersist::default()
+                    };
+                    self.pending_persists.insert(persist.id, after);
                     out.push(Output::Persist(persist));
                 }
-                Effect::Answer(call, answer) => {
-                    out.push(Output::Answer(call, Ok(self.envelope(answer))))
-                }
+                Effect::Answer(call, answer) => self.send_answer(call, answer, out),
                 Effect::Push(peer, key, ack) => self.sync.rumors().push(peer, key, Some(ack)),
                 Effect::Watch(peer) => self.membership.watch(peer, now.instant),
                 Effect::Charge(peer, price) => self.charge(now, peer, price),
@@ -129,71 +134,88 @@ impl<S: Store> Node<S> {
         result
     }
 
-    /// Does what has become due for placement.
+    /// Brings the layout and the members' zones up to date, and does the repair work that is due.
     pub(super) fn place_blocks(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         if self.zoned_layout != self.placement.fingerprint() {
             self.zoned_layout = self.placement.fingerprint();
-            let offers = self.placement.layout().offers.iter();
-            self.membership.zones = offers
-                .filter_map(|(id, offer)| Some((*id, offer.zone.clone()?)))
-                .collect();
+            self.membership.zones.clear();
+            for (id, offer) in &self.placement.layout().offers {
+                if let Some(zone) = &offer.zone {
+                    self.membership.zones.insert(*id, zone.clone());
+                }
+            }
         }
+
+        let has_founded_log = self.has_founded_log();
+        self.with_placement(now, out, |placement, cx| {
+            placement.check_capacity(cx, has_founded_log)?;
+            placement.repair(cx)
+        })
+    }
+
+    /// Returns whether this node belongs to a log, and has founded it or is one of the network's
+    /// first voters.
+    fn has_founded_log(&self) -> bool {
+        let Some(founding) = self.log.founding() else {
+            return false;
+        };
         let is_first_voter = self
             .credentials
             .as_ref()
             .is_some_and(|credentials| credentials.node.first_voters.contains(&self.id()));
-        let founded_log = self
-            .log
-            .founding()
-            .is_some_and(|founding| founding.founder == self.id() || is_first_voter);
-        self.with_placement(now, out, |placement, cx| {
-            placement
-                .check_capacity(cx, founded_log)
-                .and_then(|()| placement.repair(cx))
-        })
+        founding.founder == self.id() || is_first_voter
     }
 
+    /// Counts a peer's acks, and replies to the writes that now have enough copies.
     pub(super) fn on_acks(&mut self, from: NodeId, acks: Acks, out: &mut Outbox) {
         if self.membership.trusts(from) {
-            acks.acks
-                .iter()
-                .for_each(|ack| self.placement.on_ack(*ack, out));
+            for ack in &acks.acks {
+                self.placement.on_ack(*ack, out);
+            }
         }
-        let from = if is_planted(Bug::GuestCountedTwice) {
+
+        // All nodes of a guest share one account, so together they count as one copy.
+        let account = if is_planted(Bug::GuestCountedTwice) {
             from
         } else {
             self.membership.account(from)
         };
         for ack in acks.acks {
-            for (call, written) in self.copies.on_ack(from, ack) {
+            for (call, written) in self.copies.on_ack(account, ack) {
                 out.push(Output::Reply(call, Reply::Write(Ok(written))));
             }
         }
     }
 
+    /// Handles the end of one call in a client's search for holders, and replies after the last
+    /// call. `holder` is the member that was asked, if it has said yes.
     pub(super) fn on_search_answer(
         &mut self,
         call: ClientCall,
         holder: Option<NodeId>,
         out: &mut Outbox,
     ) {
-        let holder = holder.and_then(|id| self.membership.member(id));
-        let Some(search) = self.searches.get_mut(&call) else {
+        let Some(mut search) = self.searches.remove(&call) else {
             return;
         };
-        search.found.holders.extend(holder.cloned());
-        search.open -= 1;
-        if search.open == 0
-            && let Some(mut search) = self.searches.remove(&call)
-        {
+        if let Some(member) = holder.and_then(|id| self.membership.member(id)) {
+            search.result.holders.push(member.clone());
+        }
+        search.open_calls -= 1;
+
+        if search.open_calls > 0 {
+            self.searches.insert(call, search);
+        } else {
             search
-                .found
+                .result
                 .holders
                 .sort_unstable_by_key(|holder| holder.id);
-            out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
+            out.push(Output::Reply(call, Reply::Holders(Some(search.result))));
         }
     }
 
+    /// Passes the results of a transfer to the part that has started it: the pins of ordered
+    /// writes, the queue of shards, or the queue of wanted blocks.
     pub(super) fn on_fetched(
         &mut self,
         now: Now,
@@ -201,9 +223,12 @@ impl<S: Store> Node<S> {
         results: Vec<(ContentHash, Result<(), FetchError>)>,
         out: &mut Outbox,
     ) {
-        if self.writes.on_fetched(transfer, &results) {
-            self.counters.blocks_fetched +=
-                results.iter().filter(|(_, result)| result.is_ok()).count() as u64;
+        let fetched_count = results.iter().filter(|(_, result)| result.is_ok()).count();
+        let has_fetched_any = fetched_count > 0;
+
+        let was_for_pins = self.writes.on_fetched(transfer, &results);
+        if was_for_pins {
+            self.counters.blocks_fetched += fetched_count as u64;
             // The write may have been decided meanwhile, and its repair round has then not seen
             // this copy.
             for (hash, _) in results {
@@ -211,64 +236,74 @@ impl<S: Store> Node<S> {
             }
             return;
         }
-        if self.placement.on_shard_fetched(
-            transfer,
-            results.iter().any(|(_, result)| result.is_ok()),
-            now.instant,
-        ) {
+        let was_for_shard = self
+            .placement
+            .on_shard_fetched(transfer, has_fetched_any, now.instant);
+        if was_for_shard {
             return;
         }
+
         let Some(holder) = self.transfers.holder(transfer) else {
             return;
         };
-        let mut silent = false;
-        let mut brought = false;
+        let is_holder_silent = results
+            .iter()
+            .any(|(_, result)| *result == Err(FetchError::Unreachable));
         for (hash, result) in results {
             match result {
-                Ok(()) => {
-                    brought = true;
-                    // Several transfers may fetch one block. Only the first that reports it
-                    // counts; the others end with it.
-                    self.counters.blocks_fetched += u64::from(self.transfers.wants(hash));
-                    self.on_block_stored(hash, out);
-                    self.placement.on_fetched(now.instant, &self.records, hash);
-                }
+                Ok(()) => self.on_block_fetched(now, hash, out),
                 Err(error) => {
-                    self.counters.fetches_failed += 1;
-                    match error {
-                        FetchError::WrongBytes => self.report_misbehaviour(
-                            holder,
-                            Misbehaviour::WrongBytes,
-                            format!("the download of {hash} is corrupt"),
-                            out,
-                        ),
-                        FetchError::ShortBody => self.report_misbehaviour(
-                            holder,
-                            Misbehaviour::ShortBody,
-                            format!("the download of {hash} is truncated"),
-                            out,
-                        ),
-                        FetchError::Absent
-                        | FetchError::Unreachable
-                        | FetchError::Busy
-                        | FetchError::Local => {}
-                    }
-                    silent |= error == FetchError::Unreachable;
+                    self.report_failed_fetch(holder, hash, error, out);
                     self.transfers.on_failed(transfer, hash, now.instant);
                 }
             }
         }
         self.transfers.on_ended(transfer, now.instant);
-        // The store knows of more missing blocks than the last page held, so the next page is
-        // read at once. If this transfer brought nothing, it can wait.
-        if brought && self.refill_after.is_some() {
+
+        // If transfers make progress and the store lists more missing blocks, the next page of that
+        // list is read at once.
+        if has_fetched_any && self.refill_after.is_some() {
             self.next_refill = now.instant;
         }
-        if silent {
+        if is_holder_silent {
             self.on_unreached(now, holder, out);
         }
     }
 
+    /// Handles a wanted block that a transfer has stored.
+    fn on_block_fetched(&mut self, now: Now, hash: ContentHash, out: &mut Outbox) {
+        // Several transfers may fetch one block. Only the first that reports it is counted.
+        if self.transfers.wants(hash) {
+            self.counters.blocks_fetched += 1;
+        }
+        self.on_block_stored(hash, out);
+        self.placement.on_fetched(now.instant, &self.records, hash);
+    }
+
+    /// Counts a failed fetch, and reports the holder if it has sent wrong or truncated bytes.
+    fn report_failed_fetch(
+        &mut self,
+        holder: NodeId,
+        hash: ContentHash,
+        error: FetchError,
+        out: &mut Outbox,
+    ) {
+        self.counters.fetches_failed += 1;
+        match error {
+            FetchError::WrongBytes => {
+                let details = format!("the download of {hash} is corrupt");
+                self.report_misbehaviour(holder, Misbehaviour::WrongBytes, details, out);
+            }
+            FetchError::ShortBody => {
+                let details = format!("the download of {hash} is truncated");
+                self.report_misbehaviour(holder, Misbehaviour::ShortBody, details, out);
+            }
+            FetchError::Absent | FetchError::Unreachable | FetchError::Busy | FetchError::Local => {
+            }
+        }
+    }
+
+    /// Wakes the acks and the readers that wait for a block which is now stored here.
     fn on_block_stored(&mut self, hash: ContentHash, out: &mut Outbox) {
         self.owed.on_block(hash);
         for call in self.transfers.drop_want(hash) {
@@ -276,6 +311,8 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Fetches a block for which a reader waits. The reply comes at once if the block is already
+    /// here, or cannot be fetched.
     pub(super) fn on_want(
         &mut self,
         now: Now,
@@ -283,22 +320,23 @@ impl<S: Store> Node<S> {
         missing: Missing,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let here = self.records.holds(missing.hash)?;
-        let may_ask = !here && !self.leaving && self.membership.live_count() > 0;
-        if may_ask
-            && let Some(writer) = self.records.writer_of(&missing)?
-            && self.want_for_reader(now, call, missing, writer)
-        {
+        if self.records.holds(missing.hash)? {
+            out.push(Output::Reply(call, Reply::Want(Ok(()))));
             return Ok(());
         }
-        out.push(Output::Reply(
-            call,
-            Reply::Want(if here { Ok(()) } else { Err(NoHolder) }),
-        ));
+
+        let can_fetch = !self.leaving && self.membership.live_count() > 0;
+        if can_fetch && let Some(writer) = self.records.writer_of(&missing)? {
+            let is_queued = self.want_for_reader(now, call, missing, writer);
+            if is_queued {
+                return Ok(());
+            }
+        }
+        out.push(Output::Reply(call, Reply::Want(Err(NoHolder))));
         Ok(())
     }
 
-    /// Returns false if too many readers wait.
+    /// Queues the fetch of a block for a reader. Returns false if too many readers wait.
     fn want_for_reader(
         &mut self,
         now: Now,
@@ -306,37 +344,38 @@ impl<S: Store> Node<S> {
         missing: Missing,
         writer: NodeId,
     ) -> bool {
-        let Some(holders) = self.likely_holders(missing.hash, missing.size) else {
+        let Some(mut candidates) = self.likely_holders(missing.hash, missing.size) else {
+            // Every node keeps every block, so the copy does not become cache.
             return self
                 .transfers
                 .want(missing, &[writer], Some(call), now.instant);
         };
-        let candidates: Vec<NodeId> = holders.into_iter().chain([writer]).rev().collect();
+        candidates.push(writer);
+        // The queue expects the likeliest holder last.
+        candidates.reverse();
         self.transfers
             .want_as_cache(missing, &candidates, call, now.instant)
     }
 
+    /// Begins a search for the nodes that hold the content of a blob, by asking up to [`MAX_ASKED`]
+    /// random members.
     pub(super) fn on_holders(
         &mut self,
         call: ClientCall,
         blob: BlobId,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        // Reads the record on disk, because this node does not reveal its own writes before they
-        // are durable.
-        let record = self
-            .records
-            .store()
-            .record(self.records.key(blob))?
-            .unwrap_or_default();
-        let winner = record
-            .winner()
-            .and_then(|winner| Some((winner.id(), winner.content.payload()?)));
-        let Some((version, payload)) = winner else {
+        // The record is read from the disk, because this node does not reveal its own writes before
+        // they are durable.
+        let key = self.records.key(blob);
+        let record = self.records.store().record(key)?.unwrap_or_default();
+        let winner = record.winner();
+        let payload = winner.and_then(|winner| winner.content.payload());
+        let (Some(winner), Some(payload)) = (winner, payload) else {
             out.push(Output::Reply(call, Reply::Holders(None)));
             return Ok(());
         };
-        let me = self.membership.me();
+
         let question = match payload.only_block() {
             Some(block) => Holds {
                 hash: block.hash,
@@ -347,59 +386,53 @@ impl<S: Store> Node<S> {
                 list: Some(blob),
             },
         };
-        let holders = if self.holds(&question)? {
-            vec![me.clone()]
-        } else {
-            vec![]
-        };
-        let asked = self.membership.pick_some(MAX_ASKED, &[], &mut self.rng);
-        let found = Holders {
-            version,
+        let mut holders = Vec::new();
+        if self.holds(&question)? {
+            holders.push(self.membership.me().clone());
+        }
+        let peers = self.membership.pick_some(MAX_ASKED, &[], &mut self.rng);
+        let result = Holders {
+            version: winner.id(),
             holders,
-            asked: asked.len(),
+            asked: peers.len(),
             members: self.membership.met_count() + 1,
         };
-        if asked.is_empty() {
-            out.push(Output::Reply(call, Reply::Holders(Some(found))));
+        if peers.is_empty() {
+            out.push(Output::Reply(call, Reply::Holders(Some(result))));
             return Ok(());
         }
-        self.searches.insert(
-            call,
-            HolderSearch {
-                found,
-                open: asked.len(),
-            },
-        );
-        for id in asked {
-            if let Some(target) = self.membership.target(id) {
-                self.call(
-                    target,
-                    Request::Holds(question.clone()),
-                    Purpose::Holds(id, call),
-                    out,
-                );
+
+        let open_calls = peers.len();
+        self.searches
+            .insert(call, HolderSearch { result, open_calls });
+        for peer in peers {
+            if let Some(target) = self.membership.target(peer) {
+                let request = Request::Holds(question.clone());
+                self.call(target, request, Purpose::Holds(peer, call), out);
             }
         }
         Ok(())
     }
 
-    /// Whether this node has a piece of a block. Of several blocks it must have some, and all
-    /// that it has to keep.
-    pub(super) fn holds(&self, &Holds { hash, list }: &Holds) -> Result<bool, StoreError> {
-        let has_piece =
-            |hash| Ok(self.records.holds(hash)? || !self.records.store().shards(hash)?.is_empty());
-        let Some(blob) = list else {
-            return has_piece(hash);
+    /// Returns whether this node counts as a holder of some content.
+    ///
+    /// For a single block, the node must have a piece of it. For content of several blocks, it must
+    /// have a piece of at least one block, and of every block for which it is a replica.
+    pub(super) fn holds(&self, question: &Holds) -> Result<bool, StoreError> {
+        let Some(blob) = question.list else {
+            return self.has_piece_of(question.hash);
         };
         let record = self.records.record(self.records.key(blob))?;
-        let mut has_any = false;
-        for block in record
+        let Some(payload) = record
             .payloads()
-            .filter(|payload| payload.hash == hash)
-            .take(1)
-            .flat_map(Payload::blocks)
-        {
-            if has_piece(block.hash)? {
+            .find(|payload| payload.hash == question.hash)
+        else {
+            return Ok(false);
+        };
+
+        let mut has_any = false;
+        for block in payload.blocks() {
+            if self.has_piece_of(block.hash)? {
                 has_any = true;
             } else if self.placement.is_replica(self.id(), block.hash, block.size) {
                 return Ok(false);
@@ -408,215 +441,280 @@ impl<S: Store> Node<S> {
         Ok(has_any)
     }
 
-    /// Takes blocks that are still missing from the store, from where the last page ended. This
-    /// happens every second, and also when a transfer has brought something while the store may
-    /// name more.
+    /// Returns whether this node has a whole copy or a shard of a block.
+    fn has_piece_of(&self, hash: ContentHash) -> Result<bool, StoreError> {
+        Ok(self.records.holds(hash)? || !self.records.store().shards(hash)?.is_empty())
+    }
+
+    /// Queues the next page of the store's missing blocks for fetching, if that is due and the
+    /// queue runs low.
     pub(super) fn refill_wants(&mut self, now: Now) -> Result<(), StoreError> {
         if now.instant < self.next_refill {
             return Ok(());
         }
         self.next_refill = now.instant + REFILL_INTERVAL;
         // If the node does not keep everything, repair rounds find what it lacks.
-        if self.placement.copies().is_some() || !self.transfers.is_short(now.instant) {
+        if !self.keeps_everything() || !self.transfers.is_short(now.instant) {
             return Ok(());
         }
+
         let page = self
             .records
             .store()
             .missing(self.refill_after, REFILL_PAGE)?;
-        self.refill_after = if page.len() < REFILL_PAGE {
+        let is_last_page = page.len() < REFILL_PAGE;
+        self.refill_after = if is_last_page {
             None
         } else {
             page.last().map(|missing| missing.hash)
         };
+
         for missing in page {
-            // Blocks that are wanted already are skipped: a new candidate would end the pause of
-            // a want whose holders are all away.
-            if !self.transfers.wants(missing.hash)
-                && !self.placement.is_beyond_share(
-                    &self.membership,
-                    self.records.store(),
-                    missing.key,
-                    0,
-                )
-            {
-                let writer = self.records.writer_of(&missing)?;
-                self.transfers
-                    .want(missing, writer.as_slice(), None, now.instant);
+            // Wanting a block again would end the pause of a want whose holders are all away.
+            if self.transfers.wants(missing.hash) || self.exceeds_quota(missing.key, 0) {
+                continue;
             }
+            let writer = self.records.writer_of(&missing)?;
+            self.transfers
+                .want(missing, writer.as_slice(), None, now.instant);
         }
         Ok(())
     }
 
+    /// Returns whether a record belongs to a guest that is over its quota, counting `extra_bytes`
+    /// that are not on the disk yet.
+    fn exceeds_quota(&self, key: RecordKey, extra_bytes: u64) -> bool {
+        self.placement
+            .is_beyond_share(&self.membership, self.records.store(), key, extra_bytes)
+    }
+
+    /// Chooses a holder for each wanted block that is due, and starts its transfer.
     pub(super) fn start_transfers(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        out.extend(self.transfers.take_hurried().into_iter().map(Output::Hurry));
+        for transfer in self.transfers.take_hurried() {
+            out.push(Output::Hurry(transfer));
+        }
         while let Some(missing) = self.transfers.due(now.instant) {
             let hash = missing.hash;
             match self.transfers.choose(hash, &self.membership, &mut self.rng) {
                 Choice::AllBusy => self.transfers.block(hash),
-                // A repair round wants the block again if this node still has to keep it.
-                Choice::Nobody if self.placement.copies().is_some() => {
-                    self.placement.on_no_holder(now.instant, hash);
-                    reply_no_holder(self.transfers.drop_want(hash), out);
-                }
-                // The bytes have come without a transfer: a suspect has passed its check, or a
-                // client has sent them again.
-                Choice::Nobody if self.records.holds(hash)? => self.on_block_stored(hash, out),
-                Choice::Nobody => {
-                    out.push(Output::Event(Event::NoHolder(hash)));
-                    reply_no_holder(self.transfers.pause(hash, now.instant), out);
-                    if self.is_closed_network()
-                        && !is_planted(Bug::FirstSizeKept)
-                        && let Some(named) = self.with_placement(now, out, |placement, cx| {
-                            placement.as_any_owner_names(cx, hash)
-                        })?
-                    {
-                        self.transfers.try_next(named);
-                    }
-                }
-                // The version was covered meanwhile, so this node does not need these bytes.
-                Choice::Holder(_) if self.records.writer_of(&missing)?.is_none() => {
-                    reply_no_holder(self.transfers.drop_want(hash), out)
-                }
-                Choice::Holder(from) => {
-                    match self
-                        .transfers
-                        .start(hash, from, &self.membership, now.instant)
-                    {
-                        Some(mut fetch) => {
-                            fetch.shard_holders = self
-                                .placement
-                                .shard_holders(&self.membership, missing.block());
-                            self.counters.fetches += 1;
-                            out.push(Output::Fetch(fetch));
-                        }
-                        None => self.transfers.block(hash),
-                    }
-                }
+                Choice::Nobody => self.on_no_holder(now, hash, out)?,
+                Choice::Holder(holder) => self.start_transfer(now, &missing, holder, out)?,
             }
         }
         Ok(())
     }
 
+    /// Starts to fetch a block from `holder`, unless the block is no longer needed.
+    fn start_transfer(
+        &mut self,
+        now: Now,
+        missing: &Missing,
+        holder: NodeId,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let hash = missing.hash;
+        if self.records.writer_of(missing)?.is_none() {
+            // The version that named the block has been replaced meanwhile.
+            reply_no_holder(self.transfers.drop_want(hash), out);
+            return Ok(());
+        }
+
+        match self
+            .transfers
+            .start(hash, holder, &self.membership, now.instant)
+        {
+            Some(mut fetch) => {
+                fetch.shard_holders = self
+                    .placement
+                    .shard_holders(&self.membership, missing.block());
+                self.counters.fetches += 1;
+                out.push(Output::Fetch(fetch));
+            }
+            None => self.transfers.block(hash),
+        }
+        Ok(())
+    }
+
+    /// Handles a wanted block for which no node is left to ask. The readers that wait for it get
+    /// their replies.
+    fn on_no_holder(
+        &mut self,
+        now: Now,
+        hash: ContentHash,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        if !self.keeps_everything() {
+            // A repair round wants the block again if this node still has to keep it.
+            self.placement.on_no_holder(now.instant, hash);
+            reply_no_holder(self.transfers.drop_want(hash), out);
+            return Ok(());
+        }
+        if self.records.holds(hash)? {
+            // The bytes have come without a transfer: a suspect copy has passed its check, or a
+            // client has sent them again.
+            self.on_block_stored(hash, out);
+            return Ok(());
+        }
+
+        out.push(Output::Event(Event::NoHolder(hash)));
+        reply_no_holder(self.transfers.pause(hash, now.instant), out);
+
+        // A guest can name another owner's block with a false size, under which no node has it. So
+        // the next attempt may use the size from another record.
+        if self.is_closed_network() && !is_planted(Bug::FirstSizeKept) {
+            let alternative = self.with_placement(now, out, |placement, cx| {
+                placement.as_any_owner_names(cx, hash)
+            })?;
+            if let Some(missing) = alternative {
+                self.transfers.try_next(missing);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the acks that peers have asked for, and whose records and blocks are now durable here.
     pub(super) fn send_acks(&mut self, out: &mut Outbox) -> Result<(), StoreError> {
-        let mut due: BTreeMap<NodeId, Vec<Ack>> = BTreeMap::new();
+        for (peer, acks) in self.take_ready_acks()? {
+            let Some(target) = self.membership.target(peer) else {
+                continue;
+            };
+            for page in acks.chunks(MAX_ACKS) {
+                let request = Request::Acks(Acks {
+                    acks: page.to_vec(),
+                });
+                self.call(target.clone(), request, Purpose::Acks(peer), out);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the owed acks whose records and blocks are durable, and returns them by recipient.
+    /// An ack for a version that this node does not have is dropped.
+    fn take_ready_acks(&mut self) -> Result<BTreeMap<NodeId, Vec<Ack>>, StoreError> {
+        let mut ready: BTreeMap<NodeId, Vec<Ack>> = BTreeMap::new();
         for key in self.owed.take_due() {
             let owed = self.owed.take(key);
             if owed.is_empty() {
                 continue;
             }
             let record = self.records.record(key)?;
-            for (ack, to) in owed {
+            for (ack, peer) in owed {
                 let Some(version) = record.version_or_successor(ack.version) else {
                     continue;
                 };
-                let hash = ack.block_of(version).map(|block| block.hash);
-                let here = hash.map_or(Ok(true), |hash| self.records.keeps(hash))?;
-                let here = here || is_planted(Bug::AckWithoutBlock);
-                if here && !self.records.is_pending(key) {
-                    due.entry(to).or_default().push(ack);
+                let block = ack.block_of(version);
+                let has_block = match block {
+                    Some(block) => {
+                        self.records.keeps(block.hash)? || is_planted(Bug::AckWithoutBlock)
+                    }
+                    None => true,
+                };
+
+                if has_block && !self.records.is_pending(key) {
+                    ready.entry(peer).or_default().push(ack);
                 } else {
-                    self.owed.owe(key, ack, to);
-                    hash.into_iter()
-                        .for_each(|hash| self.owed.await_block(key, hash));
+                    self.owed.owe(key, ack, peer);
+                    if let Some(block) = block {
+                        self.owed.await_block(key, block.hash);
+                    }
                 }
             }
         }
-        for (to, acks) in due {
-            let Some(target) = self.membership.target(to) else {
-                continue;
-            };
-            for page in acks.chunks(MAX_ACKS) {
-                self.call(
-                    target.clone(),
-                    Request::Acks(Acks {
-                        acks: page.to_vec(),
-                    }),
-                    Purpose::Acks(to),
-                    out,
-                );
-            }
-        }
-        Ok(())
+        Ok(ready)
     }
 
+    /// Asks further peers to store and acknowledge the writes whose clients still wait for copies.
+    /// Clients whose timeouts have passed get their replies.
     pub(super) fn request_more_copies(
         &mut self,
         now: Now,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         self.end_copy_waits(now.instant, out);
-        for ask in self.copies.due(now.instant) {
-            let peers = match self
+        for write in self.copies.due(now.instant) {
+            let replicas = self
                 .placement
-                .receivers(&self.membership, &self.records, ask.ack)?
-            {
-                Some(replicas) => replicas
-                    .into_iter()
-                    .filter(|replica| !ask.asked.contains(replica))
-                    .collect(),
+                .receivers(&self.membership, &self.records, write.ack)?;
+            let peers = match replicas {
+                Some(mut replicas) => {
+                    replicas.retain(|replica| !write.asked.contains(replica));
+                    replicas
+                }
+                // Any peer will do.
                 None => self
                     .membership
-                    .pick_some(ask.count, &ask.asked, &mut self.rng),
+                    .pick_some(write.count, &write.asked, &mut self.rng),
             };
             for peer in &peers {
-                self.sync.rumors().push(*peer, ask.key, Some(ask.ack));
+                self.sync.rumors().push(*peer, write.key, Some(write.ack));
             }
-            self.copies.on_asked(ask.call, &peers);
+            self.copies.on_asked(write.call, &peers);
         }
         Ok(())
     }
 
+    /// Queues the fetches of those blocks in the updated records that this node has to keep. `from`
+    /// is the peer that has sent the records.
     pub(super) fn want_blocks(
         &mut self,
         now: Now,
         from: NodeId,
-        changes: &[(RecordKey, Record, Record)],
+        updates: &[RecordUpdate],
         via: Via,
     ) -> Result<(), StoreError> {
+        // The bytes of each owner that the disk has not counted yet. The sums may be too large, so
+        // the node looks again when the disk has these records.
         let mut uncounted = BTreeMap::<_, u64>::new();
-        for (key, _, record) in changes {
-            for (version, block) in record
-                .versions()
-                .iter()
-                .flat_map(|version| version.content.blocks().map(move |block| (version, block)))
-            {
-                // This sum may be too large. The node looks again when the disk has counted these
-                // records.
-                let more = uncounted.entry(key.blob.owner()).or_default();
-                *more = more.saturating_add(block.size);
-                if self.placement.is_beyond_share(
-                    &self.membership,
-                    self.records.store(),
-                    *key,
-                    *more,
-                ) {
-                    continue;
+        for update in updates {
+            let key = update.key;
+            for version in update.new.versions() {
+                for block in version.content.blocks() {
+                    let bytes = uncounted.entry(key.blob.owner()).or_default();
+                    *bytes = bytes.saturating_add(block.size);
+                    if !self.exceeds_quota(key, *bytes)
+                        && self.should_fetch_now(key, &update.new, block, via)?
+                    {
+                        // The peer is asked first. If it does not have the bytes yet, the writer is
+                        // asked next.
+                        let candidates = [version.writer, from];
+                        self.transfers.want(
+                            Missing::new(block, key),
+                            &candidates,
+                            None,
+                            now.instant,
+                        );
+                    }
                 }
-                // A newcomer takes its share by repair rounds, which know the holders and keep the
-                // repair rate.
-                if via == Via::Snapshot && self.placement.copies().is_some()
-                    || !self.placement.is_replica(self.id(), block.hash, block.size)
-                {
-                    continue;
-                }
-                if self.placement.will_code(*key, record, block.size) {
-                    continue;
-                }
-                // A snapshot names more blocks than can be wanted at a time; the refill takes the
-                // others from the disk.
-                if via == Via::Snapshot && self.transfers.count() >= MAX_WANTS
-                    || self.records.holds(block.hash)?
-                {
-                    continue;
-                }
-                let missing = Missing::new(block, *key);
-                // The peer is asked first. If it does not have the bytes yet, the writer is asked
-                // next.
-                self.transfers
-                    .want(missing, &[version.writer, from], None, now.instant);
             }
         }
         Ok(())
+    }
+
+    /// Returns whether to fetch a block of a record that has just arrived.
+    fn should_fetch_now(
+        &self,
+        key: RecordKey,
+        record: &Record,
+        block: Block,
+        via: Via,
+    ) -> Result<bool, StoreError> {
+        // A newcomer takes its share by repair rounds, which know the holders and keep the repair
+        // rate.
+        if via == Via::Snapshot && !self.keeps_everything() {
+            return Ok(false);
+        }
+        if !self.placement.is_replica(self.id(), block.hash, block.size) {
+            return Ok(false);
+        }
+        // A block that is about to be split into shards needs no further whole copies.
+        if self.placement.will_code(key, record, block.size) {
+            return Ok(false);
+        }
+        // A snapshot names more blocks than the queue can hold. `refill_wants` finds the rest
+        // later.
+        if via == Via::Snapshot && self.transfers.count() >= MAX_WANTS {
+            return Ok(false);
+        }
+        Ok(!self.records.holds(block.hash)?)
     }
 }

@@ -16,7 +16,7 @@ use crate::node::{AfterPersist, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::reconciliation::BUSY;
-use crate::wire::{CALLBACK, Probe, Request};
+use crate::wire::{CALLBACK, Probe, Probed, Request};
 
 impl<S: Store> Node<S> {
     /// Whether other members can call this node.
@@ -24,24 +24,24 @@ impl<S: Store> Node<S> {
         self.callbacks.reachability(&self.membership)
     }
 
-    /// The addresses of the members without relays that this node has lately failed to call back.
+    /// Returns the addresses that this node has recently failed to call back, and that still belong
+    /// to a member without relays.
     pub(super) fn uncallable_addresses(&self, now: Now) -> Vec<String> {
-        let is_current = |address: &String| {
-            self.membership.others().any(|(member, _)| {
-                member.address == *address
-                    && member.relays().is_empty()
-                    && member.state <= MemberState::Dead
-            })
-        };
-        self.uncallable
-            .recent(now.instant)
-            .map(|(address, ())| address.clone())
-            .filter(is_current)
-            .collect()
+        let mut addresses = Vec::new();
+        for (address, ()) in self.uncallable.recent(now.instant) {
+            let is_still_in_use = self.membership.others().any(|(member, _)| {
+                let is_gone = matches!(member.state, MemberState::Left | MemberState::Forgotten);
+                member.address == *address && member.relays().is_empty() && !is_gone
+            });
+            if is_still_in_use {
+                addresses.push(address.clone());
+            }
+        }
+        addresses
     }
 
-    /// This node has completed an exchange with `peer`, which may have said that its last call here
-    /// has failed. Asks for a callback if one is due.
+    /// Continues the test of whether others can call this node, after an exchange with `peer`.
+    /// `has_complained` says that the peer's last call to this node has failed.
     pub(super) fn check_reachability(
         &mut self,
         now: Now,
@@ -53,41 +53,42 @@ impl<S: Store> Node<S> {
             self.callbacks
                 .on_complaint(peer, &self.membership, now.instant);
         }
-        if let Some(witness) = self
+        let tester = self
             .callbacks
-            .on_exchanged(peer, &self.membership, now.instant)
-        {
-            self.ask_for_callback(now, witness, out);
+            .on_exchanged(peer, &self.membership, now.instant);
+        if let Some(tester) = tester {
+            self.ask_for_callback(now, tester, out);
         }
-        if let Some(target) = self
-            .membership
-            .target(peer)
-            .filter(|_| self.callbacks.needs_call())
+
+        // Ask the peer to probe this node. Unlike a callback, that call may use a relay.
+        if self.callbacks.needs_call()
+            && let Some(target) = self.membership.target(peer)
         {
-            self.call(
-                target,
-                Request::Probe(self.own_probe()),
-                Purpose::IndirectProbe(peer, self.id()),
-                out,
-            );
+            let purpose = Purpose::IndirectProbe {
+                helper: peer,
+                member: self.id(),
+            };
+            self.call(target, Request::Probe(self.own_probe()), purpose, out);
         }
         self.choose_relays(out);
     }
 
-    fn ask_for_callback(&mut self, now: Now, witness: NodeId, out: &mut Outbox) {
-        let Some(target) = self.membership.target(witness).filter(|_| !self.leaving) else {
-            return self
-                .callbacks
-                .on_no_answer(witness, false, &self.membership, now.instant);
-        };
-        self.call(
-            target,
-            Request::Callback(self.own_probe()),
-            Purpose::CallbackRequest(witness),
-            out,
-        );
+    /// Asks a member to open a new connection to this node. If that cannot be asked, the request
+    /// counts as unanswered.
+    fn ask_for_callback(&mut self, now: Now, tester: NodeId, out: &mut Outbox) {
+        if !self.leaving
+            && let Some(target) = self.membership.target(tester)
+        {
+            let request = Request::Callback(self.own_probe());
+            self.call(target, request, Purpose::CallbackRequest(tester), out);
+        } else {
+            let is_busy = false;
+            self.callbacks
+                .on_no_answer(tester, is_busy, &self.membership, now.instant);
+        }
     }
 
+    /// Returns the question whether this node answers at its own address.
     fn own_probe(&self) -> Probe {
         Probe {
             id: self.id(),
@@ -95,34 +96,39 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// A witness says whether its callback has reached this node.
+    /// Handles the result of a request for a callback. `Ok` says whether the callback of `tester`
+    /// has reached this node.
     pub(super) fn on_callback_result(
         &mut self,
         now: Now,
-        witness: NodeId,
+        tester: NodeId,
         result: Result<bool, CallError>,
         out: &mut Outbox,
     ) {
         match result {
             Ok(true) => self
                 .callbacks
-                .on_success(witness, &self.membership, now.instant),
-            Ok(false) if self.callbacks.on_miss(witness, now.instant) => {
-                self.ask_for_callback(now, witness, out)
+                .on_success(tester, &self.membership, now.instant),
+            Ok(false) => {
+                let should_retry = self.callbacks.on_miss(tester, now.instant);
+                if should_retry {
+                    self.ask_for_callback(now, tester, out);
+                }
             }
-            Ok(false) => {}
-            Err(error) => self.callbacks.on_no_answer(
-                witness,
-                error == CallError::Busy,
-                &self.membership,
-                now.instant,
-            ),
+            Err(error) => {
+                let is_busy = error == CallError::Busy;
+                self.callbacks
+                    .on_no_answer(tester, is_busy, &self.membership, now.instant);
+            }
         }
         self.choose_relays(out);
     }
 
-    /// A peer asks for a callback, or makes one. Returns the answer, or `None` if it has to wait
-    /// for the callback.
+    /// Handles a callback message. If `probe` names its sender, the sender asks to be called back.
+    /// Otherwise the message is a callback, and checks that it has reached the right node.
+    ///
+    /// Returns whether the named node was reached, or `None` if the answer follows after the
+    /// callback.
     pub(super) fn on_callback(
         &mut self,
         now: Now,
@@ -134,28 +140,26 @@ impl<S: Store> Node<S> {
         if probe.id != from {
             return Ok(Some(probe.id == self.id()));
         }
-        let signed = || {
-            self.membership
-                .target(from)
-                .filter(|target| target.address == probe.address)
-        };
+        if !self.may_probe_for_peer() {
+            return Err(BUSY);
+        }
         let target = if self.is_closed_network() {
-            signed()
+            // In a closed network, a node calls only addresses that members have signed.
+            match self.membership.target(from) {
+                Some(signed) if signed.address == probe.address => signed,
+                Some(_) | None => return Err(BUSY),
+            }
         } else {
-            Some(Target::new(Some(from), probe.address.clone()))
+            Target::new(Some(from), probe.address.clone())
         };
-        let target = target.filter(|_| self.may_probe_for_peer()).ok_or(BUSY)?;
+
         self.probe_requests.set(call, now.instant + CALLBACK);
-        self.call(
-            target,
-            Request::Callback(probe),
-            Purpose::Callback(from, call),
-            out,
-        );
+        let purpose = Purpose::Callback(from, call);
+        self.call(target, Request::Callback(probe), purpose, out);
         Ok(None)
     }
 
-    /// This node's callback to `peer` has failed. Answers the peer's request for it.
+    /// Answers the peer that has asked for a callback, after that callback has ended with an error.
     pub(super) fn on_callback_failed(
         &mut self,
         now: Now,
@@ -165,89 +169,89 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         match error {
-            // The callback may have been held back.
-            CallError::Busy => out.extend(
-                self.probe_requests
-                    .remove(call)
-                    .map(|_| Output::Answer(call, Err(BUSY))),
-            ),
+            // This node may have held the callback back, so nothing is known about the peer.
+            CallError::Busy => {
+                if self.probe_requests.remove(call).is_some() {
+                    out.push(Output::Answer(call, Err(BUSY)));
+                }
+            }
+            // A refusal shows that the connection works.
             CallError::Refused(_) | CallError::Incompatible(_) => {
-                self.answer_probe_request(call, true, out)
+                self.answer_probe_request(call, Probed { alive: true }, out);
             }
             CallError::Unreachable | CallError::AnotherNode(_) | CallError::Malformed(_) => {
-                if let Some(member) = self
-                    .membership
-                    .member(peer)
-                    .filter(|member| member.relays().is_empty())
+                if let Some(member) = self.membership.member(peer)
+                    && member.relays().is_empty()
                 {
                     self.uncallable.note(&member.address, (), now.instant);
                 }
-                self.answer_probe_request(call, false, out);
+                self.answer_probe_request(call, Probed { alive: false }, out);
             }
         }
     }
 
-    /// Begins to announce other relays, if the choice has changed. An open network has no relays.
+    /// Chooses this node's relays again. If they change, persists a new incarnation number, with
+    /// which the node then announces them. An open network has no relays.
     fn choose_relays(&mut self, out: &mut Outbox) {
-        if !self.is_closed_network()
-            || self.leaving
-            || self.has_renounced_key()
-            || !self.callbacks.choose_relays(&self.membership)
-        {
+        if !self.is_closed_network() || self.leaving || self.has_renounced_key() {
+            return;
+        }
+        let have_changed = self.callbacks.choose_relays(&self.membership);
+        if !have_changed {
             return;
         }
         if is_planted(Bug::RelaysWithoutIncarnation) {
             return self.sign_claim(out);
         }
+
         let incarnation = Some(self.membership.next_incarnation());
+        let persist = Persist {
+            incarnation,
+            ..Persist::default()
+        };
         let after = AfterPersist {
             incarnation,
             is_for_relays: true,
             ..AfterPersist::default()
         };
-        self.persist(
-            Persist {
-                incarnation,
-                ..Persist::default()
-            },
-            after,
-            out,
-        );
+        self.persist(persist, after, out);
     }
 
-    /// Signs this node's claim for a new incarnation. If that changes the relays, the claim goes to
-    /// the disk, so that the next run begins with them.
+    /// Signs this node's claim for a new incarnation. If the relays in the claim change, persists
+    /// the claim, so that the next run begins with them.
     pub(super) fn sign_claim(&mut self, out: &mut Outbox) {
         let Some(credentials) = &self.credentials else {
             return;
         };
         let relays = self.callbacks.relays().to_vec();
-        let before = self.membership.me().relays().to_vec();
+        let have_relays_changed = relays != self.membership.me().relays();
         self.membership.sign(credentials, relays.clone());
-        // The entry on the disk of an expelled node is the proof of its expulsion.
-        if relays != before && self.expelled.is_none() {
+
+        // The stored claim of an expelled node is the proof of its expulsion, and must stay.
+        if have_relays_changed && self.expelled.is_none() {
             out.push(Output::Event(Event::RelaysChanged(relays)));
-            self.persist(
-                Persist {
-                    members: vec![self.membership.me().clone()],
-                    ..Persist::default()
-                },
-                AfterPersist::default(),
-                out,
-            );
+            let persist = Persist {
+                members: vec![self.membership.me().clone()],
+                ..Persist::default()
+            };
+            self.persist(persist, AfterPersist::default(), out);
         }
     }
 
-    /// Tells the log whether this node can be called, and reports when that begins or ceases to be
-    /// impossible.
+    /// Tells the log whether other members can call this node, which a voter needs. Reports an
+    /// event when the node becomes unreachable, or reachable again.
     pub(super) fn notice_reachability(&mut self, now: Now, out: &mut Outbox) {
         let reachability = self.reachability();
-        let is_unfit = reachability == Reachability::Unreachable
-            || self.callbacks.is_lastingly_blocked(&self.membership);
+        let is_unreachable = reachability == Reachability::Unreachable;
+        let is_unfit_to_vote =
+            is_unreachable || self.callbacks.is_lastingly_blocked(&self.membership);
+        let is_fit_to_vote = reachability.is_called() && !is_unfit_to_vote;
         self.log
-            .on_reachability(reachability.is_called() && !is_unfit, is_unfit, now.instant);
-        let before = std::mem::replace(&mut self.last_reachability, reachability);
-        if (before == Reachability::Unreachable) != (reachability == Reachability::Unreachable) {
+            .on_reachability(is_fit_to_vote, is_unfit_to_vote, now.instant);
+
+        let was_unreachable = self.last_reachability == Reachability::Unreachable;
+        self.last_reachability = reachability;
+        if is_unreachable != was_unreachable {
             out.push(Output::Event(Event::Reachability(reachability)));
         }
     }

@@ -62,29 +62,34 @@ impl Readiness {
 }
 
 impl<S: Store> Node<S> {
-    /// Whether the network accepts this node.
+    /// Returns whether the network accepts this node.
     pub fn acceptance(&self) -> Acceptance {
         if !self.is_closed_network() {
             return Acceptance::Accepted;
         }
-        let refusers = &self.readiness.refusers;
-        let is_refused = refusers.iter().any(|id| self.is_unforgotten(*id))
-            && self.answering_members().all(|id| refusers.contains(&id));
-        // A node that is the only voter has recovered the network.
-        let is_newcomer = self.readiness.expects_members
+        if self.expelled.is_some() || self.is_refused_by_all() || self.is_outnumbered() {
+            return Acceptance::Refused;
+        }
+
+        // A node that is the only voter has recovered the network, and so waits for no other
+        // member.
+        let awaits_first_member = self.readiness.expects_members
             && self.membership.others().next().is_none()
             && !self.log.is_only_voter();
-        if self.expelled.is_some()
-            || is_refused
-            || self.is_outnumbered()
-            || is_newcomer && self.refused.is_some()
-        {
-            Acceptance::Refused
-        } else if is_newcomer {
-            Acceptance::Pending
-        } else {
+        if !awaits_first_member {
             Acceptance::Accepted
+        } else if self.refused.is_some() {
+            Acceptance::Refused
+        } else {
+            Acceptance::Pending
         }
+    }
+
+    /// Returns whether a trusted member refuses this node, and no member that answers accepts it.
+    fn is_refused_by_all(&self) -> bool {
+        let refusers = &self.readiness.refusers;
+        refusers.iter().any(|id| self.is_unforgotten(*id))
+            && self.answering_members().all(|id| refusers.contains(&id))
     }
 
     /// Whether this node knows other members, and has yet to store the records that it missed while
@@ -96,49 +101,52 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Whether a trusted member exists, and this node has not reconciled with one since its start.
-    /// No timeout ends that.
+    /// Returns whether this node still waits for its first reconciliation, or knows a trusted
+    /// member and has not reconciled with any. No timeout ends the second wait.
     pub(super) fn awaits_trusted_member(&self) -> bool {
-        let mut others = self
-            .membership
-            .others()
-            .filter(|(member, _)| member.state != MemberState::Forgotten);
-        self.awaits_reconciliation()
-            || !self.readiness.has_compared_records
-                && others.any(|(member, _)| self.membership.trusts(member.id))
+        if self.awaits_reconciliation() {
+            return true;
+        }
+        !self.readiness.has_compared_records
+            && self
+                .unforgotten_members()
+                .any(|id| self.membership.trusts(id))
     }
 
-    /// Whether this node has stored all records of a voter since its start, or is the only voter. A
-    /// node that began empty waits for this, because any other member may be just as empty.
+    /// Returns whether this node has stored all records of a voter since its start, or is the only
+    /// voter. A node that began empty waits for this, because any other member may be just as
+    /// empty.
     pub fn has_records_of_voter(&self) -> bool {
+        self.has_reconciled_with_voter()
+            || (self.log.founding().is_some() && self.log.is_only_voter())
+    }
+
+    /// Returns whether a reconciliation with a voter has ended, and its records are durable.
+    fn has_reconciled_with_voter(&self) -> bool {
         self.readiness
             .reconciled_with_voter
             .is_some_and(|last| self.is_stored(last))
-            || self.log.founding().is_some() && self.log.is_only_voter()
     }
 
-    /// Whether this node is complete, and has stored all records of a voter and of a trusted member
-    /// since its start. Unlike the other questions here, being alone never answers this one.
+    /// Returns whether this node is complete, and has stored all records of a voter and of a
+    /// trusted member since its start. A node that has been alone since its start returns false.
     pub fn has_all_records(&self) -> bool {
-        let has_reconciled = self
-            .readiness
-            .reconciled_with_voter
-            .is_some_and(|last| self.is_stored(last));
-        has_reconciled
+        self.has_reconciled_with_voter()
             && self.readiness.has_compared_records
             && self.log.is_synchronised()
             && self.log.is_complete()
     }
 
-    /// Whether this node has compared its records and its ledger with those of another node since
-    /// its start. It need not, if all members from which it would take them have failed to answer.
+    /// Returns whether this node has compared its records and its ledger with those of another node
+    /// since its start. A comparison also counts as done if no suitable member is alive.
     pub fn has_compared_state(&self) -> bool {
-        (self.readiness.has_compared_records
-            || !self.alive_members().any(|id| self.membership.trusts(id)))
-            && self.has_compared_ledger()
+        let are_records_compared = self.readiness.has_compared_records
+            || !self.alive_members().any(|id| self.membership.trusts(id));
+        are_records_compared && self.has_compared_ledger()
     }
 
-    /// The same for the ledger alone.
+    /// Returns whether this node has compared its ledger with that of another node of its owner
+    /// since its start, or no such node is alive.
     pub fn has_compared_ledger(&self) -> bool {
         self.readiness.has_compared_ledger
             || !self
@@ -146,6 +154,7 @@ impl<S: Store> Node<S> {
                 .any(|id| self.membership.shares_secrets(id))
     }
 
+    /// Returns the other members that are neither suspect nor down.
     fn alive_members(&self) -> impl Iterator<Item = NodeId> {
         self.membership
             .others()
@@ -153,11 +162,17 @@ impl<S: Store> Node<S> {
             .map(|(member, _)| member.id)
     }
 
-    /// Whether this node knows another member that is not forgotten.
-    pub fn has_other_members(&self) -> bool {
+    /// Returns the other members that were neither forgotten nor expelled, even if they are down.
+    pub(super) fn unforgotten_members(&self) -> impl Iterator<Item = NodeId> {
         self.membership
             .others()
-            .any(|(member, _)| member.state != MemberState::Forgotten)
+            .filter(|(member, _)| member.state != MemberState::Forgotten)
+            .map(|(member, _)| member.id)
+    }
+
+    /// Returns whether this node knows another member that is not forgotten.
+    pub fn has_other_members(&self) -> bool {
+        self.unforgotten_members().next().is_some()
     }
 
     /// Whether no live member has been heard since the start.
@@ -171,12 +186,15 @@ impl<S: Store> Node<S> {
         self.copies.count() + self.log_clients.awaiting_delivery()
     }
 
+    /// Returns whether `id` is a member that was neither forgotten nor expelled, even if it is
+    /// down.
     pub(super) fn is_unforgotten(&self, id: NodeId) -> bool {
         self.membership
             .member(id)
             .is_some_and(|member| member.state != MemberState::Forgotten)
     }
 
+    /// Returns the other live members from which this node has heard since its start.
     fn answering_members(&self) -> impl Iterator<Item = NodeId> {
         self.membership
             .others()
@@ -189,20 +207,20 @@ impl<S: Store> Node<S> {
             .any(|id| self.membership.trusts(id))
     }
 
-    /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted
-    /// member answers.
+    /// Notes that this node has every record that `peer` had a moment ago. The first such
+    /// reconciliation ends the startup. One with a guest does so only if no trusted member answers.
     pub(super) fn on_reconciled(&mut self, peer: NodeId) {
         self.end_backlog(peer);
-        self.readiness.has_compared_records |= self.membership.trusts(peer);
-        if self.log.founding().is_some() && self.log.epoch().voters.contains(&peer) {
-            self.readiness.reconciled_with_voter = self
-                .readiness
-                .reconciled_with_voter
-                .or(Some(self.last_persist()));
+
+        let is_trusted = self.membership.trusts(peer);
+        if is_trusted {
+            self.readiness.has_compared_records = true;
         }
-        if self.readiness.reconciled.is_none()
-            && (self.membership.trusts(peer) || !self.hears_trusted_member())
-        {
+        let is_voter = self.log.founding().is_some() && self.log.epoch().voters.contains(&peer);
+        if is_voter && self.readiness.reconciled_with_voter.is_none() {
+            self.readiness.reconciled_with_voter = Some(self.last_persist());
+        }
+        if self.readiness.reconciled.is_none() && (is_trusted || !self.hears_trusted_member()) {
             self.end_startup();
         }
     }
@@ -213,9 +231,9 @@ impl<S: Store> Node<S> {
             return;
         }
         let is_whole_network = self.log.founding().is_some() && !self.has_other_members();
-        if is_whole_network
-            || now.instant.since(self.started) >= STARTUP_WAIT && !self.hears_trusted_member()
-        {
+        let has_waited_in_vain =
+            now.instant.since(self.started) >= STARTUP_WAIT && !self.hears_trusted_member();
+        if is_whole_network || has_waited_in_vain {
             self.end_startup();
         }
     }
@@ -224,6 +242,8 @@ impl<S: Store> Node<S> {
         self.readiness.reconciled = Some(self.last_persist());
     }
 
+    /// Returns the newest persist that is not durable yet, or an id before all others if there is
+    /// none.
     fn last_persist(&self) -> PersistId {
         self.pending_persists
             .keys()
@@ -232,6 +252,7 @@ impl<S: Store> Node<S> {
             .unwrap_or_default()
     }
 
+    /// Returns whether all persists up to `last` are durable.
     fn is_stored(&self, last: PersistId) -> bool {
         self.pending_persists
             .keys()

@@ -24,11 +24,13 @@ use crate::io::{CallError, Event, Outbox, Output, RecoverError, Reply};
 use crate::log::disk::Founding;
 use crate::log::ordered::Accepted;
 use crate::model::error::StoreError;
-use crate::model::ids::{BlobId, NodeId};
+use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::stamp::Stamp;
 use crate::model::time::{Instant, Now};
+use crate::model::version::Version;
+use crate::node::membership::live_trusted_members;
 use crate::node::sync::Via;
 use crate::node::writes::DISCOVERY_WAIT;
 use crate::node::{Acceptance, MAX_PERSISTS_FOR_SYNC, Node, Purpose};
@@ -47,7 +49,8 @@ const SOURCE_PAUSE: Duration = Duration::from_millis(100);
 /// A recovery gives up after this many failed sources in a row. So does an only voter, which then
 /// goes on with what it has.
 const MAX_FAILURES: u32 = 8;
-/// A recovery waits for a survivor's slots until none has come for so many times [`SOURCE_PAUSE`].
+/// A recovery stops waiting for a survivor's slots after this many polls without a new slot. It
+/// polls every [`SOURCE_PAUSE`].
 const MAX_IDLE_POLLS: u32 = 50;
 
 /// The catch-up and the recovery under way.
@@ -56,9 +59,12 @@ pub(super) struct Repair {
     catch_up: Option<CatchUp>,
     /// Identifies the catch-up that an answer belongs to.
     number: u64,
+    /// How many attempts to catch up have failed in a row.
     failures: u32,
+    /// When to try the next source, or to poll the log.
     next_at: Instant,
-    /// The end of a catch-up is on its way to the disk, for that slot.
+    /// The slot up to which the last catch-up has made this node complete. The log knows that only
+    /// once it is durable.
     saving: Option<u64>,
     recovery: Option<Recovery>,
 }
@@ -71,146 +77,178 @@ struct Recovery {
     survivors: BTreeMap<NodeId, Frozen>,
     /// The survivors whose records are not copied yet.
     uncopied: Vec<NodeId>,
-    /// The last slot that this node has decided while it catches up with the survivors' floor, and
-    /// how often it has looked since then. `None` when that step is over.
-    approach: Option<(u64, u32)>,
+    /// Set while this node catches up with the survivors' greatest floor.
+    approach: Option<FloorApproach>,
+    /// Whether the last step, the founding of the new log, has begun.
     is_founding: bool,
 }
 
+/// The progress of a recovery towards the survivors' greatest floor.
+#[derive(Debug, Clone, Copy, Default)]
+struct FloorApproach {
+    /// The last slot that this node had decided at the last poll.
+    decided: u64,
+    /// How many polls in a row have found no new slot.
+    idle_polls: u32,
+}
+
+/// The slots whose versions this node's records may lack.
+#[derive(Debug, Clone, Copy)]
+struct Gap {
+    log: Founding,
+    /// The source of a catch-up must have applied this slot.
+    last_slot: u64,
+}
+
 impl<S: Store> Node<S> {
-    /// When to try the next call or source. It is `None` while nothing is to be repaired.
+    /// Returns when to try the next call or source, or `None` if there is nothing to repair.
     pub(super) fn repair_deadline(&self) -> Option<Instant> {
-        (self.log.lacks().is_some() || self.repair.recovery.is_some())
-            .then_some(self.repair.next_at)
+        let needs_repair = self.log.lacks().is_some() || self.repair.recovery.is_some();
+        needs_repair.then_some(self.repair.next_at)
     }
 
-    /// Does what has become due for the catch-up and the recovery.
+    /// Advances the catch-up that is under way. If there is none, advances the recovery, or begins
+    /// a catch-up if this node needs one.
     pub(super) fn repair_records(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        let is_due = self.repair.next_at <= now.instant;
-        if is_due {
+        let is_poll_due = self.repair.next_at <= now.instant;
+        if is_poll_due {
             self.repair.next_at = now.instant + SOURCE_PAUSE;
             self.found_if_stranded(now, out);
         }
-        if let Some(deleted) = self
-            .repair
-            .catch_up
-            .as_mut()
-            .map(CatchUp::take_deleted)
-            .filter(|deleted| !deleted.is_empty())
-        {
+
+        if let Some(catch_up) = &mut self.repair.catch_up {
+            let deleted = catch_up.take_deleted();
             self.drop_versions(now, deleted, out)?;
         }
         match self.repair.catch_up.as_ref().map(CatchUp::progress) {
             Some(Progress::Running) => {}
             Some(Progress::Done(slot)) => self.on_caught_up(now, slot, out),
             Some(Progress::Failed) => {
-                (self.repair.catch_up, self.repair.failures) =
-                    (None, self.repair.failures.saturating_add(1))
+                self.repair.catch_up = None;
+                self.repair.failures = self.repair.failures.saturating_add(1);
             }
-            None if self.repair.recovery.is_some() => self.advance_recovery(now, is_due, out)?,
-            None if is_due => self.choose_source(now, out),
+            None if self.repair.recovery.is_some() => {
+                self.advance_recovery(now, is_poll_due, out)?
+            }
+            None if is_poll_due => self.catch_up_if_needed(now, out),
             None => {}
         }
-        // A snapshot brings most of the records more cheaply.
-        let has_room = self.pending_persists.len() <= MAX_PERSISTS_FOR_SYNC
-            && self.records.room() >= MAX_RECORDS
-            && !self.sync.is_taking_snapshot();
-        let Some(catch_up) = self.repair.catch_up.as_mut().filter(|_| has_room) else {
-            return Ok(());
-        };
-        let peer = catch_up.witness().unwrap_or(catch_up.source);
-        match (
-            catch_up.next_call(now.instant),
-            self.membership.target(peer),
-        ) {
-            (Some(request), Some(target)) => {
-                let purpose = Purpose::CatchUp(peer, self.repair.number);
-                self.call(target, request, purpose, out);
-            }
-            (Some(_), None) => catch_up.on_failed(false, now.instant),
-            (None, _) => {}
-        }
+
+        self.send_catch_up_call(now, out);
         Ok(())
     }
 
-    fn begin_catch_up(&mut self, source: NodeId, needs: Option<(uuid::Uuid, u64)>) {
-        self.repair.number += 1;
-        self.repair.catch_up = Some(CatchUp::new(source, needs, self.cross_checkers_for(source)));
-    }
-
-    /// This node's log, and the slot that a source must have applied; `None` if it needs no
-    /// catch-up now.
-    fn gap_to_fill(&self) -> Option<(Founding, u64)> {
-        let lacks = self.log.lacks().filter(|lacks| {
-            self.repair.saving.is_none_or(|saving| saving < *lacks) && !self.log.is_joining()
-        });
-        self.log.founding().zip(lacks)
-    }
-
-    /// Begins a catch-up if this node needs one. A voter is the likeliest to be complete.
-    fn choose_source(&mut self, now: Now, out: &mut Outbox) {
-        let Some((founding, lacks)) = self.gap_to_fill() else {
+    /// Makes the next call of the catch-up, if it is due and this node has room for the answer.
+    fn send_catch_up_call(&mut self, now: Now, out: &mut Outbox) {
+        let Some(catch_up) = &mut self.repair.catch_up else {
             return;
         };
-        let members = &self.membership;
-        // The records of the founder may still come, but those that were damaged here perhaps
-        // never.
-        let may_give_up = self.log.is_only_voter() && (lacks > 0 || founding.founder == self.id());
-        let live = || {
-            members
-                .others()
-                .map(|(member, _)| member.id)
-                .filter(|id| members.is_live(*id) && members.trusts(*id))
+        let is_disk_behind = self.pending_persists.len() > MAX_PERSISTS_FOR_SYNC
+            || self.records.room() < MAX_RECORDS;
+        // The catch-up also waits for a snapshot, which brings most of the records more cheaply.
+        if is_disk_behind || self.sync.is_taking_snapshot() {
+            return;
+        }
+
+        let peer = catch_up.witness().unwrap_or(catch_up.source);
+        let Some(request) = catch_up.next_call(now.instant) else {
+            return;
         };
-        let is_likely =
-            |id: &NodeId| self.log.voters().voters.contains(id) && self.repair.failures % 3 < 2;
-        match live()
-            .filter(is_likely)
-            .choose(&mut self.rng)
-            .or_else(|| live().choose(&mut self.rng))
-        {
-            source if may_give_up && (source.is_none() || self.repair.failures >= MAX_FAILURES) => {
-                self.mark_records_as_doubted(now, out);
-                self.on_caught_up(now, self.log.decided(), out);
+        match self.membership.target(peer) {
+            Some(target) => {
+                let purpose = Purpose::CatchUp(peer, self.repair.number);
+                self.call(target, request, purpose, out);
             }
-            Some(source) => self.begin_catch_up(source, Some((founding.id, lacks))),
-            None => self.repair.failures = self.repair.failures.saturating_add(1),
+            None => catch_up.on_failed(false, now.instant),
         }
     }
 
-    /// Whether this node has looked in vain for a node to catch up from.
-    pub(super) fn has_no_source(&self) -> bool {
-        self.log.lacks().is_some()
-            && self.repair.failures >= MAX_FAILURES
-            && !self
-                .repair
-                .catch_up
-                .as_ref()
-                .is_some_and(CatchUp::has_begun)
+    /// Begins a catch-up from `source`. With a `gap`, it makes this node complete. Without one, it
+    /// only copies the source's records.
+    fn begin_catch_up(&mut self, source: NodeId, gap: Option<Gap>) {
+        let needs = gap.map(|gap| (gap.log.id, gap.last_slot));
+        let cross_checkers = self.cross_checkers_for(source);
+        self.repair.number += 1;
+        self.repair.catch_up = Some(CatchUp::new(source, needs, cross_checkers));
     }
 
-    fn on_caught_up(&mut self, now: Now, slot: u64, out: &mut Outbox) {
-        let completes = self
+    /// Returns the gap in this node's records, or `None` if it needs no catch-up now.
+    fn gap_to_fill(&self) -> Option<Gap> {
+        let log = self.log.founding()?;
+        let last_slot = self.log.lacks()?;
+        let is_already_filled = self.repair.saving.is_some_and(|slot| slot >= last_slot);
+        if is_already_filled || self.log.is_joining() {
+            return None;
+        }
+        Some(Gap { log, last_slot })
+    }
+
+    /// Begins a catch-up from a random member if this node needs one. An only voter that finds no
+    /// source goes on with the records that it has.
+    fn catch_up_if_needed(&mut self, now: Now, out: &mut Outbox) {
+        let Some(gap) = self.gap_to_fill() else {
+            return;
+        };
+        let source = self.pick_source();
+
+        // A gap that ends at slot 0 stands for the records of the log's founder, which may still
+        // come from that node. Records that were damaged here may never come.
+        let awaits_founder = gap.last_slot == 0 && gap.log.founder != self.id();
+        let may_give_up = self.log.is_only_voter() && !awaits_founder;
+        let is_hopeless = source.is_none() || self.repair.failures >= MAX_FAILURES;
+
+        if may_give_up && is_hopeless {
+            self.mark_records_as_doubted(now, out);
+            self.on_caught_up(now, self.log.decided(), out);
+        } else if let Some(source) = source {
+            self.begin_catch_up(source, Some(gap));
+        } else {
+            self.repair.failures = self.repair.failures.saturating_add(1);
+        }
+    }
+
+    /// Picks a random live, trusted member as the source of a catch-up. A voter is the likeliest to
+    /// be complete, so two of three attempts prefer voters.
+    fn pick_source(&mut self) -> Option<NodeId> {
+        let prefers_voter = self.repair.failures % 3 < 2;
+        let voters = &self.log.voters().voters;
+        let voter = live_trusted_members(&self.membership)
+            .filter(|id| prefers_voter && voters.contains(id))
+            .choose(&mut self.rng);
+        voter.or_else(|| live_trusted_members(&self.membership).choose(&mut self.rng))
+    }
+
+    /// Returns whether this node has repeatedly looked in vain for a node to catch up from.
+    pub(super) fn has_no_source(&self) -> bool {
+        let has_found_source = self
             .repair
             .catch_up
-            .take()
-            .is_none_or(|catch_up| catch_up.completes());
+            .as_ref()
+            .is_some_and(CatchUp::has_begun);
+        self.log.lacks().is_some() && self.repair.failures >= MAX_FAILURES && !has_found_source
+    }
+
+    /// Ends the catch-up. If it has only copied a survivor's records, the recovery moves on to the
+    /// next survivor. Otherwise this node is now complete up to `slot`.
+    fn on_caught_up(&mut self, now: Now, mut slot: u64, out: &mut Outbox) {
         self.repair.failures = 0;
-        if let Some(recovery) = self.repair.recovery.as_mut().filter(|_| !completes) {
+        if let Some(catch_up) = self.repair.catch_up.take()
+            && !catch_up.completes()
+            && let Some(recovery) = &mut self.repair.recovery
+        {
             recovery.uncopied.pop();
             return;
         }
-        let slot = if is_planted(Bug::SlotAtEnd) {
-            slot.max(self.log.decided())
-        } else {
-            slot
-        };
+
+        if is_planted(Bug::SlotAtEnd) {
+            slot = slot.max(self.log.decided());
+        }
         self.counters.catch_ups += 1;
         self.repair.saving = Some(slot);
         self.with_log(now, out, |replica, _, out| replica.on_caught_up(slot, out));
     }
 
-    /// A call of a catch-up was answered.
+    /// Handles an answer for the catch-up with that `number`, unless that catch-up has ended.
     pub(super) fn on_catch_up_answer(
         &mut self,
         now: Now,
@@ -218,11 +256,10 @@ impl<S: Store> Node<S> {
         answer: Envelope<Answer>,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let Some(mut catch_up) = self
-            .repair
-            .catch_up
-            .take_if(|_| self.repair.number == number)
-        else {
+        if number != self.repair.number {
+            return Ok(());
+        }
+        let Some(mut catch_up) = self.repair.catch_up.take() else {
             return Ok(());
         };
         self.continue_catch_up(now, &mut catch_up, answer, out)?;
@@ -230,127 +267,126 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// A call of a catch-up brought no answer.
+    /// Handles a failed call of the catch-up with that `number`, unless that catch-up has ended.
     pub(super) fn on_catch_up_failed(&mut self, now: Now, number: u64, error: &CallError) {
-        if let Some(catch_up) = self
-            .repair
-            .catch_up
-            .as_mut()
-            .filter(|_| self.repair.number == number)
+        if number == self.repair.number
+            && let Some(catch_up) = &mut self.repair.catch_up
         {
-            catch_up.on_failed(*error == CallError::Busy, now.instant);
+            let is_busy = *error == CallError::Busy;
+            catch_up.on_failed(is_busy, now.instant);
         }
     }
 
-    /// This node belongs to another log now.
+    /// Ends the catch-up and the recovery, because this node has joined another log. The recovery
+    /// has succeeded if that log is the one that it was founding.
     pub(super) fn on_log_replaced(&mut self, out: &mut Outbox) {
-        let founding = self
-            .log
-            .founding()
-            .filter(|founding| founding.founder == self.id());
-        if let Some(Recovery {
-            call, is_founding, ..
-        }) = self.repair.recovery.take()
-        {
-            out.push(Output::Reply(
-                call,
-                Reply::Recover(
-                    founding
-                        .filter(|_| is_founding)
-                        .ok_or(RecoverError::Interrupted),
-                ),
-            ));
+        if let Some(recovery) = self.repair.recovery.take() {
+            let result = match self.log.founding() {
+                Some(founding) if recovery.is_founding && founding.founder == self.id() => {
+                    Ok(founding)
+                }
+                Some(_) | None => Err(RecoverError::Interrupted),
+            };
+            out.push(Output::Reply(recovery.call, Reply::Recover(result)));
         }
+        self.reset_repair();
+    }
+
+    /// Abandons the catch-up and the recovery. Answers that are still on their way will be ignored.
+    fn reset_repair(&mut self) {
         self.repair = Repair {
             number: self.repair.number + 1,
             ..Repair::default()
         };
     }
 
+    /// Abandons the recovery, if one is under way, and tells its client so.
     pub(super) fn interrupt_recovery(&mut self, out: &mut Outbox) {
-        out.extend(self.repair.recovery.take().map(|recovery| {
-            Output::Reply(
-                recovery.call,
-                Reply::Recover(Err(RecoverError::Interrupted)),
-            )
-        }));
-    }
-
-    pub(super) fn on_recover(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
-        let error = if self.membership.me().owner() != OwnerId::FOUNDER {
-            RecoverError::NotFounder
-        } else if self.repair.recovery.is_some() {
-            RecoverError::Busy
-        } else if self.is_stopping() || self.log.is_joining() {
-            RecoverError::Interrupted
-        } else {
-            let awaited = self.freeze_all(now, false, out);
-            let recovery = Recovery {
-                call,
-                awaited,
-                survivors: BTreeMap::new(),
-                uncopied: vec![],
-                approach: Some((0, 0)),
-                is_founding: false,
-            };
-            self.repair = Repair {
-                number: self.repair.number + 1,
-                recovery: Some(recovery),
-                ..Repair::default()
-            };
-            return;
-        };
-        out.push(Output::Reply(call, Reply::Recover(Err(error))));
-    }
-
-    /// Tells this node and all live trusted members to stop voting, or to vote again. Returns the
-    /// members.
-    fn freeze_all(&mut self, now: Now, is_over: bool, out: &mut Outbox) -> BTreeSet<NodeId> {
-        let (ancestor, timeline) = self
-            .log
-            .founding()
-            .map(|founding| (founding.ancestor(), founding.timeline()))
-            .unzip();
-        let freeze = Freeze {
-            ancestor,
-            timeline: timeline.unwrap_or(0),
-            is_over,
-        };
-        self.apply_freeze(now, freeze, out);
-        let others = self.membership.others().map(|(member, _)| member.id);
-        let live = others.filter(|id| self.membership.is_live(*id) && self.membership.trusts(*id));
-        let targets: BTreeMap<_, _> = live
-            .filter_map(|id| Some((id, self.membership.target(id)?)))
-            .collect();
-        targets.iter().for_each(|(id, target)| {
-            self.call(
-                target.clone(),
-                Request::Freeze(freeze),
-                Purpose::Freeze(*id),
-                out,
-            )
-        });
-        targets.into_keys().collect()
-    }
-
-    fn apply_freeze(&mut self, now: Now, freeze: Freeze, out: &mut Outbox) {
-        let ours = self
-            .log
-            .founding()
-            .filter(|founding| Some(founding.ancestor()) == freeze.ancestor);
-        if ours.is_some_and(|founding| founding.timeline() <= freeze.timeline) {
-            let until = if freeze.is_over {
-                now.instant
-            } else {
-                now.instant + FREEZE_TIMEOUT
-            };
-            self.with_log(now, out, |replica, world, out| {
-                replica.freeze(world, until, out)
-            });
+        if let Some(recovery) = self.repair.recovery.take() {
+            let reply = Reply::Recover(Err(RecoverError::Interrupted));
+            out.push(Output::Reply(recovery.call, reply));
         }
     }
 
-    /// A node of the founder begins a recovery, or gives one up.
+    /// Begins a recovery at an operator's command, by telling all survivors to stop voting. The
+    /// client gets its reply when the recovery ends.
+    pub(super) fn on_recover(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
+        if let Err(error) = self.check_may_recover() {
+            out.push(Output::Reply(call, Reply::Recover(Err(error))));
+            return;
+        }
+
+        let awaited = self.broadcast_freeze(now, self.freeze_message(), out);
+        self.reset_repair();
+        self.repair.recovery = Some(Recovery {
+            call,
+            awaited,
+            survivors: BTreeMap::new(),
+            uncopied: vec![],
+            approach: Some(FloorApproach::default()),
+            is_founding: false,
+        });
+    }
+
+    fn check_may_recover(&self) -> Result<(), RecoverError> {
+        if self.membership.me().owner() != OwnerId::FOUNDER {
+            Err(RecoverError::NotFounder)
+        } else if self.repair.recovery.is_some() {
+            Err(RecoverError::Busy)
+        } else if self.is_stopping() || self.log.is_joining() {
+            Err(RecoverError::Interrupted)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the message that tells the nodes of this node's log to stop voting.
+    fn freeze_message(&self) -> Freeze {
+        let founding = self.log.founding();
+        Freeze {
+            ancestor: founding.map(|founding| founding.ancestor()),
+            timeline: founding.map_or(0, |founding| founding.timeline()),
+            is_over: false,
+        }
+    }
+
+    /// Applies `freeze` to this node, and sends it to all live trusted members. Returns the members
+    /// that it was sent to.
+    fn broadcast_freeze(&mut self, now: Now, freeze: Freeze, out: &mut Outbox) -> BTreeSet<NodeId> {
+        self.apply_freeze(now, freeze, out);
+
+        let members: Vec<NodeId> = live_trusted_members(&self.membership).collect();
+        let mut called = BTreeSet::new();
+        for id in members {
+            if let Some(target) = self.membership.target(id) {
+                self.call(target, Request::Freeze(freeze), Purpose::Freeze(id), out);
+                called.insert(id);
+            }
+        }
+        called
+    }
+
+    /// Stops voting because a recovery begins, or votes again because it has failed. Does nothing
+    /// if this node's log is unrelated to the recovered log, or is a later timeline of it.
+    fn apply_freeze(&mut self, now: Now, freeze: Freeze, out: &mut Outbox) {
+        let Some(ours) = self.log.founding() else {
+            return;
+        };
+        if freeze.ancestor != Some(ours.ancestor()) || ours.timeline() > freeze.timeline {
+            return;
+        }
+        let until = if freeze.is_over {
+            now.instant
+        } else {
+            now.instant + FREEZE_TIMEOUT
+        };
+        self.with_log(now, out, |replica, world, out| {
+            replica.freeze(world, until, out)
+        });
+    }
+
+    /// Handles the message that a node of the founder begins a recovery, or gives one up. Returns
+    /// this node's state, from which the recovery starts.
     pub(super) fn on_freeze(
         &mut self,
         now: Now,
@@ -361,194 +397,217 @@ impl<S: Store> Node<S> {
         self.frozen_state()
     }
 
+    /// Returns what a recovery must know of this node: the state of its log, and the blocks that it
+    /// keeps although no record may name them.
     fn frozen_state(&self) -> Result<Frozen, StoreError> {
         let mut pinned = Vec::new();
         for hash in self.writes.pinned() {
-            pinned.extend(self.records.holds(hash)?.then_some(hash));
+            if self.records.holds(hash)? {
+                pinned.push(hash);
+            }
         }
-        pinned.extend(
-            self.records
-                .store()
-                .deferred(None, (2 * MAX_PINS).saturating_sub(pinned.len()))?,
-        );
-        let founding = self.log.founding();
-        let decided = self.log.decided();
-        let accepted = self.log.accepted_batches().clone();
-        let floor = self.records.floors().clock().greatest();
-        let complete = self.completeness();
+        // Blocks whose garbage collection is deferred are safe too. They fill the rest of the list.
+        let room = (2 * MAX_PINS).saturating_sub(pinned.len());
+        pinned.extend(self.records.store().deferred(None, room)?);
+
         Ok(Frozen {
-            founding,
-            decided,
-            accepted,
+            founding: self.log.founding(),
+            decided: self.log.decided(),
+            accepted: self.log.accepted_batches().clone(),
             pinned,
             votes: self.votes,
-            floor,
-            complete,
+            floor: self.records.floors().clock().greatest(),
+            complete: self.completeness(),
         })
     }
 
-    /// A member has stopped voting. One that does not answer counts as lost.
-    pub(super) fn on_frozen(&mut self, member: NodeId, frozen: Option<Frozen>) {
+    /// Handles a member's answer to the request to stop voting. A member that has answered is a
+    /// survivor. If `state` is `None`, the call has failed, and the member counts as lost.
+    pub(super) fn on_frozen(&mut self, member: NodeId, state: Option<Frozen>) {
         let Some(recovery) = &mut self.repair.recovery else {
             return;
         };
-        if let Some(frozen) = frozen.filter(|_| recovery.awaited.contains(&member)) {
-            recovery.survivors.insert(member, frozen);
+        let was_awaited = recovery.awaited.remove(&member);
+        if was_awaited && let Some(state) = state {
+            recovery.survivors.insert(member, state);
             recovery.uncopied.insert(0, member);
         }
-        recovery.awaited.remove(&member);
     }
 
-    /// The complete survivor with the greatest floor, unless this node is complete up to that.
+    /// Returns the most advanced of the complete survivors whose floors this node has not reached,
+    /// if there is any.
     fn survivor_ahead(&self, survivors: &BTreeMap<NodeId, Frozen>) -> Option<NodeId> {
-        let rank = |frozen: &Frozen| {
-            let theirs = frozen.founding?;
-            let floors = &frozen.complete.as_ref()?.floors;
-            let is_ahead = match self.log.founding() {
-                Some(ours) if ours == theirs => {
-                    !self.log.is_complete() || floors.slot > self.records.floors().slot
-                }
-                ours => ours.is_none_or(|ours| theirs.succeeds(&ours)),
+        if is_planted(Bug::RecoveryBelowFloor) {
+            return None;
+        }
+        let mut candidates = Vec::new();
+        for (id, survivor) in survivors {
+            let (Some(their_log), Some(complete)) = (survivor.founding, &survivor.complete) else {
+                continue;
             };
-            (is_ahead && !floors.stamps.is_empty()).then_some((theirs.timeline(), frozen.decided))
-        };
-        let ranked = survivors
-            .iter()
-            .filter_map(|(id, frozen)| Some((rank(frozen)?, *id)));
-        ranked
-            .max()
-            .map(|(_, id)| id)
-            .filter(|_| !is_planted(Bug::RecoveryBelowFloor))
-    }
-
-    /// Follows rule 3. Returns whether the recovery has to wait for that.
-    fn approach_floor(&mut self, now: Now, is_due: bool, out: &mut Outbox) -> bool {
-        let Some(Recovery {
-            approach: Some((decided, looks)),
-            survivors,
-            ..
-        }) = &self.repair.recovery
-        else {
-            return false;
-        };
-        let looks = if self.log.decided() > *decided {
-            0
-        } else {
-            looks + u32::from(is_due)
-        };
-        let source = self
-            .survivor_ahead(survivors)
-            .filter(|_| looks < MAX_IDLE_POLLS && self.repair.failures < MAX_FAILURES);
-        self.repair
-            .recovery
-            .iter_mut()
-            .for_each(|recovery| recovery.approach = source.map(|_| (self.log.decided(), looks)));
-        match (source, self.gap_to_fill()) {
-            (None, _) => self.repair.failures = 0,
-            (Some(_), _) if !is_due => {}
-            (Some(source), None) => self.with_log(now, out, |replica, world, out| {
-                replica.fetch_from(world, source, out)
-            }),
-            (Some(source), Some((founding, lacks))) => {
-                self.begin_catch_up(source, Some((founding.id, lacks)))
+            let is_ahead = match self.log.founding() {
+                None => true,
+                Some(our_log) if our_log != their_log => their_log.succeeds(&our_log),
+                Some(_) => {
+                    !self.log.is_complete() || complete.floors.slot > self.records.floors().slot
+                }
+            };
+            if is_ahead && !complete.floors.stamps.is_empty() {
+                candidates.push((their_log.timeline(), survivor.decided, *id));
             }
         }
-        source.is_some()
+        // The latest timeline wins, and within it the longest log.
+        let (_, _, id) = candidates.into_iter().max()?;
+        Some(id)
     }
 
-    /// Takes the next step of the recovery, while no catch-up is under way.
+    /// Works towards making this node complete up to the greatest floor of any survivor, so that
+    /// the recovery brings no deleted object back. Returns true while the recovery has to wait for
+    /// that.
+    fn approach_floor(&mut self, now: Now, is_poll_due: bool, out: &mut Outbox) -> bool {
+        let Some(recovery) = &self.repair.recovery else {
+            return false;
+        };
+        let Some(mut approach) = recovery.approach else {
+            return false;
+        };
+        if self.log.decided() > approach.decided {
+            approach.idle_polls = 0;
+        } else if is_poll_due {
+            approach.idle_polls += 1;
+        }
+        approach.decided = self.log.decided();
+
+        let gives_up =
+            approach.idle_polls >= MAX_IDLE_POLLS || self.repair.failures >= MAX_FAILURES;
+        let source = if gives_up {
+            None
+        } else {
+            self.survivor_ahead(&recovery.survivors)
+        };
+        if let Some(recovery) = &mut self.repair.recovery {
+            recovery.approach = source.is_some().then_some(approach);
+        }
+        let Some(source) = source else {
+            self.repair.failures = 0;
+            return false;
+        };
+
+        if is_poll_due {
+            match self.gap_to_fill() {
+                Some(gap) => self.begin_catch_up(source, Some(gap)),
+                None => self.with_log(now, out, |replica, world, out| {
+                    replica.fetch_from(world, source, out)
+                }),
+            }
+        }
+        true
+    }
+
+    /// Takes the next step of the recovery, while no catch-up is under way. In order, the recovery
+    /// waits for the survivors' answers, reaches their floor, copies the records of each survivor,
+    /// and founds the new log.
     fn advance_recovery(
         &mut self,
         now: Now,
-        is_due: bool,
+        is_poll_due: bool,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        if self
-            .repair
-            .recovery
-            .as_ref()
-            .is_some_and(|recovery| !recovery.awaited.is_empty())
-            || self.approach_floor(now, is_due, out)
+        if let Some(recovery) = &self.repair.recovery
+            && !recovery.awaited.is_empty()
         {
             return Ok(());
         }
-        let Some(recovery) = self
-            .repair
-            .recovery
-            .as_mut()
-            .filter(|recovery| !recovery.is_founding)
-        else {
+        let is_below_floor = self.approach_floor(now, is_poll_due, out);
+        let Some(recovery) = &mut self.repair.recovery else {
             return Ok(());
         };
-        if let Some(source) = recovery.uncopied.last().copied() {
-            if self.repair.failures < MAX_FAILURES {
-                self.begin_catch_up(source, None);
-            } else {
-                out.push(Output::Reply(
-                    recovery.call,
-                    Reply::Recover(Err(RecoverError::Unreachable(source))),
-                ));
-                self.repair.recovery = None;
-                self.freeze_all(now, true, out);
-            }
+        if is_below_floor || recovery.is_founding {
             return Ok(());
         }
-        let mut survivors = std::mem::take(&mut recovery.survivors);
-        recovery.is_founding = true;
-        let own = self.frozen_state()?;
-        let ancestor = own.founding.map(|founding| founding.ancestor());
-        survivors.retain(|_, frozen| {
-            frozen
-                .founding
-                .is_none_or(|founding| Some(founding.ancestor()) == ancestor)
+
+        let Some(&source) = recovery.uncopied.last() else {
+            recovery.is_founding = true;
+            let survivors = std::mem::take(&mut recovery.survivors);
+            return self.found_next_timeline(now, survivors, out);
+        };
+        if self.repair.failures < MAX_FAILURES {
+            self.begin_catch_up(source, None);
+            return Ok(());
+        }
+
+        // The recovery has failed, so the survivors may vote again.
+        let reply = Reply::Recover(Err(RecoverError::Unreachable(source)));
+        out.push(Output::Reply(recovery.call, reply));
+        self.repair.recovery = None;
+        let thaw = Freeze {
+            is_over: true,
+            ..self.freeze_message()
+        };
+        self.broadcast_freeze(now, thaw, out);
+        Ok(())
+    }
+
+    /// Ends a recovery: merges the versions that the lost majority may have acknowledged, and
+    /// founds a new log with the `survivors` that want a vote.
+    fn found_next_timeline(
+        &mut self,
+        now: Now,
+        mut survivors: BTreeMap<NodeId, Frozen>,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let own_state = self.frozen_state()?;
+        let ancestor = own_state.founding.map(|founding| founding.ancestor());
+        // Nodes of an unrelated log will not follow the new one.
+        survivors.retain(|_, survivor| match survivor.founding {
+            Some(founding) => Some(founding.ancestor()) == ancestor,
+            None => true,
         });
         let voters: Vec<NodeId> = survivors
             .iter()
-            .filter(|(_, frozen)| frozen.votes)
+            .filter(|(_, survivor)| survivor.votes)
             .map(|(id, _)| *id)
             .collect();
+
+        // The new log continues this node's floor, but only if this node is complete.
         let kept_floor = if self.log.is_complete() {
-            own.floor
+            own_state.floor
         } else {
             Stamp::default()
         };
-        survivors.insert(self.id(), own);
-        out.extend(
-            survivors
-                .values()
-                .any(|frozen| frozen.floor > kept_floor)
-                .then_some(Output::Event(Event::FloorLost)),
-        );
-        let timeline = survivors
+        survivors.insert(self.id(), own_state);
+        if survivors
             .values()
-            .filter_map(|frozen| Some(frozen.founding?.timeline().saturating_add(1)))
+            .any(|survivor| survivor.floor > kept_floor)
+        {
+            out.push(Output::Event(Event::FloorLost));
+        }
+
+        let entries = undecided_versions(&survivors, &self.records)?;
+        self.merge_records(now, self.id(), entries, Via::CatchUp, Belief::Doubted, out)?;
+
+        let next_timeline = survivors
+            .values()
+            .filter_map(|survivor| survivor.founding)
+            .map(|founding| founding.timeline().saturating_add(1))
             .max();
-        let undecided = undecided_versions(&survivors, &self.records)?;
-        self.merge_records(
-            now,
-            self.id(),
-            undecided,
-            Via::CatchUp,
-            Belief::Doubted,
-            out,
-        )?;
+        let descent = ancestor.zip(next_timeline);
         self.with_log(now, out, |replica, world, out| {
-            replica.found_again(world, ancestor.zip(timeline), &voters, out)
+            replica.found_again(world, descent, &voters, out)
         });
         Ok(())
     }
 
-    /// Founds a new log if this node can never reach a voter of its present one, and a client needs
-    /// one.
+    /// Founds a new, unrelated log if a client needs a log, and this node has no vote in its
+    /// present log and no way to reach another node.
     fn found_if_stranded(&mut self, now: Now, out: &mut Outbox) {
         let is_stranded = crate::writes::is_stranded(&self.log, &self.membership)
             && self.contacts.introduced().is_empty();
-        let is_needed = || self.writes.has_clients() || self.log.pending().next().is_some();
-        if is_stranded
-            && self.acceptance() == Acceptance::Accepted
-            && is_needed()
-            && now.instant >= self.started + DISCOVERY_WAIT
-        {
+        if !is_stranded || self.acceptance() != Acceptance::Accepted {
+            return;
+        }
+        let is_log_needed = self.writes.has_clients() || self.log.pending().next().is_some();
+        if is_log_needed && now.instant >= self.started + DISCOVERY_WAIT {
             self.with_log(now, out, |replica, world, out| {
                 replica.found_again(world, None, &[], out)
             });
@@ -556,66 +615,82 @@ impl<S: Store> Node<S> {
     }
 }
 
-/// The versions that the survivors have accepted for slots that none of them has applied, if one
-/// has the bytes. `known` has the records of all survivors.
+/// Returns the versions that survivors have accepted for undecided slots, except those whose bytes
+/// are lost. `records` must already include the records of all survivors.
 fn undecided_versions(
     survivors: &BTreeMap<NodeId, Frozen>,
-    known: &Records<impl Store>,
+    records: &Records<impl Store>,
 ) -> Result<Vec<RecordEntry>, StoreError> {
-    let mut batches: BTreeMap<(uuid::Uuid, u64), &Accepted> = BTreeMap::new();
-    for frozen in survivors.values() {
-        let Some(founding) = frozen.founding else {
+    let pinned: BTreeSet<ContentHash> = survivors
+        .values()
+        .flat_map(|survivor| &survivor.pinned)
+        .copied()
+        .collect();
+
+    let mut recovered: BTreeMap<BlobId, Record> = BTreeMap::new();
+    for accepted in undecided_batches(survivors) {
+        let Some(outcomes) = accepted.batch.outcomes() else {
             continue;
         };
-        let decided = survivors
-            .values()
-            .filter(|other| other.founding == frozen.founding)
-            .map(|other| other.decided)
-            .max()
-            .unwrap_or(0);
-        for (slot, accepted) in frozen
-            .accepted
-            .iter()
-            .filter(|(slot, _)| **slot > decided || is_planted(Bug::RecoveryMergesLostBatch))
-        {
-            let best = batches.entry((founding.id, *slot)).or_insert(accepted);
-            *best = if accepted.ballot > best.ballot {
-                accepted
-            } else {
-                best
-            };
+        for (outcome, version) in outcomes.versions() {
+            if have_bytes_survived(version, &pinned, records)? {
+                let record = recovered.entry(outcome.request.blob).or_default();
+                record.insert(version.clone());
+            }
         }
     }
-    let pinned: BTreeSet<_> = survivors
-        .values()
-        .flat_map(|frozen| &frozen.pinned)
-        .collect();
-    let mut records: BTreeMap<BlobId, Record> = BTreeMap::new();
-    for (outcome, version) in batches
-        .values()
-        .filter_map(|accepted| accepted.batch.outcomes())
-        .flat_map(|outcomes| outcomes.versions())
-    {
-        let mut has_bytes = true;
-        // An archived version takes over bytes that its key has held. So does a copy, a completion
-        // or an annotation.
-        for block in version
-            .content
-            .blocks()
-            .filter(|block| !pinned.contains(&block.hash) && !version.content.is_archived())
-        {
-            has_bytes =
-                has_bytes && known.is_named(block.hash)? && !is_planted(Bug::CopyNotRecovered);
-        }
-        if has_bytes {
-            records
-                .entry(outcome.request.blob)
-                .or_default()
-                .insert(version.clone());
-        }
-    }
-    Ok(records
+    Ok(recovered
         .into_iter()
         .map(|(id, versions)| RecordEntry { id, versions })
         .collect())
+}
+
+/// Returns the batch with the greatest ballot for each slot that a survivor has accepted, but that
+/// no survivor of the same log has decided.
+fn undecided_batches(survivors: &BTreeMap<NodeId, Frozen>) -> Vec<&Accepted> {
+    let mut batches: BTreeMap<(uuid::Uuid, u64), &Accepted> = BTreeMap::new();
+    for survivor in survivors.values() {
+        let Some(log) = survivor.founding else {
+            continue;
+        };
+        let last_decided = survivors
+            .values()
+            .filter(|other| other.founding == Some(log))
+            .map(|other| other.decided)
+            .max()
+            .unwrap_or(0);
+        for (&slot, accepted) in &survivor.accepted {
+            if slot <= last_decided && !is_planted(Bug::RecoveryMergesLostBatch) {
+                continue;
+            }
+            let best = batches.entry((log.id, slot)).or_insert(accepted);
+            if accepted.ballot > best.ballot {
+                *best = accepted;
+            }
+        }
+    }
+    batches.into_values().collect()
+}
+
+/// Returns whether the survivors still have all blocks of an undecided version.
+fn have_bytes_survived(
+    version: &Version,
+    pinned: &BTreeSet<ContentHash>,
+    records: &Records<impl Store>,
+) -> Result<bool, StoreError> {
+    // An archived version takes over the bytes that its key has held.
+    if version.content.is_archived() {
+        return Ok(true);
+    }
+    for block in version.content.blocks() {
+        if pinned.contains(&block.hash) {
+            continue;
+        }
+        // A copy, a completion or an annotation has no pins. It takes over blocks that another
+        // record names.
+        if !records.is_named(block.hash)? || is_planted(Bug::CopyNotRecovered) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

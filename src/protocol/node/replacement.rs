@@ -27,8 +27,9 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Replacement {
-    /// The fingerprint of the members among which the predecessors were found.
-    members: Option<u64>,
+    /// The fingerprint of the member list in which the predecessors were last searched; `None`
+    /// before the first search.
+    searched_members: Option<u64>,
     /// The predecessors whose name or address this node has.
     in_same_place: Vec<NodeId>,
     /// The predecessors from whose data this node was restored.
@@ -46,24 +47,28 @@ impl Replacement {
 }
 
 impl<S: Store> Node<S> {
-    /// Whether this node replaces a member, and still waits for its vote or its copies.
+    /// Returns whether this node replaces a member, and still waits for that member's vote or
+    /// copies.
     pub fn is_taking_over(&self) -> bool {
-        self.replacement.as_ref().is_some_and(|replacement| {
-            !replacement.has_taken_over && self.unheard(&replacement.in_same_place).next().is_some()
-        })
+        let Some(replacement) = &self.replacement else {
+            return false;
+        };
+        !replacement.has_taken_over && self.unheard(&replacement.in_same_place).next().is_some()
     }
 
-    /// Whether this node has looked for its predecessors, and has nothing left to do about them.
+    /// Returns whether this node has looked for its predecessors, and has nothing left to do about
+    /// them.
     pub fn has_replaced_predecessors(&self) -> bool {
-        self.replacement.as_ref().is_none_or(|replacement| {
-            replacement.members.is_some()
-                && !self.is_taking_over()
-                && self.are_retired(&replacement.old_ids)
-        })
+        let Some(replacement) = &self.replacement else {
+            return true;
+        };
+        replacement.searched_members.is_some()
+            && !self.is_taking_over()
+            && self.are_retired(&replacement.old_ids)
     }
 
-    /// Those of the predecessors that this node has not heard. One that answers is still running,
-    /// and stays a member.
+    /// Returns those of the predecessors from which this node has not heard. A predecessor that
+    /// answers is still running, and stays a member.
     fn unheard<'a>(&'a self, predecessors: &'a [NodeId]) -> impl Iterator<Item = NodeId> + 'a {
         predecessors
             .iter()
@@ -71,45 +76,55 @@ impl<S: Store> Node<S> {
             .filter(|id| !self.membership.has_heard(*id))
     }
 
+    /// Returns whether each of the predecessors is either forgotten or still running.
     fn are_retired(&self, predecessors: &[NodeId]) -> bool {
         self.unheard(predecessors)
             .all(|id| !self.is_unforgotten(id))
     }
 
+    /// Finds the members that this new node replaces, forgets those that are down, and notes when
+    /// the node has taken over from them.
     pub(super) fn retire_predecessors(&mut self, now: Now, out: &mut Outbox) {
         let Some(mut replacement) = self.replacement.take() else {
             return;
         };
-        if replacement.members.replace(self.membership.fingerprint()) != replacement.members {
-            let others = self.membership.others().map(|(member, _)| member);
-            replacement.in_same_place = others
-                .filter(|member| self.membership.me().has_place_of(member))
-                .map(|member| member.id)
+        let fingerprint = Some(self.membership.fingerprint());
+        if replacement.searched_members != fingerprint {
+            replacement.searched_members = fingerprint;
+            replacement.in_same_place = self
+                .membership
+                .others()
+                .filter(|(member, _)| self.membership.me().has_place_of(member))
+                .map(|(member, _)| member.id)
                 .collect();
         }
-        let mut predecessors = Vec::from_iter(self.unheard(&replacement.old_ids));
-        // Until then this node may turn out to be hidden itself, so its address proves nothing.
-        if !matches!(
+
+        let mut predecessors: Vec<NodeId> = self.unheard(&replacement.old_ids).collect();
+        // Until its reachability is known, this node may turn out to be behind NAT, where having
+        // the same address proves nothing.
+        let is_reachability_known = !matches!(
             self.reachability(),
             Reachability::Unknown | Reachability::Checking
-        ) {
+        );
+        if is_reachability_known {
             predecessors.extend(self.unheard(&replacement.in_same_place));
         }
         for id in predecessors {
             self.retire_if_gone(now, id, out);
         }
+
         if !replacement.has_taken_over && !replacement.in_same_place.is_empty() {
-            replacement.has_taken_over = now.instant.since(self.started) >= TAKEOVER_TIMEOUT
-                || self.has_vote_and_copies(&replacement);
+            let has_timed_out = now.instant.since(self.started) >= TAKEOVER_TIMEOUT;
+            replacement.has_taken_over =
+                has_timed_out || self.has_taken_over_from(&replacement.in_same_place);
         }
         self.replacement = Some(replacement);
     }
 
+    /// Forgets a predecessor if it is dead or has left, and gossips that.
     fn retire_if_gone(&mut self, now: Now, id: NodeId, out: &mut Outbox) {
-        if self
-            .membership
-            .member(id)
-            .is_some_and(|member| matches!(member.state, MemberState::Dead | MemberState::Left))
+        let state = self.membership.member(id).map(|member| member.state);
+        if matches!(state, Some(MemberState::Dead | MemberState::Left))
             && let Ok(member) = self.membership.forget(id, now.instant)
         {
             self.sync.rumors().spread_member(id, None);
@@ -117,15 +132,14 @@ impl<S: Store> Node<S> {
         }
     }
 
-    fn has_vote_and_copies(&self, replacement: &Replacement) -> bool {
-        let predecessors = &replacement.in_same_place;
+    /// Returns whether this node has all records, the predecessors are retired, their votes have
+    /// moved, and no block remains to be fetched.
+    fn has_taken_over_from(&self, predecessors: &[NodeId]) -> bool {
         if !self.has_records_of_voter() || !self.are_retired(predecessors) {
             return false;
         }
-        if self.membership.me().may_vote()
-            && self
-                .log
-                .awaits_new_voters(self.unheard(predecessors), &self.membership)
+        let retired = self.unheard(predecessors);
+        if self.membership.me().may_vote() && self.log.awaits_new_voters(retired, &self.membership)
         {
             return false;
         }

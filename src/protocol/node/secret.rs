@@ -25,33 +25,44 @@ pub(super) struct KeyGenerations {
 }
 
 impl KeyGenerations {
-    /// Whether a node that is no longer a member knows the secrets of that generation.
-    pub(super) fn is_exposed(&self, (owner_key, expulsions): (u32, usize)) -> bool {
-        let latest = std::iter::once(self.current)
-            .chain(self.former)
-            .find(|(key, _)| *key == owner_key);
-        latest.is_none_or(|(_, latest_expulsions)| expulsions < latest_expulsions)
+    /// Returns whether a node that is no longer a member knows the secrets that were issued under
+    /// `owner_key`, at a time when `expulsions` nodes had been expelled.
+    pub(super) fn is_exposed(&self, owner_key: u32, expulsions: usize) -> bool {
+        let (current_key, current_expulsions) = self.current;
+        if owner_key == current_key {
+            return expulsions < current_expulsions;
+        }
+        match self.former {
+            Some((former_key, former_expulsions)) if owner_key == former_key => {
+                expulsions < former_expulsions
+            }
+            // The key has been replaced, and is no longer in the configuration.
+            Some(_) | None => true,
+        }
     }
 }
 
-/// What counts of a member from the disk, which may have been stored under another key of the
-/// network.
-pub(super) fn still_admitted(own: &NodeCredentials, stored: Member) -> Option<Member> {
-    if stored.authority() == Some(own.admission.authority) {
+/// Returns the claim of a `stored` member if this node's `credentials` still admit it. The member
+/// may have been stored under another key of the network.
+pub(super) fn still_admitted(credentials: &NodeCredentials, stored: Member) -> Option<Member> {
+    if stored.authority() == Some(credentials.admission.authority) {
         return Some(stored);
     }
-    let renewed = stored.unexpelled().facing(own.network);
-    if !stored.is_expelled() && renewed.is_proven(own.network, None) {
-        return Some(renewed);
+
+    // The claim may carry a second admission, by the present key.
+    let readmitted = stored.unexpelled().facing(credentials.network);
+    if !stored.is_expelled() && readmitted.is_proven(credentials.network, None) {
+        return Some(readmitted);
     }
-    own.former
-        .as_ref()
-        .is_some_and(|(_, former)| stored.authority() == Some(former.authority))
-        .then_some(stored)
+
+    // The old key counts for as long as the configuration has the old secret.
+    let (_, former_admission) = credentials.former.as_ref()?;
+    (stored.authority() == Some(former_admission.authority)).then_some(stored)
 }
 
 impl<S: Store> Node<S> {
-    /// The claim with the admission first that this node can verify.
+    /// Returns `claim` with the admission in front that this node can verify. While the secret is
+    /// being replaced, a claim may carry one admission for each key of the network.
     pub(super) fn with_own_admission_first(&self, claim: Member) -> Member {
         match self.network() {
             Some(network) => claim.facing(network),
@@ -59,29 +70,33 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Whether all signatures of a claim from [`Self::with_own_admission_first`] hold.
+    /// Returns whether all signatures of a claim are valid. The claim must have passed through
+    /// [`Self::with_own_admission_first`].
     pub(super) fn is_proven(&self, claim: &Member) -> bool {
-        let Some(own) = self
-            .credentials
-            .as_ref()
-            .map(|credentials| &credentials.node)
-        else {
+        let Some(credentials) = &self.credentials else {
             return false;
         };
-        let held = self.membership.member(claim.id);
+        let network = credentials.node.network;
+        let known = self.membership.member(claim.id);
         if !self.membership.is_outdated(claim.id) {
-            return claim.is_proven(own.network, held);
+            return claim.is_proven(network, known);
         }
+
+        // An admission by the new key replaces the known claim, but must keep its owner.
         if self.membership.readmits(claim) {
-            return held.is_some_and(|held| held.owner() == claim.owner())
-                && claim.is_proven(own.network, None);
+            let has_same_owner = known.is_some_and(|known| known.owner() == claim.owner());
+            return has_same_owner && claim.is_proven(network, None);
         }
-        own.former
-            .as_ref()
-            .is_some_and(|(former, _)| claim.unexpelled().is_proven(*former, held))
+
+        // The old key still proves the claims of an outdated member, but only the new key can expel
+        // it.
+        let Some((former_network, _)) = &credentials.node.former else {
+            return false;
+        };
+        claim.unexpelled().is_proven(*former_network, known)
             && claim
                 .expulsion()
-                .is_none_or(|expulsion| expulsion.holds(own.network, claim))
+                .is_none_or(|expulsion| expulsion.holds(network, claim))
     }
 
     /// The fingerprint of the keys of the network and of this node's owner; 0 in an open network.
@@ -104,15 +119,19 @@ impl<S: Store> Node<S> {
             .filter(|member| member.is_expelled())
     }
 
+    /// Returns the latest generation of access keys under the present secret, and under the old
+    /// secret if the configuration still has it.
     pub(super) fn key_generations(&self) -> KeyGenerations {
-        let former = self
-            .credentials
-            .as_ref()
-            .and_then(|credentials| credentials.node.former.as_ref());
-        KeyGenerations {
+        let mut generations = KeyGenerations {
             current: (self.owner_fingerprint(), self.expulsions()),
-            former: former
-                .map(|(network, _)| (network.key.fingerprint(), self.expelled_nodes().count())),
+            former: None,
+        };
+        if let Some(credentials) = &self.credentials
+            && let Some((former_network, _)) = &credentials.node.former
+        {
+            let expulsions = self.expelled_nodes().count();
+            generations.former = Some((former_network.key.fingerprint(), expulsions));
         }
+        generations
     }
 }

@@ -16,13 +16,15 @@ use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::RecordKey;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
-use crate::model::time::{Instant, Now};
+use crate::model::time::Now;
+use crate::model::vector_clock::VectorClock;
 use crate::model::version::Content;
-use crate::node::{AfterPersist, MAX_PERSISTS_FOR_SYNC, Node, Purpose};
+use crate::node::{AfterPersist, END_OF_TIME, MAX_PERSISTS_FOR_SYNC, Node, Purpose, RecordUpdate};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::merge::{Belief, Present, merged, precedes_heir};
 use crate::sync::reconciliation::{BUSY, ReconciliationStep, records_of};
+use crate::sync::rumors::MAX_PUSHED_ON;
 use crate::sync::snapshot::Question;
 use crate::sync::{Context, Effect, RecordSync};
 use crate::wire::{
@@ -30,23 +32,50 @@ use crate::wire::{
     Taken,
 };
 
-/// A log counts as moving for so long after a slot of ordered writes.
-const MOVING: Duration = Duration::from_millis(250);
-/// While it moves, this node reconciles only so often. That repairs the plain writes which rumors
-/// have missed.
+/// The log counts as active for this long after it has applied a slot of ordered writes.
+const ACTIVE_PERIOD: Duration = Duration::from_millis(250);
+/// While the log is active, this node reconciles only this often. That repairs the plain writes
+/// which rumors have missed.
 const LONGEST_SKIP: Duration = Duration::from_secs(5);
 
-/// How records came here, which decides whether they are pushed on.
+/// How records have reached this node. That decides how urgent they are, and whether they are
+/// gossiped on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Via {
     Rumor,
+    /// A peer has sent them in its own reconciliation.
     Given,
+    /// This node has asked for them in a reconciliation.
     Requested,
     Snapshot,
-    /// A client waits for them, as for a write at this node.
+    /// A client of a peer waits until they are readable here.
     Shown,
-    /// This node needs them to follow the log, so they may use the room of the log.
+    /// This node needs them to follow the log, so they may use the disk space that is reserved for
+    /// the log.
     CatchUp,
+}
+
+/// Whether the disk can store the records of one message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DiskState {
+    Ready,
+    /// It cannot keep up with the writes, and the records are not urgent.
+    Behind,
+    /// It is down to its reserve.
+    Full,
+}
+
+/// The conditions under which all records of one message are merged.
+struct MergeContext {
+    from: NodeId,
+    via: Via,
+    belief: Belief,
+    /// The writer of the versions that this node's log decides.
+    log_writer: Option<NodeId>,
+    /// Whether to skip ordered versions that the log has not brought yet.
+    waits_for_log: bool,
+    /// See [`Node::seen_below_floors`].
+    seen_below_floors: VectorClock,
 }
 
 impl<S: Store> Node<S> {
@@ -76,13 +105,13 @@ impl<S: Store> Node<S> {
         let result = step(sync, &mut cx);
         for effect in cx.effects {
             match effect {
-                Effect::Call(target, request, peer, asked) => {
-                    self.call(target, request, Purpose::Sync(peer, asked), out)
+                Effect::Call(target, request, peer, purpose) => {
+                    self.call(target, request, Purpose::Sync(peer, purpose), out)
                 }
                 Effect::Exchange(peer) => self.begin_exchange(now, peer, out),
                 Effect::Reconciled(peer) => self.on_reconciled(peer),
-                Effect::Malformed(peer, why) => {
-                    self.report_misbehaviour(peer, Misbehaviour::Malformed, why.into(), out)
+                Effect::Malformed(peer, details) => {
+                    self.report_misbehaviour(peer, Misbehaviour::Malformed, details.into(), out)
                 }
                 Effect::Output(output) => out.push(output),
             }
@@ -90,21 +119,21 @@ impl<S: Store> Node<S> {
         result
     }
 
-    /// The digest with which this node opens an exchange.
+    /// Returns the digest of this node's state, which an exchange compares.
     pub(super) fn digest(&self, now: Now) -> Digest {
+        // The member list and the layout share one field of the digest.
+        let layout = self.placement.fingerprint().map_or(0, u64::from);
         Digest {
             root: self.records.summary().root(),
-            members: self.membership.fingerprint()
-                ^ self.placement.fingerprint().map_or(0, u64::from),
+            members: self.membership.fingerprint() ^ layout,
             log: self.log.fingerprint(),
             occupied: self.sync.is_occupied(&self.membership, now.instant),
         }
     }
 
-    /// A peer opens an exchange, and the answer says what differs. If the records differ and there
-    /// is a place for the peer, it gets the first cells too. This node never refuses an exchange,
-    /// because the exchange is a heartbeat too.
-    pub(super) fn answer_exchange(
+    /// Compares a peer's digest with this node's, and answers with the parts that differ. This node
+    /// never refuses an exchange, because the exchange is also a probe.
+    pub(super) fn on_exchange(
         &mut self,
         now: Now,
         peer: NodeId,
@@ -112,46 +141,43 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Compared {
         let ours = self.digest(now);
-        let members = (ours.members != theirs.members).then(|| self.membership.fingerprint());
-        let log = self.log.head().filter(|_| ours.log != theirs.log);
-        let grants = self.ledger_fingerprint(peer);
-        let layout = members.and(self.placement.fingerprint());
-        let unreached = self.membership.is_silent(peer);
-        let time = Some(self.clocks.own());
-        if theirs.root == ours.root
-            || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count
-        {
+        let mut answer = Compared {
+            grants: self.ledger_fingerprint(peer),
+            unreached: self.membership.is_silent(peer),
+            time: Some(self.clocks.own()),
+            ..Compared::default()
+        };
+        if ours.members != theirs.members {
+            // That field of the digest covers the layout too, so either may differ.
+            answer.members = Some(self.membership.fingerprint());
+            answer.layout = self.placement.fingerprint();
+        }
+        if ours.log != theirs.log {
+            answer.log = self.log.head();
+        }
+
+        let are_records_equal = theirs.root == ours.root
+            || (is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count);
+        if are_records_equal {
             self.sync.close_session(&self.membership, peer);
             self.on_reconciled(peer);
-            return Compared {
-                members,
-                log,
-                grants,
-                layout,
-                unreached,
-                time,
-                ..Compared::default()
-            };
+            return answer;
         }
-        let (sketch, cells) = self
-            .with_sync(now, out, |sync, cx| {
-                sync.open_session(cx, peer, theirs.occupied)
-            })
-            .unzip();
-        Compared {
-            members,
-            log,
-            grants,
-            layout,
-            unreached,
-            time,
-            root: Some(ours.root),
-            sketch,
-            cells: cells.unwrap_or_default(),
+
+        answer.root = Some(ours.root);
+        // If a session is free, the answer already carries the first cells for the reconciliation.
+        let session = self.with_sync(now, out, |sync, cx| {
+            sync.open_session(cx, peer, theirs.occupied)
+        });
+        if let Some((sketch, cells)) = session {
+            answer.sketch = Some(sketch);
+            answer.cells = cells;
         }
+        answer
     }
 
-    /// The answer to an exchange that this node opened.
+    /// Handles the answer to an exchange that this node has opened, and begins to repair each part
+    /// that differs: the log, the members, the layout, the ledger and the records.
     pub(super) fn on_exchange_answer(
         &mut self,
         now: Now,
@@ -168,61 +194,73 @@ impl<S: Store> Node<S> {
         }
         self.check_reachability(now, peer, theirs.unreached, out);
         self.compare_logs(now, peer, theirs.log, out);
+
         let Some(target) = self.membership.target(peer) else {
             return;
         };
-        let equal = theirs
+        // The answer has the fingerprints of the members and of the layout only if one of them
+        // differs.
+        if theirs
             .members
-            .is_none_or(|members| members == self.membership.fingerprint());
-        self.compare_members(now, &target, equal, out);
+            .is_some_and(|members| members != self.membership.fingerprint())
+        {
+            self.reconcile_members(now, peer, target.clone(), out);
+        } else {
+            self.membership.on_agreed();
+        }
         if theirs.members.is_some() && theirs.layout != self.placement.fingerprint() {
             self.with_placement(now, out, |placement, cx| placement.send_layout(cx, peer));
         }
+
         if theirs.grants != self.ledger_fingerprint(peer) {
             self.send_ledger(peer, out);
-        } else {
-            self.readiness.has_compared_ledger |= self.membership.shares_secrets(peer);
+        } else if self.membership.shares_secrets(peer) {
+            self.readiness.has_compared_ledger = true;
         }
-        if !self.differs_by_recent_slots(now, &theirs)
-            && !self.differs_by_removed_tombstones(now, &theirs)
-        {
+
+        let will_converge_anyway = self.differs_by_recent_slots(now, &theirs)
+            || self.differs_by_removed_tombstones(now, &theirs);
+        if !will_converge_anyway {
             self.with_sync(now, out, |sync, cx| {
                 sync.on_compared(cx, peer, target, &theirs)
             });
         }
     }
 
-    /// Whether to skip a reconciliation, because the records probably differ only in slots that are
-    /// on their way.
+    /// Returns whether to skip a reconciliation, because the peer's records probably differ only by
+    /// ordered writes that the log is about to deliver.
     fn differs_by_recent_slots(&self, now: Now, theirs: &Compared) -> bool {
-        let is_at_other_slot = theirs
-            .log
-            .is_some_and(|head| Some(head.founding) == self.log.founding());
-        let is_moving = self.log.is_complete()
-            && self
-                .log
-                .tail()
-                .last_applied()
-                .is_some_and(|at| now.instant.since(at) < MOVING);
-        is_at_other_slot
-            && is_moving
+        // The answer has the head of the peer's log only if that differs from this node's.
+        let Some(their_head) = theirs.log else {
+            return false;
+        };
+        let is_same_log = self.log.founding() == Some(their_head.founding);
+        let last_applied = self.log.tail().last_applied();
+        let is_log_active = last_applied.is_some_and(|at| now.instant.since(at) < ACTIVE_PERIOD);
+        let has_reconciled_recently = now.instant.since(self.sync.last_compared()) < LONGEST_SKIP;
+
+        is_same_log
+            && is_log_active
+            && has_reconciled_recently
+            && self.log.is_complete()
             && self.has_records_of_voter()
-            && now.instant.since(self.sync.last_compared()) < LONGEST_SKIP
     }
 
-    /// Whether to skip a reconciliation, because the records probably differ in tombstones that are
-    /// being removed.
+    /// Returns whether to skip a reconciliation, because the peer's records probably differ by
+    /// tombstones that both nodes are removing.
     fn differs_by_removed_tombstones(&self, now: Now, theirs: &Compared) -> bool {
-        let gap = theirs.root.map_or(0, |root| {
-            root.count.abs_diff(self.records.summary().root().count)
-        });
-        self.has_records_of_voter()
-            && self
-                .removal
-                .explains(gap, self.sync.last_compared(), now.instant)
+        let Some(their_root) = theirs.root else {
+            return false;
+        };
+        let gap = their_root
+            .count
+            .abs_diff(self.records.summary().root().count);
+        let last_compared = self.sync.last_compared();
+        self.has_records_of_voter() && self.removal.explains(gap, last_compared, now.instant)
     }
 
-    /// A peer gives records and asks for others.
+    /// Merges the records that a peer sends in its reconciliation, and answers with those that it
+    /// asks for.
     pub(super) fn on_records(
         &mut self,
         now: Now,
@@ -240,7 +278,8 @@ impl<S: Store> Node<S> {
         })
     }
 
-    /// An answer to a step of a reconciliation.
+    /// Handles the answer to a step of a reconciliation. It either continues the search for
+    /// differences, or brings records to merge.
     pub(super) fn on_reconciliation_answer(
         &mut self,
         now: Now,
@@ -249,57 +288,64 @@ impl<S: Store> Node<S> {
         answer: Answer,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let Answer::Records(answer) = answer else {
+        let Answer::Records(records) = answer else {
             return self.with_sync(now, out, |sync, cx| {
                 sync.on_search_answer(cx, peer, step, answer)
             });
         };
-        let belief = self.belief_in(peer, answer.complete.as_ref());
-        let changed =
-            self.merge_records(now, peer, answer.give.clone(), Via::Requested, belief, out)?;
+
+        let belief = self.belief_in(peer, records.complete.as_ref());
+        let entries = records.give.clone();
+        let changed = self.merge_records(now, peer, entries, Via::Requested, belief, out)?;
         if self.has_renounced_key() {
             return Ok(());
         }
         self.with_sync(now, out, |sync, cx| {
-            sync.on_records_merged(cx, peer, step, &answer, &changed)
+            sync.on_records_merged(cx, peer, step, &records, &changed)
         })
     }
 
-    /// Makes the calls of the snapshot and of the reconciliation that can be made now.
+    /// Makes the next calls of the snapshot and of the reconciliation, if this node could store the
+    /// records that they bring.
     pub(super) fn request_records(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         let may_persist = self.pending_persists.len() <= MAX_PERSISTS_FOR_SYNC;
         self.with_sync(now, out, |sync, cx| sync.take_snapshot(cx, may_persist));
-        // While the disk is behind, or a guest has cost much, this node would drop most records. It
-        // asks for them later.
-        let keeps_up = !self.records.store().is_behind()
-            && self
-                .sync
-                .reconciling_with()
-                .is_none_or(|peer| self.debt(now, peer) < allowance::PAUSE_THRESHOLD);
-        let may_ask = keeps_up && self.pending_persists.len() <= MAX_PERSISTS_FOR_SYNC;
+
+        // While the disk is behind, or the peer is a guest that has used up much of its allowance,
+        // this node would drop most records. It asks for them later.
+        let is_behind = self.records.store().is_behind();
+        let is_peer_in_debt = self
+            .sync
+            .reconciling_with()
+            .is_some_and(|peer| self.debt(now, peer) >= allowance::PAUSE_THRESHOLD);
+        let may_ask = may_persist && !is_behind && !is_peer_in_debt;
         self.with_sync(now, out, |sync, cx| sync.reconcile(cx, may_ask))
     }
 
-    /// An answer to a question of a snapshot.
+    /// Handles an answer in a snapshot transfer, and merges its records if it is a page of them.
     pub(super) fn on_snapshot_answer(
         &mut self,
         now: Now,
         peer: NodeId,
-        asked: Question,
+        question: Question,
         answer: Answer,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        if let Some(page) = self.with_sync(now, out, |sync, cx| {
-            sync.on_snapshot_answer(cx, peer, asked, answer)
-        }) {
-            let belief = self.belief_in(peer, page.complete.as_ref());
-            let changed = self.merge_records(now, peer, page.give, Via::Snapshot, belief, out)?;
-            self.sync
-                .on_page_merged(peer, page.next, changed.len(), now.instant);
-        }
+        let page = self.with_sync(now, out, |sync, cx| {
+            sync.on_snapshot_answer(cx, peer, question, answer)
+        });
+        let Some(page) = page else {
+            return Ok(());
+        };
+        let belief = self.belief_in(peer, page.complete.as_ref());
+        let changed = self.merge_records(now, peer, page.give, Via::Snapshot, belief, out)?;
+        self.sync
+            .on_page_merged(peer, page.next, changed.len(), now.instant);
         Ok(())
     }
 
+    /// Merges the claims, suspicions and records that a peer has gossiped, and notes the acks that
+    /// it asks for.
     pub(super) fn on_rumors(
         &mut self,
         now: Now,
@@ -320,7 +366,10 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Merges records of another node; returns the keys of those that changed something.
+    /// Merges a peer's records into this node's, persists the changes, and queues the fetches of
+    /// their blocks. Returns the keys of the records that have changed.
+    ///
+    /// A record that this node cannot accept now is skipped. Anti-entropy brings it again.
     pub(super) fn merge_records(
         &mut self,
         now: Now,
@@ -335,40 +384,22 @@ impl<S: Store> Node<S> {
             .into_iter()
             .map(|entry| (self.records.key(entry.id), entry))
             .collect();
-        let present = match via {
-            Via::Snapshot => Present::scan(&entries, &self.records)?,
-            Via::Rumor | Via::Given | Via::Requested | Via::Shown | Via::CatchUp => {
-                Present::default()
-            }
-        };
-        let is_urgent = matches!(via, Via::Snapshot | Via::CatchUp)
-            || via == Via::Shown && self.membership.trusts(from);
-        let is_behind = !is_urgent && self.records.store().is_behind();
-        let has_room = if via == Via::CatchUp {
-            self.records.store().has_room_for_log()
+        // Most records of a snapshot are new here, so one scan saves a lookup for each of them.
+        let present = if via == Via::Snapshot {
+            Present::scan(&entries, &self.records)?
         } else {
-            self.records.has_room_on_disk(entries.len())
+            Present::default()
         };
-        let is_full = !has_room;
+        let disk = self.disk_state(from, via, entries.len());
         let room = self.records.room();
-        let has_room = has_room && !is_behind;
-        let log = self.log_writer_id();
-        // A list must show the state after one slot. So it begins again if versions come before
-        // their slots, and steady writes would starve it. The same holds for the collection of
-        // blocks. A node without room for the log would wait in vain, and would go on serving
-        // what has been deleted.
-        let waits_for_log = via != Via::CatchUp
-            && self.log.is_complete()
-            && !self.log.is_full()
-            && self.writes.needs_order(now.instant);
-        let mut changes: Vec<(RecordKey, Record, Record)> =
-            Vec::with_capacity(entries.len().min(room));
-        let mut met = BTreeSet::new();
-        let collected = self.seen_below_floors();
+        let context = self.merge_context(now, from, via, belief);
+
+        let mut updates = Vec::with_capacity(entries.len().min(room));
+        let mut seen_keys = BTreeSet::new();
         for (key, RecordEntry { id, versions }) in entries {
             // A record that comes twice in one message is merged once: the second merge would start
             // from the state before the first.
-            if changes.len() == room || !met.insert(key) {
+            if updates.len() == room || !seen_keys.insert(key) {
                 continue;
             }
             let is_tombstone = versions
@@ -377,111 +408,201 @@ impl<S: Store> Node<S> {
             if is_planted(Bug::ForgottenTombstone) && via != Via::Rumor && is_tombstone {
                 continue;
             }
-            // If the disk is at its reserve, or behind, this node accepts only deletions of blobs
-            // that it has.
-            if !(has_room || is_tombstone) {
-                let stored = if is_full {
-                    self.records.record(key)?
-                } else {
-                    Record::default()
-                };
-                if stored.is_live() {
-                    let versions = self.verify_versions(
-                        now,
-                        from,
-                        id,
-                        &stored,
-                        belief.filter(self.records.floors(), &stored, versions),
-                        out,
-                    );
-                    self.note_unstored_versions(id, &stored, &versions)?;
+
+            // Unless the disk is ready, this node accepts only deletions of blobs that it has.
+            if disk != DiskState::Ready && !is_tombstone {
+                if disk == DiskState::Full {
+                    self.skip_for_full_disk(now, &context, key, versions, out)?;
                 }
                 continue;
             }
-            let before = if present.lacks(key) {
+            let old = if present.lacks(key) {
                 Record::default()
             } else {
                 self.records.record(key)?
             };
-            if !has_room && before.winner().is_none() {
+            if disk != DiskState::Ready && old.winner().is_none() {
                 continue;
             }
-            let versions = self.verify_versions(
-                now,
-                from,
-                id,
-                &before,
-                belief.filter(self.records.floors(), &before, versions),
-                out,
-            );
+
+            let versions = self.credible_versions(now, &context, id, &old, versions, out);
             if self.can_reveal_duplicate_key(id)
-                && self.renounce_if_record_conflicts(now, &before, &versions)
+                && self.renounce_if_record_conflicts(now, &old, &versions)
             {
                 return Ok(vec![]);
             }
-            if precedes_heir(&self.records, &collected, &before, &versions)? {
-                continue;
+            if let Some(new) = self.merge_versions(&context, id, &old, versions)? {
+                self.on_merged(now, id, &old, &new, out);
+                updates.push(RecordUpdate { key, old, new });
             }
-            let is_early = versions
-                .versions()
-                .iter()
-                .any(|version| Some(version.writer) == log && !before.covers(version));
-            if is_early && !is_planted(Bug::ListAhead) {
-                if waits_for_log {
-                    continue;
-                }
-                self.counters.early_versions += 1;
+        }
+        self.store_merged(now, &context, updates, out)
+    }
+
+    /// Returns whether the disk can store `count` records from a peer.
+    fn disk_state(&self, from: NodeId, via: Via, count: usize) -> DiskState {
+        let is_urgent = match via {
+            Via::Snapshot | Via::CatchUp => true,
+            Via::Shown => self.membership.trusts(from),
+            Via::Rumor | Via::Given | Via::Requested => false,
+        };
+        let is_behind = !is_urgent && self.records.store().is_behind();
+        let has_room = if via == Via::CatchUp {
+            self.records.store().has_room_for_log()
+        } else {
+            self.records.has_room_on_disk(count)
+        };
+
+        if !has_room {
+            DiskState::Full
+        } else if is_behind {
+            DiskState::Behind
+        } else {
+            DiskState::Ready
+        }
+    }
+
+    /// Determines the conditions for merging the records of one message.
+    fn merge_context(&self, now: Now, from: NodeId, via: Via, belief: Belief) -> MergeContext {
+        // A listing must show the state after one slot, so it restarts whenever gossip brings an
+        // ordered version before its slot. Steady writes would starve it, and garbage collection
+        // too. So while either is under way, such versions are left to the log.
+        let needs_order = via != Via::CatchUp && self.writes.needs_order(now.instant);
+        // A node that cannot apply the log would wait in vain, and keep serving deleted objects.
+        let follows_log = self.log.is_complete() && !self.log.is_full();
+        MergeContext {
+            from,
+            via,
+            belief,
+            log_writer: self.log_writer_id(),
+            waits_for_log: needs_order && follows_log,
+            seen_below_floors: self.seen_below_floors(),
+        }
+    }
+
+    /// Handles versions that do not fit on the disk. If they take access to a stored record away,
+    /// the node remembers that.
+    fn skip_for_full_disk(
+        &mut self,
+        now: Now,
+        context: &MergeContext,
+        key: RecordKey,
+        versions: Record,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let stored = self.records.record(key)?;
+        if !stored.is_live() {
+            return Ok(());
+        }
+        let versions = self.credible_versions(now, context, key.blob, &stored, versions, out);
+        self.note_unstored_versions(key.blob, &stored, &versions)
+    }
+
+    /// Returns a peer's versions of a blob without those that may have been deleted below a floor,
+    /// and without those that fail verification.
+    fn credible_versions(
+        &mut self,
+        now: Now,
+        context: &MergeContext,
+        blob: BlobId,
+        ours: &Record,
+        theirs: Record,
+        out: &mut Outbox,
+    ) -> Record {
+        let believed = context.belief.filter(self.records.floors(), ours, theirs);
+        self.verify_versions(now, context.from, blob, ours, believed, out)
+    }
+
+    /// Merges a peer's credible versions into the `old` record. Returns the new record, or `None`
+    /// if nothing changes or the versions have come too early.
+    fn merge_versions(
+        &mut self,
+        context: &MergeContext,
+        blob: BlobId,
+        old: &Record,
+        versions: Record,
+    ) -> Result<Option<Record>, StoreError> {
+        // The removal of a part must wait for the record that has taken over the part's blocks.
+        if precedes_heir(&self.records, &context.seen_below_floors, old, &versions)? {
+            return Ok(None);
+        }
+
+        let is_ahead_of_log = versions
+            .versions()
+            .iter()
+            .any(|version| context.log_writer == Some(version.writer) && !old.covers(version));
+        if is_ahead_of_log && !is_planted(Bug::ListAhead) {
+            if context.waits_for_log {
+                return Ok(None);
             }
-            let ground = if is_planted(Bug::StaleRumor) && via == Via::Rumor {
-                &Record::default()
-            } else {
-                &before
-            };
-            let Some(record) = merged(
-                ground,
-                versions,
-                self.is_closed_network() && id.owner() != Some(OwnerId::FOUNDER),
-            ) else {
-                continue;
-            };
-            self.on_merged(now, id, &before, &record, out);
-            changes.push((key, before, record));
+            self.counters.early_versions += 1;
         }
-        let keys: Vec<RecordKey> = changes.iter().map(|(key, ..)| *key).collect();
-        if changes.is_empty() {
-            return Ok(keys);
+
+        let guests_can_write = self.is_closed_network() && blob.owner() != Some(OwnerId::FOUNDER);
+        if is_planted(Bug::StaleRumor) && context.via == Via::Rumor {
+            return Ok(merged(&Record::default(), versions, guests_can_write));
         }
-        self.want_blocks(now, from, &changes, via)?;
-        self.persist_records(changes, false, AfterPersist::default(), out);
-        let few = keys.len() <= crate::sync::rumors::MAX_PUSHED_ON;
-        if via == Via::Rumor || via == Via::Given && few {
+        Ok(merged(old, versions, guests_can_write))
+    }
+
+    /// Persists merged records, queues the fetches of their blocks, and gossips them if they are
+    /// probably new to other nodes too. Returns their keys.
+    fn store_merged(
+        &mut self,
+        now: Now,
+        context: &MergeContext,
+        updates: Vec<RecordUpdate>,
+        out: &mut Outbox,
+    ) -> Result<Vec<RecordKey>, StoreError> {
+        if updates.is_empty() {
+            return Ok(vec![]);
+        }
+        let keys: Vec<RecordKey> = updates.iter().map(|update| update.key).collect();
+        self.want_blocks(now, context.from, &updates, context.via)?;
+        let persist = self.change_records(updates, AfterPersist::default());
+        out.push(Output::Persist(persist));
+
+        let should_gossip = match context.via {
+            Via::Rumor => true,
+            Via::Given => keys.len() <= MAX_PUSHED_ON,
+            Via::Requested | Via::Snapshot | Via::Shown | Via::CatchUp => false,
+        };
+        if should_gossip {
             for key in &keys {
-                self.with_sync(now, out, |sync, cx| sync.push_fresh(cx, *key, &[from]));
+                self.with_sync(now, out, |sync, cx| {
+                    sync.push_fresh(cx, *key, &[context.from])
+                });
             }
         }
         Ok(keys)
     }
 
-    /// Follows the stamps of a record that has changed, and reports a new conflict.
+    /// Advances the hybrid clock past the stamps of a record that has changed, and reports a
+    /// conflict if the record has gained a concurrent version.
     pub(super) fn on_merged(
         &mut self,
         now: Now,
-        id: BlobId,
-        before: &Record,
-        record: &Record,
+        blob: BlobId,
+        old: &Record,
+        new: &Record,
         out: &mut Outbox,
     ) {
-        for version in record.versions() {
-            if !self.clock.observe(now.wall, version.stamp) {
+        for version in new.versions() {
+            let is_plausible = self.clock.observe(now.wall, version.stamp);
+            if !is_plausible {
                 self.counters.stamps_far_ahead += 1;
             }
         }
-        if record.versions().len() > before.versions().len().max(1) {
+
+        let count = new.versions().len();
+        if count > 1 && count > old.versions().len() {
             self.counters.conflicts += 1;
-            out.push(Output::Event(Event::Conflict(id)));
+            out.push(Output::Event(Event::Conflict(blob)));
         }
     }
 
+    /// Lets a client wait until the live trusted members serve this node's record of `blob`
+    /// (read-after-write). A node that is leaving replies at once.
     pub(super) fn on_make_visible(
         &mut self,
         now: Now,
@@ -489,18 +610,16 @@ impl<S: Store> Node<S> {
         blob: BlobId,
         out: &mut Outbox,
     ) {
-        self.sync.on_make_visible(
-            &mut self.membership,
-            call,
-            self.records.key(blob),
-            now.instant,
-            out,
-        );
+        let key = self.records.key(blob);
+        self.sync
+            .on_make_visible(&mut self.membership, call, key, now.instant, out);
         if self.leaving {
-            self.sync.end_client_waits(Instant(u64::MAX), out);
+            self.sync.end_client_waits(END_OF_TIME, out);
         }
     }
 
+    /// Merges records that a peer's client wants to be readable everywhere. The peer gets its
+    /// answer when the store has them, or is refused as busy if it cannot wait for that.
     pub(super) fn on_show(
         &mut self,
         now: Now,
@@ -509,73 +628,80 @@ impl<S: Store> Node<S> {
         show: Show,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let lacking: BTreeMap<_, _> = show
+        let awaited: BTreeMap<RecordKey, Record> = show
             .records
             .iter()
             .map(|entry| (self.records.key(entry.id), entry.versions.clone()))
             .collect();
         self.merge_records(now, from, show.records, Via::Shown, Belief::None, out)?;
         if self.has_renounced_key() {
-            // The caller of this function refuses the call.
+            // `on_request` refuses the call.
             return Ok(());
         }
+
         let account = self.membership.account(from);
-        let keys: Vec<RecordKey> = lacking.keys().copied().collect();
-        if self.leaving
-            || !self.records.has_room_on_disk(0)
-            || !self.sync.await_shown(call, account, lacking, now.instant)
-        {
+        let keys: Vec<RecordKey> = awaited.keys().copied().collect();
+        let can_store = !self.leaving && self.records.has_room_on_disk(0);
+        let is_waiting = can_store && self.sync.await_shown(call, account, awaited, now.instant);
+        if !is_waiting {
             out.push(Output::Answer(call, Err(BUSY)));
             return Ok(());
         }
+        // The store may have the records already.
         self.answer_visibility_waits(&keys, out)
     }
 
-    /// Looks these records up in the store, and answers the calls that lack nothing any more.
+    /// Looks the records with these keys up in the store, and answers the peers that have waited
+    /// until they are readable here.
     pub(super) fn answer_visibility_waits(
         &mut self,
         keys: &[RecordKey],
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         self.sync.check_shown(self.records.store(), keys)?;
-        if !self.has_renounced_key() {
-            for call in self.sync.take_covered_calls() {
-                out.push(Output::Answer(
-                    call,
-                    Ok(self.envelope(Answer::Taken(Taken {}))),
-                ));
-            }
+        if self.has_renounced_key() {
+            return Ok(());
+        }
+        for call in self.sync.take_covered_calls() {
+            self.send_answer(call, Answer::Taken(Taken {}), out);
         }
         Ok(())
     }
 
+    /// Begins the periodic exchange with a random member, if it is due.
     pub(super) fn begin_due_exchanges(&mut self, now: Now, out: &mut Outbox) {
         if now.instant < self.sync.next_exchange() {
             return;
         }
+        let is_about_to_found = self.log_clients.is_about_to_found();
         self.sync
-            .schedule_exchange(now.instant, self.log_clients.wants_company(), &mut self.rng);
-        if self.log_clients.wants_company() {
-            // As long as fewer than two are met, one of these is a stranger.
-            self.membership
-                .pick_some(2, &[], &mut self.rng)
-                .into_iter()
-                .for_each(|peer| self.begin_exchange(now, peer, out));
+            .schedule_exchange(now.instant, is_about_to_found, &mut self.rng);
+
+        if is_about_to_found {
+            // The founder of a log wants to meet two other voters. Until it has, at least one of
+            // two different members is new to it.
+            for peer in self.membership.pick_some(2, &[], &mut self.rng) {
+                self.begin_exchange(now, peer, out);
+            }
         } else if let Some(peer) = self.membership.pick(&mut self.rng) {
             self.begin_exchange(now, peer, out);
         }
     }
 
+    /// Sends this node's digest to `peer`, which also probes the peer.
     pub(super) fn begin_exchange(&mut self, now: Now, peer: NodeId, out: &mut Outbox) {
         let Some(target) = self.membership.target(peer) else {
             return;
         };
         self.on_probe_begun(now, peer);
         self.counters.exchanges += 1;
+
         if self.is_closed_network() && !self.membership.has_met(peer) {
-            return self.send_admission(target, peer, out);
+            // The peer may not know this node yet, and would then refuse the exchange.
+            self.send_admission(target, peer, out);
+        } else {
+            let request = Request::Exchange(self.digest(now));
+            self.call(target, request, Purpose::Exchange(peer), out);
         }
-        let request = Request::Exchange(self.digest(now));
-        self.call(target, request, Purpose::Exchange(peer), out);
     }
 }

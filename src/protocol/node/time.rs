@@ -21,35 +21,47 @@ impl<S: Store> Node<S> {
         self.clocks.time()
     }
 
-    /// The trusted live members, this node among them, whose clocks are more than a minute off.
-    /// Each comes with the seconds by which it is ahead.
+    /// Returns the trusted live members, including this node, whose clocks are more than a minute
+    /// off. Each comes with the seconds by which its clock is ahead.
     pub fn wrong_clocks(&self) -> BTreeMap<NodeId, i64> {
-        let counts = |id: NodeId| {
-            id == self.id() || self.membership.is_live(id) && self.membership.trusts(id)
+        let is_relevant = |id: NodeId| {
+            id == self.id() || (self.membership.is_live(id) && self.membership.trusts(id))
         };
-        self.clocks.wrong().filter(|(id, _)| counts(*id)).collect()
+        self.clocks
+            .wrong()
+            .filter(|(id, _)| is_relevant(*id))
+            .collect()
     }
 
-    /// Takes a reading of this node's clocks, and returns it with the network's time.
-    pub(super) fn update_network_time(&mut self, own: Now, out: &mut Outbox) -> Now {
-        self.clocks.on_own_reading(own);
+    /// Takes a reading of this node's own clocks, and returns it corrected to the network's time.
+    /// Derives the network's time again if that is due, or if the voters have changed.
+    pub(super) fn update_network_time(&mut self, own_time: Now, out: &mut Outbox) -> Now {
+        self.clocks.on_own_reading(own_time);
         let epoch = self
             .log
             .founding()
             .map(|founding| (founding.id, self.log.voters().number));
-        if std::mem::replace(&mut self.timed_epoch, epoch) != epoch || self.clocks.is_due() {
+        let have_voters_changed = epoch != self.timed_epoch;
+        self.timed_epoch = epoch;
+
+        if have_voters_changed || self.clocks.is_due() {
             let timekeepers = self.timekeepers();
             self.clocks.evaluate(&timekeepers);
-            self.ask_for_time(&(&timekeepers.voters | self.clocks.doubts.parties()), out);
+
+            // The clocks of the nodes that have disputed the time are needed too.
+            let mut nodes = timekeepers.voters;
+            nodes.extend(self.clocks.doubts.parties());
+            self.ask_for_time(&nodes, out);
             if self.clocks.doubts.must_be_stored() && !self.has_renounced_key() {
                 self.persist_time(AfterPersist::default(), out);
             }
         }
-        self.clocks.time().correct(own)
+        self.clocks.time().correct(own_time)
     }
 
-    /// Adds the node's first time to a persist in `out`. A node that has stored nothing has nothing
-    /// that could expire, so that time needs no write of its own.
+    /// Adds the first network time that this node has ever known to the last persist in `out`, if
+    /// that time is not stored yet. It needs no persist of its own: a node that has stored nothing
+    /// has nothing that could expire.
     pub(super) fn attach_first_time(&mut self, out: &mut Outbox) {
         for output in out.iter_mut().rev() {
             if let Output::Persist(persist) = output
@@ -60,92 +72,80 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Handles an operator's statement of the current time, which may end this node's doubt about
+    /// the voters' clocks. The reply to a success waits for the disk.
     pub(super) fn on_confirm_time(&mut self, call: ClientCall, stated: WallTime, out: &mut Outbox) {
         let result = self.clocks.confirm(stated, &self.timekeepers());
+        let reply = Reply::ConfirmTime(result);
         if result.is_ok() {
-            self.persist_time(
-                AfterPersist {
-                    replies: vec![(call, Reply::ConfirmTime(result))],
-                    ..AfterPersist::default()
-                },
-                out,
-            );
+            let after = AfterPersist {
+                replies: vec![(call, reply)],
+                ..AfterPersist::default()
+            };
+            self.persist_time(after, out);
         } else {
-            out.push(Output::Reply(call, Reply::ConfirmTime(result)));
+            out.push(Output::Reply(call, reply));
         }
     }
 
+    /// Persists what this node must remember of the time across a restart.
     fn persist_time(&mut self, after: AfterPersist, out: &mut Outbox) {
-        let time = Some(Box::new(self.clocks.doubts.store()));
-        self.persist(
-            Persist {
-                time,
-                ..Persist::default()
-            },
-            after,
-            out,
-        );
+        let persist = Persist {
+            time: Some(Box::new(self.clocks.doubts.store())),
+            ..Persist::default()
+        };
+        self.persist(persist, after, out);
     }
 
-    /// The nodes whose clocks count. No other node that is known to belong to a guest is among
-    /// them.
+    /// Returns the nodes whose clocks determine the network's time. The clocks of guests' other
+    /// nodes never count.
     fn timekeepers(&self) -> Timekeepers {
-        let is_founders = |id: &NodeId| {
-            self.membership
-                .owner_of(*id)
-                .is_none_or(|owner| owner == OwnerId::FOUNDER)
-        };
-        let voters = self
-            .log
-            .founding()
-            .into_iter()
-            .flat_map(|_| &self.log.voters().voters);
-        let voters: BTreeSet<NodeId> = voters.copied().collect();
-        let peers = || {
-            self.membership
-                .others()
-                .map(|(member, _)| member.id)
-                .filter(is_founders)
-        };
-        let observers = match voters.len() {
-            0 => BTreeSet::from([self.id()]),
-            1 => peers()
-                .filter(|id| self.membership.is_live(*id))
-                .chain([self.id()])
-                .collect(),
-            _ => BTreeSet::new(),
-        };
+        let mut voters = BTreeSet::new();
+        if self.log.founding().is_some() {
+            voters.extend(&self.log.voters().voters);
+        }
+
+        // Several voters check each other's clocks. With fewer, other nodes have to do that.
+        let mut observers = BTreeSet::new();
+        if voters.len() <= 1 {
+            observers.insert(self.id());
+        }
+        if voters.len() == 1 {
+            observers.extend(self.non_guests().filter(|id| self.membership.is_live(*id)));
+        }
+
         Timekeepers {
             voters,
             observers,
-            has_peers: peers().any(|id| self.is_unforgotten(id)),
+            has_peers: self.non_guests().any(|id| self.is_unforgotten(id)),
         }
     }
 
-    /// Asks those of the nodes whose clocks no exchange has shown lately. Every release answers a
-    /// barrier with its time.
+    /// Returns the other members that are not known to belong to a guest.
+    fn non_guests(&self) -> impl Iterator<Item = NodeId> {
+        self.membership
+            .others()
+            .map(|(member, _)| member.id)
+            .filter(|id| matches!(self.membership.owner_of(*id), None | Some(OwnerId::FOUNDER)))
+    }
+
+    /// Asks those of the `nodes` for their time whose clocks no exchange has shown recently. The
+    /// question is a barrier request, because every answer to that has the time.
     fn ask_for_time(&mut self, nodes: &BTreeSet<NodeId>, out: &mut Outbox) {
-        let Some(log) = self
-            .log
-            .founding()
-            .filter(|_| !self.leaving)
-            .map(|founding| founding.id)
-        else {
+        let Some(founding) = self.log.founding() else {
             return;
         };
+        if self.leaving {
+            return;
+        }
         for &node in nodes {
-            if let Some(target) = self
-                .membership
-                .target(node)
-                .filter(|_| self.membership.is_live(node) && self.membership.has_met(node))
+            if self.membership.is_live(node)
+                && self.membership.has_met(node)
+                && let Some(target) = self.membership.target(node)
                 && self.clocks.is_to_ask(node)
             {
-                self.call(
-                    target,
-                    Request::Barrier(LastVoteRequest { log }),
-                    Purpose::Time(node),
-                    out,
-                );
+                let request = Request::Barrier(LastVoteRequest { log: founding.id });
+                self.call(target, request, Purpose::Time(node), out);
             }
         }
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::calls::PersistId;
 use crate::io::{Outbox, Output, Persist};
-use crate::log::disk::LogChange;
+use crate::log::disk::{Founding, LogChange};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::RecordKey;
@@ -24,7 +24,7 @@ use crate::model::stamp::Stamp;
 use crate::model::time::{Instant, Now};
 use crate::model::vector_clock::VectorClock;
 use crate::model::version::Version;
-use crate::node::{AfterPersist, Node};
+use crate::node::{AfterPersist, Node, RecordUpdate};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::merge::Belief;
@@ -52,7 +52,9 @@ pub(super) struct Removal {
 }
 
 impl Removal {
-    /// Rule 4, for a peer that has `gap` records more or fewer than this node.
+    /// Returns whether a recent removal of tombstones explains why a peer has `gap` records more or
+    /// fewer than this node. The reconciliation is then postponed, but for at most [`LONGEST_WAIT`]
+    /// after `last_compared`.
     pub(super) fn explains(&self, gap: u64, last_compared: Instant, now: Instant) -> bool {
         gap > FEW
             && self.last_at.is_some_and(|at| now.since(at) < PEER_LAG)
@@ -61,14 +63,16 @@ impl Removal {
 }
 
 impl<S: Store> Node<S> {
-    /// What this node says of its records in an answer; `None` unless it is complete up to its
-    /// floors.
+    /// Returns what this node tells peers about the completeness of its records, or `None` if it is
+    /// not complete up to its floors.
     pub(super) fn completeness(&self) -> Option<Completeness> {
+        let log = self.log.founding()?.id;
         let floors = self.records.floors();
         let slot = self.log.applied();
-        let is_complete =
-            (self.log.is_complete() || is_planted(Bug::IncompleteVouches)) && slot >= floors.slot;
-        let log = self.log.founding().filter(|_| is_complete)?.id;
+        let is_complete = self.log.is_complete() || is_planted(Bug::IncompleteVouches);
+        if !is_complete || slot < floors.slot {
+            return None;
+        }
         Some(Completeness {
             log,
             slot,
@@ -77,14 +81,16 @@ impl<S: Store> Node<S> {
         })
     }
 
-    /// Whether a node that says this has applied every tombstone that this one may have collected.
+    /// Returns whether a peer with that completeness has applied every tombstone that this node may
+    /// have removed.
     pub(super) fn is_up_to_floor(&self, theirs: &Completeness) -> bool {
-        let log = self.log.founding().filter(|_| !self.log.is_joining());
-        log.is_some_and(|log| log.id == theirs.log)
+        !self.log.is_joining()
+            && self.belongs_to_log(theirs.log)
             && theirs.floors.slot >= self.records.floors().slot
     }
 
-    /// A clock of the writes that this node has seen, even if they have left no record.
+    /// Returns a vector clock of the ordered writes below this node's floors, including those whose
+    /// tombstones have been removed. The clock is empty unless this node is complete.
     pub(super) fn seen_below_floors(&self) -> VectorClock {
         if self.log.is_complete() {
             self.records.floors().clock()
@@ -93,10 +99,11 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Rule 2, for an answer of that peer.
+    /// Returns whether to accept the live versions below the floor in a peer's answer. They may
+    /// have been deleted, unless the peer is trusted and complete up to this node's floor.
     pub(super) fn belief_in(&self, peer: NodeId, theirs: Option<&Completeness>) -> Belief {
-        if self.membership.trusts(peer) && theirs.is_some_and(|theirs| self.is_up_to_floor(theirs))
-        {
+        let is_up_to_floor = theirs.is_some_and(|theirs| self.is_up_to_floor(theirs));
+        if is_up_to_floor && self.membership.trusts(peer) {
             Belief::All
         } else {
             Belief::None
@@ -111,23 +118,30 @@ impl<S: Store> Node<S> {
                 && let Some(floor) = batch.outcomes().and_then(|outcomes| outcomes.floor)
             {
                 floors.raise(*slot, floor);
+                // Begin to remove the tombstones below the new floor at once.
                 self.removal.next_at = Instant(0);
             } else if let LogChange::Join(founding) = change {
-                let was_complete = self.log.founding().is_some() && self.log.lacks().is_none();
-                // A node that joins keeps its floors until its catch-up replaces them.
-                let keeps_floors =
-                    !founding.began_empty && (was_complete || founding.founder != self.id());
-                floors = if keeps_floors {
-                    Floors { slot: 0, ..floors }
-                } else {
-                    Floors::default()
-                };
+                floors = self.floors_after_joining(founding, floors);
             }
         }
         self.records.set_floors(floors, persist);
     }
 
-    /// Replaces the floors outside the log.
+    /// Returns what remains of this node's `floors` when it joins the log `joined`. A node that
+    /// keeps its floors does so until its catch-up replaces them.
+    fn floors_after_joining(&self, joined: &Founding, floors: Floors) -> Floors {
+        let was_complete = self.log.founding().is_some() && self.log.lacks().is_none();
+        // A founder that lacks versions cannot vouch that they were deleted.
+        let is_incomplete_founder = joined.founder == self.id() && !was_complete;
+        if joined.began_empty || is_incomplete_founder {
+            Floors::default()
+        } else {
+            // No slot of the new log has raised a floor yet.
+            Floors { slot: 0, ..floors }
+        }
+    }
+
+    /// Replaces and persists the floors, for a change that does not come from the log.
     pub(super) fn persist_floors(&mut self, floors: Floors, out: &mut Outbox) {
         let mut persist = Persist::default();
         self.records.set_floors(floors, &mut persist);
@@ -137,87 +151,101 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// This node is about to count as complete, although another one may have a live version that
-    /// it lacks.
+    /// Notes in the floors that this node may lack live versions from before now, because it gives
+    /// up its catch-up. Other nodes then do not drop a version just because this node lacks it.
     pub(super) fn mark_records_as_doubted(&mut self, now: Now, out: &mut Outbox) {
-        if self.membership.others().next().is_some() && !is_planted(Bug::GiverUpVouches) {
-            let floors = self.records.floors().clone();
-            let doubted = Stamp::at(now.wall)
-                .max(self.log.tail().greatest_stamp())
-                .max(floors.clock().greatest())
-                .max(floors.doubted);
-            self.persist_floors(Floors { doubted, ..floors }, out);
+        let is_alone = self.membership.others().next().is_none();
+        if is_alone || is_planted(Bug::GiverUpVouches) {
+            return;
         }
+        let floors = self.records.floors().clone();
+        // Stamps may be ahead of the clock, so the mark is also above every stamp that is known
+        // here.
+        let doubted = Stamp::at(now.wall)
+            .max(self.log.tail().greatest_stamp())
+            .max(floors.clock().greatest())
+            .max(floors.doubted);
+        self.persist_floors(Floors { doubted, ..floors }, out);
     }
 
-    /// Removes the next tombstones below the floors, once the disk has the last removal.
+    /// Removes the next batch of tombstones below the floors, once the previous batch is durable.
     pub(super) fn remove_tombstones(
         &mut self,
         now: Now,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        if now.instant < self.removal.next_at
-            || self
-                .removal
-                .persist
-                .is_some_and(|persist| self.pending_persists.contains_key(&persist))
-        {
+        let is_previous_pending = self
+            .removal
+            .persist
+            .is_some_and(|persist| self.pending_persists.contains_key(&persist));
+        if now.instant < self.removal.next_at || is_previous_pending {
             return Ok(());
         }
-        let floors = self.records.floors();
-        let store = self.records.store();
-        let mut changes = Vec::new();
-        for (&log, &stamp) in floors.stamps.iter().filter(|_| store.has_room_for_log()) {
-            for (_, blob) in store.collectable(
-                Floor { log, stamp },
-                MAX_REMOVED_AT_ONCE.min(self.records.room()) - changes.len(),
-            )? {
-                let key = self.records.key(blob);
-                let record = self.records.record(key)?;
-                changes.extend(
-                    floors
-                        .collect(&record)
-                        .then_some((key, record, Record::default())),
-                );
-            }
-        }
-        if changes.is_empty() {
+
+        let removals = self.next_tombstone_removals()?;
+        if removals.is_empty() {
             self.removal.next_at = now.instant + INTERVAL;
             return Ok(());
         }
-        self.counters.tombstones_collected += changes.len() as u64;
-        let persist = self.change_records(changes, false, AfterPersist::default());
-        (self.removal.persist, self.removal.last_at) = (Some(persist.id), Some(now.instant));
+        self.counters.tombstones_collected += removals.len() as u64;
+        let persist = self.change_records(removals, AfterPersist::default());
+        self.removal.persist = Some(persist.id);
+        self.removal.last_at = Some(now.instant);
         out.push(Output::Persist(persist));
         Ok(())
     }
 
-    /// Drops versions whose tombstones were collected before this node saw them, as many as there
-    /// is room for.
+    /// Returns the updates that remove the next tombstones below the floors, as many as there is
+    /// room for.
+    fn next_tombstone_removals(&self) -> Result<Vec<RecordUpdate>, StoreError> {
+        let floors = self.records.floors();
+        let store = self.records.store();
+        let limit = MAX_REMOVED_AT_ONCE.min(self.records.room());
+
+        let mut removals = Vec::new();
+        for (&log, &stamp) in &floors.stamps {
+            if !store.has_room_for_log() {
+                break;
+            }
+            for (_, blob) in store.collectable(Floor { log, stamp }, limit - removals.len())? {
+                // The store does not know of a newer version that is still on its way to the disk.
+                let key = self.records.key(blob);
+                let old = self.records.record(key)?;
+                if floors.collect(&old) {
+                    removals.push(RecordUpdate {
+                        key,
+                        old,
+                        new: Record::default(),
+                    });
+                }
+            }
+        }
+        Ok(removals)
+    }
+
+    /// Drops versions that were deleted, and whose tombstones other nodes have removed before this
+    /// node saw them. Changes only as many records as there is room for.
     pub(super) fn drop_versions(
         &mut self,
         now: Now,
         deleted: Vec<(RecordKey, Vec<Version>)>,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let mut changes = Vec::new();
-        for (key, versions) in deleted.into_iter().take(self.records.room()) {
-            let before = self.records.record(key)?;
-            let rest = Record::from(Vec::from_iter(
-                before
-                    .versions()
-                    .iter()
-                    .filter(|held| !versions.contains(held))
-                    .cloned(),
-            ));
-            changes.extend((rest != before).then_some((key, before, rest)));
+        let mut updates = Vec::new();
+        for (key, deleted_versions) in deleted.into_iter().take(self.records.room()) {
+            let old = self.records.record(key)?;
+            let mut remaining = old.versions().to_vec();
+            remaining.retain(|version| !deleted_versions.contains(version));
+            let new = Record::from(remaining);
+            if new != old {
+                updates.push(RecordUpdate { key, old, new });
+            }
         }
-        if !changes.is_empty() {
-            let persist = self.change_records(changes, false, AfterPersist::default());
-            out.push(Output::Persist(Persist {
-                dropped_at: Some(now.wall),
-                ..persist
-            }));
+
+        if !updates.is_empty() {
+            let mut persist = self.change_records(updates, AfterPersist::default());
+            persist.dropped_at = Some(now.wall);
+            out.push(Output::Persist(persist));
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ use crate::model::horizon::MODEST;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::{Member, MemberState};
 use crate::model::owner::OwnerId;
-use crate::model::time::Now;
+use crate::model::time::{Instant, Now};
 use crate::node::{AfterPersist, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -41,6 +41,16 @@ use crate::wire::{Answer, Envelope, Grants, MembersRequest, Request};
 const VOTE_HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often nodes that were expelled and still call are sent the proof of it.
 const PROOF_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An expulsion that waits until its members have given up their votes.
+#[derive(Debug)]
+pub(super) struct PendingExpulsion {
+    pub(super) call: ClientCall,
+    /// The member's claim, with the expulsion already in it.
+    member: Member,
+    /// When the expulsion takes effect even if the members still vote.
+    pub(super) deadline: Instant,
+}
 
 /// Where claims come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,10 +71,13 @@ impl<S: Store> Node<S> {
             .map(|credentials| credentials.node.network)
     }
 
-    /// The member that has this key now. A key is named by the id made from it.
+    /// Returns the id of the member whose current key is `key`. A key is named by the id made from
+    /// it. In an open network, every key belongs to a member.
     pub fn member_with(&self, key: NodeId) -> Result<NodeId, NotAdmitted> {
+        if !self.is_closed_network() {
+            return Ok(key);
+        }
         match self.membership.caller(key) {
-            _ if !self.is_closed_network() => Ok(key),
             None => Err(NotAdmitted::Uninvited),
             Some(member) if member.is_expelled() => Err(NotAdmitted::Expelled),
             Some(member) if member.key_id() != key => Err(NotAdmitted::OldKey),
@@ -72,13 +85,15 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// The name under which the member with that key uses limited resources: its id, or one for all
-    /// nodes of a guest. `None` for a stranger, and in an open network.
+    /// Returns the account to which the member with `key` is charged for limited resources. A
+    /// trusted member has its own account, and all nodes of a guest share one.
+    ///
+    /// Returns `None` for a stranger, in an open network, and if this node is expelled.
     pub fn account_of(&self, key: NodeId) -> Option<NodeId> {
-        let member = self
-            .member_with(key)
-            .ok()
-            .filter(|_| self.is_closed_network() && self.expelled.is_none())?;
+        if !self.is_closed_network() || self.expelled.is_some() {
+            return None;
+        }
+        let member = self.member_with(key).ok()?;
         Some(self.membership.account(member))
     }
 
@@ -87,83 +102,101 @@ impl<S: Store> Node<S> {
         self.member_with(key).is_ok()
     }
 
-    /// The id of a request's sender, if this node listens to it: to every member, and to a newcomer
-    /// or a new key that shows its claim in an exchange of members.
+    /// Returns the id of a request's sender if the sender is a member. A newcomer, or a member with
+    /// a new key, is accepted only with a request that carries its valid claim.
     pub(super) fn authenticate(
         &self,
         now: Now,
         request: &Envelope<Request>,
     ) -> Result<NodeId, NotAdmitted> {
-        // Others may not know it yet.
+        // Other nodes may not know yet that this node is expelled.
         if self.expelled.is_some() {
             return Err(NotAdmitted::Outside);
         }
-        let known = self.member_with(request.sender);
-        // A newcomer sends its own claim alone. So a stranger costs the check of one claim.
-        let (Err(NotAdmitted::Uninvited), Request::Members(MembersRequest { members, .. })) =
-            (known, &request.body)
-        else {
-            return known;
-        };
-        let [own] = &members[..] else { return known };
-        let own = &self.with_own_admission_first(own.clone());
-        if own.key_id() != request.sender || own.incarnation > MODEST || !self.is_proven(own) {
-            return known;
+        let member = self.member_with(request.sender);
+
+        // A newcomer sends only its own claim, so a stranger costs the check of one claim at most.
+        if member == Err(NotAdmitted::Uninvited)
+            && let Request::Members(list) = &request.body
+            && let [claim] = &list.members[..]
+        {
+            return self.authenticate_by_claim(now, request.sender, claim);
         }
-        match self.membership.member(own.id) {
-            held if own.is_expelled()
-                || held.is_some_and(Member::is_expelled) && !self.membership.readmits(own) =>
-            {
+        member
+    }
+
+    /// Returns the id of a node that calls with an unknown `key`, if its claim proves that it
+    /// belongs to this network.
+    fn authenticate_by_claim(
+        &self,
+        now: Now,
+        key: NodeId,
+        claim: &Member,
+    ) -> Result<NodeId, NotAdmitted> {
+        let claim = self.with_own_admission_first(claim.clone());
+        if claim.key_id() != key || claim.incarnation > MODEST || !self.is_proven(&claim) {
+            return Err(NotAdmitted::Uninvited);
+        }
+        if claim.is_expelled() {
+            return Err(NotAdmitted::Expelled);
+        }
+
+        match self.membership.member(claim.id) {
+            Some(known) if known.is_expelled() && !self.membership.readmits(&claim) => {
                 Err(NotAdmitted::Expelled)
             }
-            Some(_) => Ok(own.id),
-            None => self
-                .check_newcomer(now, Informant::Unknown, own)
-                .map(|()| own.id),
+            Some(_) => Ok(claim.id),
+            None => {
+                self.check_newcomer(now, Informant::Unknown, &claim)?;
+                Ok(claim.id)
+            }
         }
     }
 
-    /// Notes a caller that shows an admission to another network, if this node is the only one of a
-    /// network that it has founded. It may have lost its data folder, and the caller may be a
-    /// member of its former network. Anybody can make such a call, so it is only reported.
+    /// Reports a caller that shows an admission to another network, if this node has founded its
+    /// own network and is still alone in it.
+    ///
+    /// This node may have lost its data folder, and the caller may be a member of its former
+    /// network. Anybody can make such a call, so nothing else follows from it.
     pub(super) fn on_uninvited(&mut self, now: Now, request: &Request, out: &mut Outbox) {
         let has_founded = self
             .credentials
             .as_ref()
             .is_some_and(|credentials| credentials.node.began_alone());
+        let is_alone = self.membership.others().next().is_none();
         if has_founded
-            && self.membership.others().next().is_none()
-            && let Request::Members(MembersRequest { members, .. }) = request
-            && let [
-                Member {
-                    address,
-                    proof: Some(_),
-                    ..
-                },
-            ] = &members[..]
-            && self.foreign_callers.note(address, (), now.instant)
+            && is_alone
+            && let Request::Members(list) = request
+            && let [claim] = &list.members[..]
+            && claim.proof.is_some()
         {
-            out.push(Output::Event(Event::ForeignCaller(address.clone())));
+            let is_new = self.foreign_callers.note(&claim.address, (), now.instant);
+            if is_new {
+                out.push(Output::Event(Event::ForeignCaller(claim.address.clone())));
+            }
         }
     }
 
-    /// Whether an answer may come from this network: it names a member as its sender, or has a
-    /// valid claim of its sender.
+    /// Returns whether the sender of an answer belongs to this network: it is a known member, or
+    /// the answer contains its valid claim.
     pub(super) fn is_from_member(&self, answer: &Envelope<Answer>) -> bool {
-        match (self.membership.member(answer.sender), &answer.body) {
-            _ if !self.is_closed_network() => true,
-            (Some(member), _) => !member.is_expelled(),
-            (None, Answer::Members(list)) => list
-                .members
-                .iter()
-                .find(|claim| claim.id == answer.sender)
-                .is_some_and(|own| self.is_proven(&self.with_own_admission_first(own.clone()))),
-            (None, _) => false,
+        if !self.is_closed_network() {
+            return true;
         }
+        if let Some(member) = self.membership.member(answer.sender) {
+            return !member.is_expelled();
+        }
+        let Answer::Members(list) = &answer.body else {
+            return false;
+        };
+        let Some(claim) = list.members.iter().find(|claim| claim.id == answer.sender) else {
+            return false;
+        };
+        self.is_proven(&self.with_own_admission_first(claim.clone()))
     }
 
-    /// Shows this node's admission to a member of the closed network, and takes its list of
-    /// members.
+    /// Sends this node's claim, which proves its admission, to a member of the closed network. The
+    /// member answers with its whole member list.
     pub(super) fn send_admission(&mut self, target: Target, member: NodeId, out: &mut Outbox) {
         let request = Request::Members(MembersRequest {
             members: vec![self.membership.me().clone()],
@@ -172,7 +205,9 @@ impl<S: Store> Node<S> {
         self.call(target, request, Purpose::Admission(member), out);
     }
 
-    /// What this node believes of a claim; `None` if nothing, or nothing new.
+    /// Checks a claim before it is merged. Returns the claim with the state that this node
+    /// believes, or `None` if the claim is invalid, is not news, or comes from a guest that is over
+    /// its allowance.
     pub(super) fn verify_claim(
         &mut self,
         now: Now,
@@ -180,67 +215,90 @@ impl<S: Store> Node<S> {
         claim: Member,
     ) -> Option<Member> {
         if !self.is_closed_network() {
+            // A claim with a proof belongs to a closed network.
             return claim.proof.is_none().then_some(claim);
         }
         let mut claim = self.with_own_admission_first(claim);
-        let is_mine = claim.id == self.id();
-        if !is_mine {
+        if claim.id != self.id() {
             claim.state = self.believed_state(from, &claim);
         }
-        let held = self.membership.member(claim.id);
-        // A claim about this node may show a twin, even if it is older than this node's own.
-        let is_news = held.is_none_or(|held| {
-            if is_mine {
-                claim != *held
-            } else {
-                claim.overrides(held)
-            }
-        }) || self.membership.readmits(&claim);
-        let is_welcome = held.is_some() || self.check_newcomer(now, from, &claim).is_ok();
-        if !is_news || !is_welcome || claim.incarnation > MODEST {
+
+        // The cheap checks come before those of the signatures.
+        if claim.incarnation > MODEST || !self.is_news(&claim) {
             return None;
         }
-        if let Informant::Node(from) = from {
-            if self.debt(now, from) >= allowance::REFUSAL_THRESHOLD {
+        let is_newcomer = self.membership.member(claim.id).is_none();
+        if is_newcomer && self.check_newcomer(now, from, &claim).is_err() {
+            return None;
+        }
+        if let Informant::Node(sender) = from {
+            if self.is_over_allowance(now, sender) {
                 return None;
             }
-            let accuses = is_mine
-                && claim.incarnation == self.membership.me().incarnation
-                && self.membership.denies(&claim);
-            self.charge(
-                now,
-                from,
-                if accuses {
-                    allowance::REFUTATION
-                } else {
-                    allowance::CLAIM
-                },
-            );
+            self.charge(now, sender, self.price_of_claim(&claim));
         }
-        (self.is_proven(&claim) || is_planted(Bug::ClaimUnchecked)).then_some(claim)
+
+        let is_valid = self.is_proven(&claim) || is_planted(Bug::ClaimUnchecked);
+        is_valid.then_some(claim)
     }
 
-    /// The state in a claim is not signed. If the informant's word does not count, this node finds
-    /// out for itself.
-    fn believed_state(&self, from: Informant, claim: &Member) -> MemberState {
-        let is_dead_here = |held: &Member| {
-            held.state == MemberState::Dead && held.incarnation == claim.incarnation
+    /// Returns whether a claim says something that this node's member list does not.
+    fn is_news(&self, claim: &Member) -> bool {
+        let Some(known) = self.membership.member(claim.id) else {
+            return true;
         };
-        let has_left = claim.state == MemberState::Left
-            && self.membership.member(claim.id).is_some_and(is_dead_here);
+        if self.membership.readmits(claim) {
+            true
+        } else if claim.id == self.id() {
+            // Even an older claim about this node may show that another node has its key.
+            claim != known
+        } else {
+            claim.overrides(known)
+        }
+    }
+
+    /// Returns what a guest is charged for sending a new claim. A claim that this node must refute
+    /// costs far more, because every member then has to learn of the refutation.
+    fn price_of_claim(&self, claim: &Member) -> Duration {
+        let me = self.membership.me();
+        let is_about_this_run = claim.id == me.id && claim.incarnation == me.incarnation;
+        if is_about_this_run && self.membership.denies(claim) {
+            allowance::REFUTATION
+        } else {
+            allowance::CLAIM
+        }
+    }
+
+    /// Returns the state that this node accepts for a claim about another member.
+    ///
+    /// The state is not signed. If the informant is not believed, the member counts as alive, and
+    /// this node's own probes find out the rest.
+    fn believed_state(&self, from: Informant, claim: &Member) -> MemberState {
         if claim.is_expelled() {
-            MemberState::Forgotten
-        } else if self.vouches_for(from, claim) || has_left || is_planted(Bug::SlanderBelieved) {
-            claim.state
+            return MemberState::Forgotten;
+        }
+        if self.vouches_for(from, claim) || is_planted(Bug::SlanderBelieved) {
+            return claim.state;
+        }
+
+        // Anybody is believed that a member has left, if this node already considers it dead.
+        let is_dead_here = self.membership.member(claim.id).is_some_and(|known| {
+            known.state == MemberState::Dead && known.incarnation == claim.incarnation
+        });
+        if is_dead_here && claim.state == MemberState::Left {
+            MemberState::Left
         } else {
             MemberState::Alive
         }
     }
 
+    /// Returns whether the informant is believed about the nodes of the claim's owner.
     fn vouches_for(&self, from: Informant, claim: &Member) -> bool {
         matches!(from, Informant::Node(from) if self.membership.speaks_for(from, claim.owner()))
     }
 
+    /// Returns whether `node` is one of the members through which this node has entered the
+    /// network.
     fn is_entrance(&self, node: NodeId) -> bool {
         self.credentials
             .iter()
@@ -248,77 +306,103 @@ impl<S: Store> Node<S> {
             .any(|entrance| entrance.is(node))
     }
 
-    /// Whether a node that is no member yet may become one now, if the signatures of its claim
-    /// hold.
+    /// Checks whether a node that is not a member yet may become one now. The caller checks the
+    /// signatures of its claim.
     fn check_newcomer(&self, now: Now, from: Informant, claim: &Member) -> Result<(), NotAdmitted> {
         let proof = claim.proof.as_ref().ok_or(NotAdmitted::Uninvited)?;
-        let is_lost = || {
-            !self.membership.others().any(|(member, _)| {
-                self.membership.trusts(member.id) && self.membership.has_met(member.id)
-            })
-        };
-        let is_believed = match from {
-            // An owner that has lost all its nodes learns of them from the guest through which it
-            // enters.
-            Informant::Node(from) => {
-                self.membership.trusts(from)
-                    || self.is_entrance(from) && self.membership.me().has_owner_key() && is_lost()
-            }
-            Informant::Introduced => true,
-            Informant::Unknown => false,
-        };
-        if is_believed || self.is_entrance(claim.id) {
+        if self.may_introduce_members(from) || self.is_entrance(claim.id) {
             return Ok(());
         }
-        let known = self.membership.proofs_of(claim.owner());
-        if claim.charter().is_some() && known.len() >= MAX_NODES_OF_GUEST {
-            Err(NotAdmitted::TooMany)
-        } else if proof.expelled() == Some(Scope::Owner) || self.vouches_for(from, claim) {
-            Ok(())
-        } else {
-            proof.admission.joins(now.wall, &known)
+
+        let owners_proofs = self.membership.proofs_of(claim.owner());
+        let is_guest = claim.charter().is_some();
+        if is_guest && owners_proofs.len() >= MAX_NODES_OF_GUEST {
+            return Err(NotAdmitted::TooMany);
         }
+        // The limits of the invitation do not matter if the claim only brings the expulsion of a
+        // guest, or if the newcomer's own owner reports it.
+        if proof.expelled() == Some(Scope::Owner) || self.vouches_for(from, claim) {
+            return Ok(());
+        }
+        proof.admission.joins(now.wall, &owners_proofs)
     }
 
-    /// Whether clients may write that blob here. The founder's nodes may also clear away what an
-    /// expelled guest left.
+    /// Returns whether this node accepts new members from the informant without checking the limits
+    /// of their invitations.
+    fn may_introduce_members(&self, informant: Informant) -> bool {
+        let node = match informant {
+            Informant::Node(node) => node,
+            Informant::Introduced => return true,
+            Informant::Unknown => return false,
+        };
+        if self.membership.trusts(node) {
+            return true;
+        }
+        // An owner that has lost all its nodes learns of them from the guest through which it
+        // enters.
+        self.is_entrance(node)
+            && self.membership.me().has_owner_key()
+            && !self.has_met_trusted_member()
+    }
+
+    fn has_met_trusted_member(&self) -> bool {
+        self.membership.others().any(|(member, _)| {
+            self.membership.trusts(member.id) && self.membership.has_met(member.id)
+        })
+    }
+
+    /// Returns whether clients may write a blob on this node. In a closed network, the blob must be
+    /// common, or belong to this node's owner.
     pub(super) fn may_write(&self, blob: BlobId) -> bool {
-        let mine = self.membership.me().owner();
-        let is_orphaned = |owner| self.membership.nodes_of(owner).all(Member::is_expelled);
-        !self.is_closed_network()
-            || blob
-                .owner()
-                .is_none_or(|owner| owner == mine || mine == OwnerId::FOUNDER && is_orphaned(owner))
+        let Some(blob_owner) = blob.owner() else {
+            return true;
+        };
+        let node_owner = self.membership.me().owner();
+        if !self.is_closed_network() || blob_owner == node_owner {
+            return true;
+        }
+        // The founder's nodes may also clear away what an expelled guest has left.
+        node_owner == OwnerId::FOUNDER
+            && self
+                .membership
+                .nodes_of(blob_owner)
+                .all(Member::is_expelled)
     }
 
-    /// Whether the record of a blob can show that another node has this one's key. Other owners can
-    /// write any stamp of this node into the clocks of their own blobs and of common ones.
+    /// Returns whether the record of a blob can prove that another node has this node's key. It
+    /// cannot if other owners may write the blob, because they can put any stamp of this node into
+    /// its vector clock.
     pub(super) fn can_reveal_duplicate_key(&self, blob: BlobId) -> bool {
         !self.is_closed_network() || blob.owner() == Some(self.membership.me().owner())
     }
 
-    /// Adds to the debt of a node's owner, unless the node is trusted.
+    /// Adds `price` to the debt of a node's owner, unless the node is trusted. See [`allowance`].
     pub(super) fn charge(&mut self, now: Now, node: NodeId, price: Duration) {
-        if let Some(guest) = self
-            .membership
-            .owner_of(node)
-            .filter(|_| !self.membership.trusts(node))
+        if !self.membership.trusts(node)
+            && let Some(guest) = self.membership.owner_of(node)
         {
             self.allowances.charge(guest, price, now.instant);
         }
     }
 
-    /// The debt of a node's owner: see [`allowance`].
+    /// Returns how much of this node's time a node's owner has recently used. Only guests have a
+    /// debt. See [`allowance`].
     pub(super) fn debt(&self, now: Now, node: NodeId) -> Duration {
-        self.membership
-            .owner_of(node)
-            .map_or(Duration::ZERO, |owner| {
-                self.allowances.debt(owner, now.instant)
-            })
+        match self.membership.owner_of(node) {
+            Some(owner) => self.allowances.debt(owner, now.instant),
+            None => Duration::ZERO,
+        }
     }
 
-    /// Expels a member, or all nodes of its owner. Those that vote on messages have a moment to
-    /// give up their votes: of two voters, the other one could decide nothing alone afterwards.
+    /// Returns whether a node's owner has so much debt that this node does no more work for it.
+    pub(super) fn is_over_allowance(&self, now: Now, node: NodeId) -> bool {
+        self.debt(now, node) >= allowance::REFUSAL_THRESHOLD
+    }
+
+    /// Begins to expel a member, or all nodes of its owner.
+    ///
+    /// Voters first get a moment to give up their votes. Otherwise, if one of two voters were
+    /// expelled, the other could never decide anything again.
     pub(super) fn on_expel(
         &mut self,
         now: Now,
@@ -327,125 +411,152 @@ impl<S: Store> Node<S> {
         expulsion: Expulsion,
         out: &mut Outbox,
     ) {
-        let error = match self.membership.member(id) {
-            None => ForgetError::Unknown,
-            Some(_) if id == self.id() => ForgetError::Myself,
-            Some(held)
-                if self
-                    .network()
-                    .is_some_and(|network| expulsion.holds(network, held)) =>
-            {
-                self.expelling.push((
+        match self.claim_after_expulsion(id, expulsion) {
+            Ok(member) => {
+                let deadline = now.instant + VOTE_HANDOVER_TIMEOUT;
+                self.expelling.push(PendingExpulsion {
                     call,
-                    held.expelled(expulsion),
-                    now.instant + VOTE_HANDOVER_TIMEOUT,
-                ));
-                return self.complete_expulsions(now, out);
+                    member,
+                    deadline,
+                });
+                self.complete_expulsions(now, out);
             }
-            Some(_) => ForgetError::OtherOwner,
-        };
-        out.push(Output::Reply(call, Reply::Forget(Err(error))));
+            Err(error) => out.push(Output::Reply(call, Reply::Forget(Err(error)))),
+        }
     }
 
-    /// Expels the members that have given up their votes, or whose time for that is over.
+    /// Checks that `expulsion` is valid for the member `id`, and returns that member's claim with
+    /// the expulsion in it.
+    fn claim_after_expulsion(
+        &self,
+        id: NodeId,
+        expulsion: Expulsion,
+    ) -> Result<Member, ForgetError> {
+        let member = self.membership.member(id).ok_or(ForgetError::Unknown)?;
+        if id == self.id() {
+            return Err(ForgetError::Myself);
+        }
+        let is_valid = self
+            .network()
+            .is_some_and(|network| expulsion.holds(network, member));
+        if !is_valid {
+            return Err(ForgetError::OtherOwner);
+        }
+        Ok(member.expelled(expulsion))
+    }
+
+    /// Completes the pending expulsions whose members have given up their votes, or whose time for
+    /// that is over. The remaining voters are marked, so that the log takes their votes away.
     pub(super) fn complete_expulsions(&mut self, now: Now, out: &mut Outbox) {
         self.membership.vacating.clear();
-        for (call, member, until) in std::mem::take(&mut self.expelling) {
-            let is_meant = |id: NodeId| match member.expulsion() {
-                Some(Expulsion {
-                    scope: Scope::Owner,
-                    ..
-                }) => self.membership.owner_of(id) == Some(member.owner()),
-                _ => id == member.id,
-            };
-            let voters = self.log.epoch().voters.iter().copied();
-            let voting: Vec<NodeId> = voters
-                .filter(|id| is_meant(*id) && self.membership.is_live(*id))
-                .collect();
-            if voting.is_empty() || now.instant >= until {
-                self.expel(now, call, member, out);
+        for pending in std::mem::take(&mut self.expelling) {
+            let voters = self.live_voters_expelled_with(&pending.member);
+            if voters.is_empty() || now.instant >= pending.deadline {
+                self.expel(now, pending.call, pending.member, out);
             } else {
-                self.membership.vacating.extend(voting);
-                self.expelling.push((call, member, until));
+                self.membership.vacating.extend(voters);
+                self.expelling.push(pending);
             }
         }
     }
 
-    /// The reply waits for the disk, as when a member is forgotten.
-    fn expel(&mut self, now: Now, call: ClientCall, member: Member, out: &mut Outbox) {
-        let mut members = self
-            .membership
-            .merge(vec![member.clone()], now.instant)
-            .changed;
+    /// Returns the live voters that the expulsion in the claim `expelled` applies to: that member,
+    /// or all nodes of its owner.
+    fn live_voters_expelled_with(&self, expelled: &Member) -> Vec<NodeId> {
+        let is_for_owner = expelled
+            .expulsion()
+            .is_some_and(|expulsion| expulsion.scope == Scope::Owner);
+        let mut voters = Vec::new();
+        for &voter in &self.log.epoch().voters {
+            let is_affected = if is_for_owner {
+                self.membership.owner_of(voter) == Some(expelled.owner())
+            } else {
+                voter == expelled.id
+            };
+            if is_affected && self.membership.is_live(voter) {
+                voters.push(voter);
+            }
+        }
+        voters
+    }
+
+    /// Merges, gossips and persists the claim of an expelled member. The client gets its reply when
+    /// the claim is durable.
+    fn expel(&mut self, now: Now, call: ClientCall, expelled: Member, out: &mut Outbox) {
+        let merged = self.membership.merge(vec![expelled.clone()], now.instant);
+        let mut members = merged.changed;
         self.expel_with_owners(now, &mut members, out);
         for member in &members {
             out.push(Output::Event(Event::MemberChanged(member.id, member.state)));
             self.sync.rumors().spread_member(member.id, None);
         }
-        self.persist(
-            Persist {
-                members,
-                ..Persist::default()
-            },
-            AfterPersist {
-                forgotten: Some((call, member)),
-                ..AfterPersist::default()
-            },
-            out,
-        );
+
+        let persist = Persist {
+            members,
+            ..Persist::default()
+        };
+        let after = AfterPersist {
+            forgotten: Some((call, expelled)),
+            ..AfterPersist::default()
+        };
+        self.persist(persist, after, out);
     }
 
-    /// If a changed member belongs to a guest that is expelled, so are all nodes of that guest.
-    /// Adds them to `changed`.
+    /// Extends the expulsion of a whole guest to all its nodes, for each guest that has a node in
+    /// `changed`. Appends the members that this changes to `changed`.
     pub(super) fn expel_with_owners(
         &mut self,
         now: Now,
         changed: &mut Vec<Member>,
         out: &mut Outbox,
     ) {
-        let guests: BTreeSet<_> = changed
+        let guests: BTreeSet<OwnerId> = changed
             .iter()
             .filter_map(Member::charter)
             .map(|charter| charter.guest.id)
             .collect();
         for guest in guests {
-            let nodes = || self.membership.nodes_of(guest);
-            let Some(expulsion) = nodes()
+            let expulsion = self
+                .membership
+                .nodes_of(guest)
                 .filter_map(Member::expulsion)
-                .find(|expulsion| expulsion.scope == Scope::Owner)
-            else {
+                .find(|expulsion| expulsion.scope == Scope::Owner);
+            let Some(expulsion) = expulsion else {
                 continue;
             };
-            let (own, others): (Vec<_>, _) = nodes()
+
+            let (own_claims, other_claims): (Vec<_>, Vec<_>) = self
+                .membership
+                .nodes_of(guest)
                 .map(|member| member.expelled(expulsion))
                 .partition(|member| member.id == self.id());
-            changed.extend(self.membership.merge(others, now.instant).changed);
-            own.into_iter().for_each(|own| self.on_expelled(own, out));
+            changed.extend(self.membership.merge(other_claims, now.instant).changed);
+            for claim in own_claims {
+                self.on_expelled(claim, out);
+            }
         }
     }
 
-    /// This node itself is expelled, as that claim shows.
-    pub(super) fn on_expelled(&mut self, own: Member, out: &mut Outbox) {
-        if std::mem::replace(&mut self.expelled, own.expulsion()).is_none() {
+    /// Handles a claim which proves that this node itself is expelled. The first such claim is
+    /// reported and persisted.
+    pub(super) fn on_expelled(&mut self, claim: Member, out: &mut Outbox) {
+        let is_news = self.expelled.is_none();
+        self.expelled = claim.expulsion();
+        if is_news {
             out.push(Output::Event(Event::Expelled));
-            self.persist(
-                Persist {
-                    members: vec![own],
-                    ..Persist::default()
-                },
-                AfterPersist::default(),
-                out,
-            );
+            let persist = Persist {
+                members: vec![claim],
+                ..Persist::default()
+            };
+            self.persist(persist, AfterPersist::default(), out);
         }
     }
 
-    /// Sends the expelled node with that key the proof of it, now and then, so that it stops
-    /// calling.
+    /// Sends the proof of its expulsion to the node that has called with `key`, so that it stops
+    /// calling. At most one proof is sent in each [`PROOF_INTERVAL`].
     pub(super) fn notify_expelled(&mut self, now: Now, key: NodeId) {
-        if let Some(member) = self
-            .membership
-            .caller(key)
-            .filter(|_| now.instant >= self.next_proof)
+        if now.instant >= self.next_proof
+            && let Some(member) = self.membership.caller(key)
         {
             self.next_proof = now.instant + PROOF_INTERVAL;
             self.sync.rumors().push_member(member.id, member.id);
@@ -457,7 +568,8 @@ impl<S: Store> Node<S> {
         &self.ledger
     }
 
-    /// A client changes the ledger.
+    /// Applies and persists a client's change of the ledger. A new key or a revocation is also sent
+    /// to the owner's other live nodes, and its reply waits for the disk.
     pub(super) fn on_ledger_change(
         &mut self,
         now: Now,
@@ -468,62 +580,63 @@ impl<S: Store> Node<S> {
         let is_charge = matches!(change, LedgerChange::Charge(..));
         let me = self.id();
         if let Err(error) = Arc::make_mut(&mut self.ledger).apply(change, me, now.wall) {
-            return out.push(Output::Reply(call, Reply::Ledger(Err(error))));
+            out.push(Output::Reply(call, Reply::Ledger(Err(error))));
+            return;
         }
         let persist = Persist {
             ledger: Some(Arc::clone(&self.ledger)),
             may_wait: is_charge,
             ..Persist::default()
         };
+
         if is_charge {
-            // The client's write follows this persist, so the count is durable when the write is.
+            // A charge counts an upload against its key. The client's write follows this persist,
+            // so the count is durable when the write is.
             self.persist(persist, AfterPersist::default(), out);
-            return out.push(Output::Reply(call, Reply::Ledger(Ok(()))));
+            out.push(Output::Reply(call, Reply::Ledger(Ok(()))));
+            return;
         }
-        self.persist(
-            persist,
-            AfterPersist {
-                granted: Some(call),
-                ..AfterPersist::default()
-            },
-            out,
-        );
-        let live: Vec<_> = self
+
+        let after = AfterPersist {
+            granted: Some(call),
+            ..AfterPersist::default()
+        };
+        self.persist(persist, after, out);
+        let live_members: Vec<NodeId> = self
             .membership
             .others()
             .filter(|(member, _)| member.state.is_live())
             .map(|(member, _)| member.id)
             .collect();
-        live.into_iter()
-            .for_each(|peer| self.send_ledger(peer, out));
+        for peer in live_members {
+            self.send_ledger(peer, out);
+        }
     }
 
-    /// The fingerprint of the ledger, if the peer may know it.
+    /// Returns the fingerprint of the ledger, or `None` if the ledger is empty or the peer may not
+    /// know it.
     pub(super) fn ledger_fingerprint(&self, peer: NodeId) -> Option<u64> {
-        self.membership
-            .shares_secrets(peer)
-            .then(|| self.ledger.fingerprint())?
+        if self.membership.shares_secrets(peer) {
+            self.ledger.fingerprint()
+        } else {
+            None
+        }
     }
 
     /// Sends the ledger to a peer, if the peer may know it.
     pub(super) fn send_ledger(&mut self, peer: NodeId, out: &mut Outbox) {
-        if let Some(target) = self
-            .membership
-            .target(peer)
-            .filter(|_| self.membership.shares_secrets(peer))
+        if self.membership.shares_secrets(peer)
+            && let Some(target) = self.membership.target(peer)
         {
-            self.call(
-                target,
-                Request::Grants(Grants {
-                    ledger: self.ledger().clone(),
-                }),
-                Purpose::Grants(peer),
-                out,
-            );
+            let request = Request::Grants(Grants {
+                ledger: self.ledger().clone(),
+            });
+            self.call(target, request, Purpose::Grants(peer), out);
         }
     }
 
-    /// A peer sends its ledger, and gets what it lacks.
+    /// Merges a peer's ledger. Answers with this node's ledger if the peer lacks entries and may
+    /// know them, and otherwise with an empty ledger.
     pub(super) fn on_grants(&mut self, peer: NodeId, theirs: Grants, out: &mut Outbox) -> Grants {
         if !self.membership.shares_secrets(peer) {
             return Grants::default();
@@ -538,30 +651,32 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Takes a peer's entries, and persists the ledger if they change it.
+    /// Merges the ledger of a peer that shares this node's secrets, and persists the result if it
+    /// has changed.
     pub(super) fn merge_ledger(&mut self, peer: NodeId, mut theirs: Ledger, out: &mut Outbox) {
         if !self.membership.shares_secrets(peer) {
             return;
         }
-        // A secret waits until this node knows of the expulsions before it. Otherwise this node
-        // could pass it on to an expelled node, and a node could plant a secret that outlives its
-        // own expulsion.
-        let expulsions = self.expulsions();
+        // An access key is not accepted until this node knows of all expulsions before it.
+        // Otherwise this node could pass the key on to an expelled node, and a node could plant a
+        // key that outlives its own expulsion.
+        let known_expulsions = self.expulsions();
         let owner_key = self.owner_fingerprint();
-        theirs.retain(|key| key.expulsions <= expulsions || key.owner_key != owner_key);
+        theirs.retain(|key| {
+            let is_too_new = key.owner_key == owner_key && key.expulsions > known_expulsions;
+            !is_too_new
+        });
         self.readiness.has_compared_ledger = true;
+
         let mut merged = self.ledger().clone();
         merged.merge(theirs);
         if merged != *self.ledger {
             self.ledger = Arc::new(merged);
-            self.persist(
-                Persist {
-                    ledger: Some(Arc::clone(&self.ledger)),
-                    ..Persist::default()
-                },
-                AfterPersist::default(),
-                out,
-            );
+            let persist = Persist {
+                ledger: Some(Arc::clone(&self.ledger)),
+                ..Persist::default()
+            };
+            self.persist(persist, AfterPersist::default(), out);
         }
     }
 }

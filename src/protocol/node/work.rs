@@ -12,10 +12,13 @@ use crate::store::Store;
 use crate::wire::Request;
 
 impl<S: Store> Node<S> {
+    /// Runs all background tasks. Each task does only the work that has become due.
     pub(super) fn run_due_tasks(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         if self.leaving || self.has_renounced_key() {
             return Ok(());
         }
+
+        // Membership and failure detection.
         self.notice_lateness(now);
         self.membership.pass(now.instant);
         self.end_held_back(now, out)?;
@@ -26,16 +29,24 @@ impl<S: Store> Node<S> {
         self.make_due_contacts(now, out);
         self.complete_expulsions(now, out);
         self.retire_predecessors(now, out);
+
+        // Anti-entropy, and the conclusions that the node draws from it.
         self.begin_due_exchanges(now, out);
         self.request_records(now, out)?;
         self.end_startup_if_alone(now);
         self.notice_reachability(now, out);
+
+        // The log, and the records that follow it.
         self.repair_records(now, out)?;
         self.remove_tombstones(now, out)?;
         self.order_writes(now, out)?;
         self.advance_log(now, out);
+
+        // Read-after-write.
         self.sync.end_waits(now.instant, out);
         self.with_sync(now, out, |sync, cx| sync.show_records(cx))?;
+
+        // Blocks and their copies.
         self.place_blocks(now, out)?;
         self.refill_wants(now)?;
         self.start_transfers(now, out)?;
@@ -43,9 +54,16 @@ impl<S: Store> Node<S> {
         self.request_more_copies(now, out)?;
         self.send_pings(now, out);
         self.with_placement(now, out, |placement, cx| placement.seek_second_copies(cx))?;
+
+        // Rumors come last, because the tasks above queue them.
         self.with_sync(now, out, |sync, cx| sync.send_rumors(cx))
     }
 
+    /// Calls another node. The result comes back as an input, and is handled according to
+    /// `purpose`.
+    ///
+    /// The call is held back, and fails as busy, if this node was expelled or has exceeded its rate
+    /// limit for unverified addresses. A node that has renounced its key makes no calls at all.
     pub(super) fn call(
         &mut self,
         target: Target,
@@ -53,35 +71,33 @@ impl<S: Store> Node<S> {
         purpose: Purpose,
         out: &mut Outbox,
     ) {
-        // A node that has given up its identity makes no calls.
         if self.has_renounced_key() {
             return;
         }
         let call = OwnCall(self.ids.next());
         let is_callback = matches!(purpose, Purpose::Callback(..));
-        let is_ping = matches!(purpose, Purpose::Ping(_));
-        // The limit on calls to unverified addresses is against forged messages, and an operator
-        // waits for this answer.
+        // The rate limit protects against forged messages, so an operator's introduction is exempt.
         let is_for_operator = matches!(purpose, Purpose::Introduction(_, Some(_)));
-        self.calls.insert(call, purpose);
-        // No other node listens to one that was expelled.
-        if self.expelled.is_none()
-            && (self.membership.may_call(&target, is_callback) || is_for_operator)
-        {
+        let is_allowed = self.expelled.is_none()
+            && (self.membership.may_call(&target, is_callback) || is_for_operator);
+
+        if is_allowed {
+            self.calls.insert(call, purpose);
             out.push(Output::Call(call, target, self.envelope(request)));
-        } else if is_ping {
-            // It counts as missed at its timeout. `Busy` would be a sign of life.
-            self.calls.remove(&call);
+        } else if matches!(purpose, Purpose::Ping(_)) {
+            // The ping is dropped, and counts as missed at its timeout. If it failed as busy, that
+            // would count as a sign of life.
         } else {
+            self.calls.insert(call, purpose);
             self.held_back.push(call);
         }
     }
 
-    /// Ends the calls that were held back because no node has ever answered at their address, as if
-    /// the node there were busy.
+    /// Fails the calls that [`Self::call`] has held back, as if their targets were busy.
     fn end_held_back(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        std::mem::take(&mut self.held_back)
-            .into_iter()
-            .try_for_each(|call| self.on_answered(now, call, Err(CallError::Busy), out))
+        for call in std::mem::take(&mut self.held_back) {
+            self.on_answered(now, call, Err(CallError::Busy), out)?;
+        }
+        Ok(())
     }
 }

@@ -8,42 +8,58 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::calls::{ClientCall, PeerCall, TransferId};
+use crate::calls::{ClientCall, PersistId, TransferId};
 use crate::io::{
-    Barrier, Outbox, Output, Persist, RecordChange, Refusal, Reply, Unavailable, Write, WriteError,
+    Barrier, Outbox, Output, Persist, RecordChange, Reply, Unavailable, Write, WriteError, Written,
 };
 use crate::log::disk::LogChange;
 use crate::log::outcome::{Outcomes, PinChange, RequestId};
 use crate::model::error::StoreError;
-use crate::model::ids::{BlobId, NodeId};
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::item::RecordKey;
 use crate::model::layout::retention::KeepingChange;
-use crate::model::member::MemberState;
 use crate::model::record::Record;
 use crate::model::time::Now;
-use crate::model::version::Payload;
+use crate::node::persists::WantedCopies;
 use crate::node::sync::Via;
-use crate::node::{AfterPersist, Node, Purpose, WantedCopies};
+use crate::node::{AfterPersist, Node, Purpose, RecordUpdate};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::merge::merged;
-use crate::sync::reconciliation::BUSY;
-use crate::wire::{LastVote, LastVoteRequest, PinRequest, Submission, Submitted};
+use crate::wire::{LastVote, LastVoteRequest, Submission, Submitted};
 use crate::writes::{Context, Effect, Writes, consistency};
 
-/// How long after its start a node that has met no other one listens, before it founds a log
-/// unasked.
+/// How long after its start a node waits to hear of other nodes, before it founds a log on its own.
 pub(super) const DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 
-/// The slots of outcomes that these changes decide.
+/// Which way a client's write takes.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum WritePath {
+    /// This node judges the write alone.
+    Plain,
+    /// The log orders the write. It fails unless the bucket `settings`, if given, are still live
+    /// then.
+    Ordered { settings: Option<BlobId> },
+}
+
+/// The change of one record by all outcomes in a persist.
+struct DecidedChange {
+    /// The node that has submitted the last of those outcomes' requests.
+    requester: NodeId,
+    /// The record before the first of those outcomes.
+    old: Record,
+    change: RecordChange,
+}
+
+/// Returns the outcomes of ordered writes that these changes of the log decide, each with its slot.
 fn decided_outcomes(changes: &[LogChange]) -> impl Iterator<Item = (u64, &Outcomes)> {
     changes.iter().filter_map(|change| {
-        if let LogChange::Accept(slot, accepted) = change
-            && is_planted(Bug::MergeAtAccept)
-        {
-            return Some((*slot, accepted.batch.outcomes()?));
-        }
         if let LogChange::Decide(slot, batch, _) = change {
             Some((*slot, batch.outcomes()?))
+        } else if let LogChange::Accept(slot, accepted) = change
+            && is_planted(Bug::MergeAtAccept)
+        {
+            Some((*slot, accepted.batch.outcomes()?))
         } else {
             None
         }
@@ -57,7 +73,7 @@ impl<S: Store> Node<S> {
         self.log.needs_no_barrier()
     }
 
-    /// The writer of the versions that this node's log decides.
+    /// Returns the id that stands as the writer in the versions which this node's log decides.
     pub fn log_writer_id(&self) -> Option<NodeId> {
         self.log
             .founding()
@@ -95,12 +111,11 @@ impl<S: Store> Node<S> {
             counters,
             ..
         } = self;
-        let credentials = credentials.as_ref();
         let mut cx = Context {
             now,
             time,
             members,
-            credentials,
+            credentials: credentials.as_ref(),
             records,
             log,
             placement,
@@ -113,50 +128,17 @@ impl<S: Store> Node<S> {
         let result = step(writes, &mut cx);
         for effect in cx.effects {
             match effect {
-                Effect::Call(target, request, peer, asked) => {
-                    self.call(target, request, Purpose::Write(peer, asked), out)
+                Effect::Call(target, request, peer, purpose) => {
+                    self.call(target, request, Purpose::Write(peer, purpose), out)
                 }
-                Effect::Answer(call, answer) => {
-                    out.push(Output::Answer(call, Ok(self.envelope(answer))))
-                }
+                Effect::Answer(call, answer) => self.send_answer(call, answer, out),
                 Effect::FetchSlots(node) => self.with_log(now, out, |replica, world, out| {
                     replica.fetch_from(world, node, out)
                 }),
-                Effect::Collect(hashes) => {
-                    let keeping = hashes
-                        .into_iter()
-                        .map(|hash| (hash, KeepingChange::Collect))
-                        .collect();
-                    let persist_id = self.persist(
-                        Persist {
-                            keeping,
-                            ..Persist::default()
-                        },
-                        AfterPersist::default(),
-                        out,
-                    );
-                    self.writes.on_collecting(persist_id);
-                }
-                Effect::Written(call, mut written, copies, timeout) => {
-                    self.counters.writes += 1;
-                    if let Some(block) = written
-                        .payload
-                        .as_ref()
-                        .and_then(Payload::only_block)
-                        .filter(|_| written.is_repeat)
-                    {
-                        self.placement.reconsider(block.hash, now.instant);
-                    }
-                    let wanted = if copies <= written.copies || self.copies.is_full() {
-                        1
-                    } else {
-                        copies
-                    };
-                    if wanted > 1 {
-                        // The acks are counted from the beginning.
-                        written.copies = 1;
-                    }
-                    self.acknowledge(now, call, written, WantedCopies { wanted, timeout }, out);
+                Effect::Collect(hashes) => self.delete_garbage(hashes, out),
+                Effect::Written(call, written, count, timeout) => {
+                    let copies = WantedCopies { count, timeout };
+                    self.on_ordered_write_durable(now, call, written, copies, out);
                 }
                 Effect::Output(output) => out.push(output),
             }
@@ -164,26 +146,81 @@ impl<S: Store> Node<S> {
         result
     }
 
-    /// Whether the log must order a write and, if so, which settings must be live for it.
-    pub(super) fn path_of(
-        &self,
-        blob: BlobId,
-        write: &Write,
-    ) -> Result<Option<Option<BlobId>>, StoreError> {
-        if blob.is_hidden() {
-            return Ok((!blob.is_of_plain_upload()).then_some(None));
-        }
-        let me = self.membership.me();
-        let record = |blob| self.records.record(self.records.key(blob));
-        let is_strong = consistency::is_strong(me.owner(), blob, write.bucket(), record)?;
-        let settings = write
-            .bucket()
-            .map(|bucket| BlobId::of_key(me.owner(), bucket, ""))
-            .filter(|settings| is_strong && *settings != blob);
-        let has_ordered_sources = !write.sources.is_empty() && !write.has_plain_sources();
-        Ok((is_strong || has_ordered_sources || write.condition.needs_order()).then_some(settings))
+    /// Lets the store delete blocks whose garbage collection was deferred.
+    fn delete_garbage(&mut self, hashes: Vec<ContentHash>, out: &mut Outbox) {
+        let keeping = hashes
+            .into_iter()
+            .map(|hash| (hash, KeepingChange::Collect))
+            .collect();
+        let persist = Persist {
+            keeping,
+            ..Persist::default()
+        };
+        let persist_id = self.persist(persist, AfterPersist::default(), out);
+        self.writes.on_collecting(persist_id);
     }
 
+    /// Replies to the client of an ordered write that is decided and durable here, or lets the
+    /// client wait for further copies.
+    fn on_ordered_write_durable(
+        &mut self,
+        now: Now,
+        call: ClientCall,
+        mut written: Written,
+        mut copies: WantedCopies,
+        out: &mut Outbox,
+    ) {
+        self.counters.writes += 1;
+        // A repeated request changes no record, so nothing else makes placement look at the bytes
+        // that it has uploaded.
+        if written.is_repeat
+            && let Some(payload) = &written.payload
+            && let Some(block) = payload.only_block()
+        {
+            self.placement.reconsider(block.hash, now.instant);
+        }
+
+        if copies.count <= written.copies || self.copies.is_full() {
+            // The write has enough copies, or there is no room to wait for more.
+            copies.count = 1;
+        }
+        if copies.count > 1 {
+            // The wait counts the acks of all other nodes from the beginning.
+            written.copies = 1;
+        }
+        self.acknowledge(now, call, written, copies, out);
+    }
+
+    /// Decides whether the log must order a write to `blob`.
+    pub(super) fn path_of(&self, blob: BlobId, write: &Write) -> Result<WritePath, StoreError> {
+        // Uploads, parts and system records have no bucket settings. Their GUID shows the path.
+        if blob.is_of_plain_upload() {
+            return Ok(WritePath::Plain);
+        }
+        if blob.is_hidden() {
+            return Ok(WritePath::Ordered { settings: None });
+        }
+
+        let owner = self.membership.me().owner();
+        let read_record = |blob| self.records.record(self.records.key(blob));
+        if consistency::is_strong(owner, blob, write.bucket(), read_record)? {
+            // A write of the settings themselves does not need them to be live.
+            let settings = write
+                .bucket()
+                .map(|bucket| BlobId::of_key(owner, bucket, ""))
+                .filter(|settings| *settings != blob);
+            return Ok(WritePath::Ordered { settings });
+        }
+
+        let has_ordered_sources = !write.sources.is_empty() && !write.has_plain_sources();
+        if has_ordered_sources || write.condition.needs_order() {
+            Ok(WritePath::Ordered { settings: None })
+        } else {
+            Ok(WritePath::Plain)
+        }
+    }
+
+    /// Lets a client's read wait at a barrier, unless this node is leaving.
     pub(super) fn on_barrier(
         &mut self,
         now: Now,
@@ -192,44 +229,29 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         if self.leaving {
-            return out.push(Output::Reply(
-                call,
-                Reply::Barrier(Err(Unavailable::Stopping)),
-            ));
+            let reply = Reply::Barrier(Err(Unavailable::Stopping));
+            out.push(Output::Reply(call, reply));
+            return;
         }
         self.with_writes(now, out, |writes, cx| writes.on_read(cx, call, barrier));
     }
 
-    pub(super) fn on_last_vote(&self, asked: LastVoteRequest) -> LastVote {
-        let is_ours = self
-            .log
-            .founding()
-            .is_some_and(|founding| founding.id == asked.log);
+    /// Answers a peer's barrier with the last slot that this node has voted for, and with its
+    /// clock. There is no slot if the peer asks about another log.
+    pub(super) fn on_last_vote(&self, request: LastVoteRequest) -> LastVote {
+        let slot = if self.belongs_to_log(request.log) {
+            self.log.last_vote()
+        } else {
+            None
+        };
         LastVote {
-            slot: self.log.last_vote().filter(|_| is_ours),
+            slot,
             time: self.clocks.own(),
         }
     }
 
-    /// A peer asks for pins. Returns a refusal, or `None` if the answer goes out as an output of
-    /// its own.
-    pub(super) fn on_pin(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        call: PeerCall,
-        asked: PinRequest,
-        out: &mut Outbox,
-    ) -> Result<Option<Refusal>, StoreError> {
-        if self.is_stopping() {
-            return Ok(Some(BUSY));
-        }
-        self.with_writes(now, out, |writes, cx| {
-            writes.on_pin_request(cx, from, call, asked)
-        })
-        .map(|()| None)
-    }
-
+    /// Queues the requests for ordered writes that a peer has sent to this node as the leader. An
+    /// untrusted peer's requests are verified first.
     pub(super) fn on_submission(
         &mut self,
         now: Now,
@@ -249,32 +271,45 @@ impl<S: Store> Node<S> {
         })
     }
 
-    /// Does what has become due for ordered writes and barriers.
+    /// Does the work that has become due for ordered writes and barriers. The leader proposes the
+    /// next slot, and other nodes forward their requests to the leader.
     pub(super) fn order_writes(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         self.with_writes(now, out, Writes::advance)?;
         if self.writes.has_clients() && self.may_found_unasked(now) {
             self.log_clients.found_at(now.instant);
         }
+
         self.announce_writes(now, out);
         if self.writes.has_work(self.log.decided()) && self.log.is_open() {
-            let changes = std::mem::take(&mut self.log_clients.changes);
-            let unmerged: Vec<&Outcomes> = decided_outcomes(&changes)
-                .map(|(_, outcomes)| outcomes)
-                .collect();
-            let judged = self.with_writes(now, out, |writes, cx| writes.judge(cx, &unmerged));
-            self.log_clients.changes = changes;
-            match judged? {
-                Some(outcomes) => self.with_log(now, out, |replica, world, out| {
-                    replica.propose(world, outcomes, out)
-                }),
-                None => self.announce_writes(now, out),
-            }
+            self.propose_next_slot(now, out)?;
         }
         self.with_writes(now, out, |writes, cx| writes.forward(cx));
         Ok(())
     }
 
-    /// Tells the log whether there are writes to order.
+    /// Judges the waiting requests as the leader, and proposes their outcomes for the next slot.
+    fn propose_next_slot(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+        // Slots that the current input has decided are not in the records yet, so the judge gets
+        // them separately. The changes are moved out only to borrow them meanwhile.
+        let changes = std::mem::take(&mut self.log_clients.changes);
+        let unmerged: Vec<&Outcomes> = decided_outcomes(&changes)
+            .map(|(_, outcomes)| outcomes)
+            .collect();
+        let proposal = self.with_writes(now, out, |writes, cx| writes.judge(cx, &unmerged));
+        self.log_clients.changes = changes;
+
+        match proposal? {
+            Some(outcomes) => self.with_log(now, out, |replica, world, out| {
+                replica.propose(world, outcomes, out)
+            }),
+            // There is nothing to propose, so the log may no longer have to wait for writes.
+            None => self.announce_writes(now, out),
+        }
+        Ok(())
+    }
+
+    /// Tells the log whether there are writes to order, and whether the disk is too full to apply
+    /// them.
     fn announce_writes(&mut self, now: Now, out: &mut Outbox) {
         let has_writes = self.writes.has_work(self.log.decided());
         // An only voter goes on with a full disk, because nobody else could order its deletes.
@@ -284,93 +319,63 @@ impl<S: Store> Node<S> {
         });
     }
 
-    /// Whether to found a log because no bootstrap node will name a founder. Up to three nodes all
-    /// vote from the beginning, so at most one of their logs finds a majority.
+    /// Returns whether this node may found a log on its own, because no bootstrap node will name a
+    /// founder.
     fn may_found_unasked(&self, now: Now) -> bool {
         if !self.standalone || self.is_closed_network() || self.log.founding().is_some() {
             return false;
         }
-        let met = self.membership.met_count();
+
+        // An introduced address, or a bootstrap node that answers, may still lead to a log.
         let registrations = self.contacts.registrations();
-        let may_hear_of_others = self.lan.is_some() || !registrations.is_empty();
-        self.contacts.introduced().is_empty()
-            && registrations
-                .values()
-                .all(|registered| *registered != Some(true))
-            && (met > 0 || !may_hear_of_others || now.instant >= self.started + DISCOVERY_WAIT)
-            && met <= 2
-            && self
-                .membership
-                .others()
-                .filter(|(member, _)| member.state != MemberState::Forgotten)
-                .count()
-                == met
+        let is_registered = registrations.values().any(|result| *result == Some(true));
+        if is_registered || !self.contacts.introduced().is_empty() {
+            return false;
+        }
+
+        let met_count = self.membership.met_count();
+        let can_discover_nodes = self.lan.is_some() || !registrations.is_empty();
+        let has_just_started = now.instant < self.started + DISCOVERY_WAIT;
+        if met_count == 0 && can_discover_nodes && has_just_started {
+            return false;
+        }
+
+        // In a network of up to three nodes that have all met, every node votes from the beginning.
+        // So if several of them found logs, at most one log finds a majority.
+        met_count <= 2 && self.unforgotten_members().count() == met_count
     }
 
-    /// Adds the versions of the slots that a persist decides to it, and the changes of the pins.
+    /// Adds to a persist the changes of records and pins that follow from the slots which it
+    /// decides.
     pub(super) fn apply_outcomes(
         &mut self,
         now: Now,
         persist: &mut Persist,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        // Until it is durable, nobody but this node has the decision of an only voter.
-        let is_own = self.log.voters().is_only(self.id());
-        let log = self
-            .log
-            .founding()
-            .map(|founding| founding.id)
-            .unwrap_or_default();
-        let mut changed = BTreeMap::new();
-        for (slot, outcomes) in decided_outcomes(&persist.log) {
-            self.writes.on_decided(slot, outcomes, log);
-            let is_skipped = is_planted(Bug::FullSkips) && !self.records.has_room_on_disk(0);
-            for (outcome, version) in outcomes.versions().filter(|_| !is_skipped) {
-                let key = self.records.key(outcome.request.blob);
-                let before = self.records.record(key)?;
-                // A decision stands, so a full record drops its last sibling for it.
-                let Some(record) = merged(&before, Record::from(vec![version.clone()]), true)
-                else {
-                    continue;
-                };
-                let state = self
-                    .records
-                    .put(key, &before, record.clone(), persist.id, is_own);
-                self.on_merged(now, key.blob, &before, &record, out);
-                // A persist has one change for each record, so that begins before the first of its
-                // outcomes.
-                let first = changed
-                    .remove(&key)
-                    .filter(|_| !is_planted(Bug::FirstRemovalMissed))
-                    .map(|(_, first, _)| first);
-                changed.insert(
-                    key,
-                    (
-                        outcome.requester,
-                        first.unwrap_or(before),
-                        RecordChange { key, record, state },
-                    ),
-                );
-            }
-        }
-        for (requester, before, change) in changed.into_values() {
-            self.writes.on_record_changed(
-                &self.log,
-                (change.key.blob, &before, &change.record),
-                persist,
-            );
-            self.placement
-                .on_record_changed(persist.id, change.key, &before);
+        let decided = self.merge_outcomes(now, persist.id, &persist.log, out)?;
+        for DecidedChange {
+            requester,
+            old,
+            change,
+        } in decided.into_values()
+        {
+            let key = change.key;
+            self.writes
+                .on_record_changed(&self.log, (key.blob, &old, &change.record), persist);
+            self.placement.on_record_changed(persist.id, key, &old);
             if requester != self.id() {
+                let new = change.record.clone();
                 self.want_blocks(
                     now,
                     requester,
-                    &[(change.key, before, change.record.clone())],
+                    &[RecordUpdate { key, old, new }],
                     Via::Given,
                 )?;
             }
             persist.records.push(change);
         }
+
         persist.pins = self.writes.flush_pins(persist.id);
         for change in persist.pins.clone() {
             if let PinChange::Remove(hash, request) = change {
@@ -379,20 +384,79 @@ impl<S: Store> Node<S> {
                     .on_unpinned(&self.log, &self.records, (request.blob, hash), persist)?;
             }
         }
-        persist.may_wait &= persist.records.is_empty() && persist.pins.is_empty();
+
+        if !persist.records.is_empty() || !persist.pins.is_empty() {
+            persist.may_wait = false;
+        }
         Ok(())
     }
 
-    /// Answers everybody who waits for an ordered write, a barrier or a recovery.
+    /// Merges the versions of the slots that `log_changes` decide into the records in memory.
+    /// Returns one change for each record, even if several outcomes have written it.
+    fn merge_outcomes(
+        &mut self,
+        now: Now,
+        persist_id: PersistId,
+        log_changes: &[LogChange],
+        out: &mut Outbox,
+    ) -> Result<BTreeMap<RecordKey, DecidedChange>, StoreError> {
+        // No other node has the decision of an only voter, so its versions must not be gossiped
+        // before they are durable.
+        let is_own_decision = self.log.voters().is_only(self.id());
+        let log_id = self
+            .log
+            .founding()
+            .map(|founding| founding.id)
+            .unwrap_or_default();
+        // A decision stands, so a record that is full drops its last sibling for the new version.
+        let may_drop_siblings = true;
+
+        let mut decided: BTreeMap<RecordKey, DecidedChange> = BTreeMap::new();
+        for (slot, outcomes) in decided_outcomes(log_changes) {
+            self.writes.on_decided(slot, outcomes, log_id);
+            if is_planted(Bug::FullSkips) && !self.records.has_room_on_disk(0) {
+                continue;
+            }
+            for (outcome, version) in outcomes.versions() {
+                let key = self.records.key(outcome.request.blob);
+                let before = self.records.record(key)?;
+                let versions = Record::from(vec![version.clone()]);
+                let Some(record) = merged(&before, versions, may_drop_siblings) else {
+                    continue;
+                };
+                let state =
+                    self.records
+                        .put(key, &before, record.clone(), persist_id, is_own_decision);
+                self.on_merged(now, key.blob, &before, &record, out);
+
+                let old = match decided.remove(&key) {
+                    Some(earlier) if !is_planted(Bug::FirstRemovalMissed) => earlier.old,
+                    Some(_) | None => before,
+                };
+                let requester = outcome.requester;
+                let change = RecordChange { key, record, state };
+                decided.insert(
+                    key,
+                    DecidedChange {
+                        requester,
+                        old,
+                        change,
+                    },
+                );
+            }
+        }
+        Ok(decided)
+    }
+
+    /// Fails all ordered writes, barriers and recoveries for which clients wait.
     pub(super) fn stop_writes(&mut self, error: &WriteError, out: &mut Outbox) {
-        // An upload keeps its bytes only until the reply, so a write without a pin must reach the
-        // disk first.
-        if let Some(last) = self.pending_persists.values_mut().next_back() {
-            last.replies.extend(
-                self.writes
-                    .take_unpinned()
-                    .map(|call| (call, Reply::Write(Err(WriteError::Undecided)))),
-            );
+        // An only voter decides writes without pins. The upload of such a write keeps its bytes
+        // only until the reply, so the reply waits until the last persist is durable.
+        if let Some(last_persist) = self.pending_persists.values_mut().next_back() {
+            for call in self.writes.take_unpinned() {
+                let reply = Reply::Write(Err(WriteError::Undecided));
+                last_persist.replies.push((call, reply));
+            }
         }
         self.writes.stop(error, out);
         self.interrupt_recovery(out);

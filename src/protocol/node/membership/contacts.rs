@@ -16,6 +16,8 @@ use crate::wire::{Introduction, Join, MembersRequest, Request};
 const FAREWELLS: usize = 8;
 
 impl<S: Store> Node<S> {
+    /// Calls the bootstrap nodes, the introduced addresses, the suspects and the dead members whose
+    /// turn has come.
     pub(in crate::node) fn make_due_contacts(&mut self, now: Now, out: &mut Outbox) {
         for address in self.contacts.due_bootstraps(now.instant) {
             self.register_at(address, out);
@@ -29,44 +31,35 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Registers this node, with its current figures, at the bootstrap node at `address`.
     fn register_at(&mut self, address: String, out: &mut Outbox) {
         let root = self.records.summary().root();
         let member = self.membership.me().clone();
-        let block_bytes = self.records.store().block_bytes().unwrap_or_default();
-        let exchanged = self.sync.take_exchanged();
         let log = self.log.founding().map(|founding| founding.id);
+        // Only the first bootstrap node of the list may name this node the founder of a log.
         let may_found = log.is_none()
             && member.may_vote()
             && self.contacts.bootstraps().first() == Some(&address);
-        let wanted = self.transfers.count() as u64;
-        let messages = self.log.delivered();
-        let records = root.count;
-        let program = None;
         let join = Join {
             member,
-            records,
-            block_bytes,
+            records: root.count,
+            block_bytes: self.records.store().block_bytes().unwrap_or_default(),
             root,
-            wanted,
-            messages,
-            program,
-            exchanged,
+            wanted: self.transfers.count() as u64,
+            messages: self.log.delivered(),
+            program: None,
+            exchanged: self.sync.take_exchanged(),
             log,
             may_found,
         };
-        let join = self.envelope(join);
+
         let call = OwnCall(self.ids.next());
         self.calls.insert(call, Purpose::Join(address.clone()));
-        out.push(Output::Join(call, address, join));
+        out.push(Output::Join(call, address, self.envelope(join)));
     }
 
-    /// Sends this node's state to every bootstrap node at once.
-    fn join_all(&mut self, out: &mut Outbox) {
-        for address in self.contacts.bootstraps() {
-            self.register_at(address, out);
-        }
-    }
-
+    /// Handles the result of a registration at a bootstrap node, and merges the members that it
+    /// lists.
     pub(in crate::node) fn on_joined(
         &mut self,
         now: Now,
@@ -77,24 +70,27 @@ impl<S: Store> Node<S> {
         let Some(Purpose::Join(address)) = self.calls.remove(&call) else {
             return;
         };
-        match result {
-            Ok(Introduction { members, founder }) => {
-                if founder {
-                    self.on_named_founder(now.instant);
-                }
-                self.contacts
-                    .on_join_ended(&address, true, now.instant, &mut self.rng);
-                // These claims are not pushed on, because the bootstrap node tells other newcomers
-                // the same.
-                let valid = members
-                    .into_iter()
-                    .filter(|member| member.validate(Horizon::at(now.wall)).is_ok());
-                self.merge_claims(now, Informant::Unknown, valid.collect(), out);
+        let introduction = match result {
+            Ok(introduction) => introduction,
+            Err(error) => {
+                self.on_no_answer(now, Purpose::Join(address), error, out);
+                return;
             }
-            Err(error) => self.on_no_answer(now, Purpose::Join(address), error, out),
+        };
+
+        if introduction.founder {
+            self.on_named_founder(now.instant);
         }
+        self.contacts
+            .on_join_ended(&address, true, now.instant, &mut self.rng);
+        // These claims are not gossiped, because the bootstrap node tells other newcomers the same.
+        let mut claims = introduction.members;
+        claims.retain(|claim| claim.validate(Horizon::at(now.wall)).is_ok());
+        self.merge_claims(now, Informant::Unknown, claims, out);
     }
 
+    /// Contacts the node at an address that an operator has named. The reply follows when that call
+    /// ends.
     pub(in crate::node) fn on_introduce(
         &mut self,
         call: ClientCall,
@@ -112,7 +108,8 @@ impl<S: Store> Node<S> {
         self.introduce(address, Some(call), out);
     }
 
-    /// A listed peer has shown its claim. It counts like that of any stranger.
+    /// Merges the claim that a peer from the configuration has shown, and contacts that peer. The
+    /// claim is verified like that of any stranger. Replies with the member, if the peer is one.
     pub(in crate::node) fn on_meet(
         &mut self,
         now: Now,
@@ -120,30 +117,33 @@ impl<S: Store> Node<S> {
         claim: Member,
         out: &mut Outbox,
     ) {
-        let id = claim.id;
-        if id != self.id() && claim.validate(Horizon::at(now.wall)).is_ok() {
-            let is_news = !self
-                .merge_claims(now, Informant::Unknown, vec![claim], out)
-                .is_empty();
-            if self.membership.owner_of(id).is_some()
-                && (is_news || !self.membership.is_live(id) || !self.membership.has_heard(id))
-            {
-                self.begin_exchange(now, id, out);
+        let peer = claim.id;
+        if peer != self.id() && claim.validate(Horizon::at(now.wall)).is_ok() {
+            let changed = self.merge_claims(now, Informant::Unknown, vec![claim], out);
+            let is_member = self.membership.owner_of(peer).is_some();
+            let is_in_contact = changed.is_empty()
+                && self.membership.is_live(peer)
+                && self.membership.has_heard(peer);
+            if is_member && !is_in_contact {
+                self.begin_exchange(now, peer, out);
             }
         }
-        let stranger =
-            || CallError::Refused("the peer is not a member of this closed network".into());
-        out.push(Output::Reply(
-            call,
-            Reply::Introduce(self.membership.member(id).cloned().ok_or_else(stranger)),
-        ));
+
+        let result = match self.membership.member(peer) {
+            Some(member) => Ok(member.clone()),
+            None => Err(CallError::Refused(
+                "the peer is not a member of this closed network".into(),
+            )),
+        };
+        out.push(Output::Reply(call, Reply::Introduce(result)));
     }
 
-    /// Exchanges member lists with the node at that address.
+    /// Exchanges member lists with whichever node is at `address`. `operator` is the client that
+    /// waits for the result, if any.
     pub(in crate::node) fn introduce(
         &mut self,
         address: String,
-        call: Option<ClientCall>,
+        operator: Option<ClientCall>,
         out: &mut Outbox,
     ) {
         // Whoever answers there may be a stranger. A closed network tells it nothing about others.
@@ -157,139 +157,158 @@ impl<S: Store> Node<S> {
             full: true,
         });
         let target = Target::new(None, address.clone());
-        self.call(target, request, Purpose::Introduction(address, call), out);
+        let purpose = Purpose::Introduction(address, operator);
+        self.call(target, request, purpose, out);
     }
 
-    /// The node at an address has answered an introduction with its members. `asked`: an operator
-    /// waits for that.
+    /// Merges the member list with which the node at `address` has answered an introduction.
+    /// `operator` is the client that has asked for the introduction, if any.
     pub(in crate::node) fn merge_introduced_members(
         &mut self,
         now: Now,
         address: &str,
-        asked: bool,
+        operator: Option<ClientCall>,
         sender: NodeId,
         members: Vec<Member>,
         out: &mut Outbox,
     ) {
         if !self.is_closed_network() {
             self.merge_and_spread_claims(now, sender, members, out);
-            if self
-                .membership
-                .member(sender)
-                .is_some_and(|member| member.address == address)
+            if let Some(member) = self.membership.member(sender)
+                && member.address == address
             {
                 self.mark_as_met(now, sender, out);
             }
-            return self.membership.on_complete();
+            self.membership.on_complete();
+            return;
         }
-        // The call expected no key, so the answer may name any sender. The other members come with
-        // the exchange that follows, which does expect one.
-        let own = members
-            .into_iter()
-            .find(|claim| claim.id == sender)
-            .into_iter()
-            .collect();
-        let changed = self.merge_claims(
-            now,
-            if asked {
-                Informant::Introduced
-            } else {
-                Informant::Unknown
-            },
-            own,
-            out,
-        );
+
+        // The call expected no particular key, so the answer may name any sender. Only the sender's
+        // own claim is merged. The other members come with the exchange that follows, which does
+        // expect a key.
+        let senders_claim = members.into_iter().find(|claim| claim.id == sender);
+        let informant = if operator.is_some() {
+            Informant::Introduced
+        } else {
+            Informant::Unknown
+        };
+        let changed = self.merge_claims(now, informant, Vec::from_iter(senders_claim), out);
         if changed.contains(&sender) {
             self.begin_exchange(now, sender, out);
         }
     }
 
+    /// Handles the end of an introduction at `address`: decides whether to try again, and reports
+    /// the result to the `operator` if one waits. `result` has the id of the node that has
+    /// answered.
     pub(in crate::node) fn on_introduction_ended(
         &mut self,
         now: Now,
         address: &str,
-        call: Option<ClientCall>,
+        operator: Option<ClientCall>,
         result: Result<NodeId, CallError>,
         out: &mut Outbox,
     ) {
-        // An incompatible node may be upgraded later. An operator who waits gets the error instead.
-        let is_incompatible = matches!(result, Err(CallError::Incompatible(_)));
-        let again = matches!(result, Err(CallError::Unreachable | CallError::Busy))
-            || is_incompatible && call.is_none();
-        let mut changed =
-            self.contacts
-                .on_introduction_ended(address, !again, now.instant, &mut self.rng);
-        if call.is_some() && again {
-            changed |= self
-                .contacts
-                .introduce(address.to_owned(), now.instant, &mut self.rng);
-        }
-        if changed {
-            let contacts = Some(self.contacts.introduced());
-            self.persist(
-                Persist {
-                    contacts,
-                    ..Persist::default()
-                },
-                AfterPersist::default(),
-                out,
-            );
-        }
-        let Some(call) = call else {
-            if result == Err(CallError::Unreachable) && self.acceptance() == Acceptance::Pending {
-                out.push(Output::Event(Event::EntranceSilent(address.to_owned())));
-            }
-            let why = match result {
-                Err(CallError::Refused(why)) => why,
-                Err(CallError::Incompatible(error)) => error.to_string(),
-                Ok(_) | Err(_) => return,
-            };
-            // Any node may have answered. If the address is a member's, only a call that expects
-            // the member's key shows whether the network refuses this node.
-            if self
-                .membership
-                .others()
-                .all(|(member, _)| member.address != address)
-            {
-                self.refused = Some(why.clone());
-            }
-            return self.on_refused(now, address.to_owned(), why, out);
+        let should_retry = match &result {
+            Err(CallError::Unreachable | CallError::Busy) => true,
+            // An incompatible node may be upgraded later. An operator who waits gets the error
+            // instead.
+            Err(CallError::Incompatible(_)) => operator.is_none(),
+            Ok(_) | Err(_) => false,
         };
-        let reply = result.and_then(|id| {
-            self.membership.member(id).cloned().ok_or_else(|| {
-                CallError::Malformed("the peer is missing from its own member list".into())
-            })
-        });
-        out.push(Output::Reply(call, Reply::Introduce(reply)));
+        let mut have_contacts_changed =
+            self.contacts
+                .on_introduction_ended(address, !should_retry, now.instant, &mut self.rng);
+        if operator.is_some() && should_retry {
+            have_contacts_changed |=
+                self.contacts
+                    .introduce(address.to_owned(), now.instant, &mut self.rng);
+        }
+        if have_contacts_changed {
+            let persist = Persist {
+                contacts: Some(self.contacts.introduced()),
+                ..Persist::default()
+            };
+            self.persist(persist, AfterPersist::default(), out);
+        }
+
+        if let Some(call) = operator {
+            let member = result.and_then(|id| self.introduced_member(id));
+            out.push(Output::Reply(call, Reply::Introduce(member)));
+        } else if let Err(error) = result {
+            self.report_failed_introduction(now, address, error, out);
+        }
     }
 
-    /// The node at that address does not exchange members with this one.
+    /// Returns the claim of the node that has answered an introduction.
+    fn introduced_member(&self, id: NodeId) -> Result<Member, CallError> {
+        self.membership.member(id).cloned().ok_or_else(|| {
+            CallError::Malformed("the peer is missing from its own member list".into())
+        })
+    }
+
+    /// Reports a failed introduction for which no operator waits, in the events and in the status.
+    fn report_failed_introduction(
+        &mut self,
+        now: Now,
+        address: &str,
+        error: CallError,
+        out: &mut Outbox,
+    ) {
+        if error == CallError::Unreachable && self.acceptance() == Acceptance::Pending {
+            out.push(Output::Event(Event::EntranceSilent(address.to_owned())));
+        }
+        let reason = match error {
+            CallError::Refused(reason) => reason,
+            CallError::Incompatible(error) => error.to_string(),
+            CallError::Unreachable
+            | CallError::AnotherNode(_)
+            | CallError::Busy
+            | CallError::Malformed(_) => return,
+        };
+
+        // Any node may have answered. If the address is a member's, only a call that expects the
+        // member's key shows whether the network refuses this node.
+        let is_members_address = self
+            .membership
+            .others()
+            .any(|(member, _)| member.address == address);
+        if !is_members_address {
+            self.refused = Some(reason.clone());
+        }
+        self.on_refused(now, address.to_owned(), reason, out);
+    }
+
+    /// Records and reports that the node at `address` refuses to exchange members with this node.
     pub(in crate::node) fn on_refused(
         &mut self,
         now: Now,
         address: String,
-        why: String,
+        reason: String,
         out: &mut Outbox,
     ) {
-        self.refusals.note(&address, why.clone(), now.instant);
-        out.push(Output::Event(Event::NotTaken(address, why)));
+        self.refusals.note(&address, reason.clone(), now.instant);
+        out.push(Output::Event(Event::NotTaken(address, reason)));
     }
 
-    /// A member has answered, so it can be called, and neither it nor the network refuses this
-    /// node.
-    pub(in crate::node) fn clear_incidents(&mut self, by: NodeId) {
+    /// Clears the refusals and failed callbacks that an answer from `peer` has made obsolete.
+    pub(in crate::node) fn clear_incidents(&mut self, peer: NodeId) {
         self.refused = None;
-        if !(self.refusals.is_empty() && self.uncallable.is_empty())
-            && let Some(member) = self.membership.member(by)
-        {
+        if self.refusals.is_empty() && self.uncallable.is_empty() {
+            return;
+        }
+        if let Some(member) = self.membership.member(peer) {
             self.refusals.clear(&member.address);
             self.uncallable.clear(&member.address);
         }
     }
 
+    /// Leaves the network: sends this node's claim, which now says that it has left, to some
+    /// members and to all bootstrap nodes. Clients that still wait get their replies.
     pub(in crate::node) fn on_leave(&mut self, call: ClientCall, out: &mut Outbox) {
         self.leaving = true;
         self.membership.leave();
+
         for id in self.membership.pick_some(FAREWELLS, &[], &mut self.rng) {
             let Some(target) = self.membership.target(id) else {
                 continue;
@@ -300,7 +319,10 @@ impl<S: Store> Node<S> {
             });
             self.call(target, request, Purpose::Farewell, out);
         }
-        self.join_all(out);
+        for address in self.contacts.bootstraps() {
+            self.register_at(address, out);
+        }
+
         self.end_waits(out);
         out.push(Output::Reply(call, Reply::Left));
     }

@@ -17,31 +17,31 @@ use crate::wire::{Answer, Probe, Probed, Request, Rumors};
 const MAX_PROBE_REQUESTS: usize = 256;
 
 impl<S: Store> Node<S> {
-    /// An exchange with that member begins. It is a probe too, unless this node already knows that
-    /// the member does not answer.
+    /// Starts the probe that goes with an exchange, unless the peer is already known not to answer.
     pub(in crate::node) fn on_probe_begun(&mut self, now: Now, peer: NodeId) {
-        if self.membership.is_probed(peer)
-            && self
-                .probes
-                .begin(peer, self.membership.timeout_multiplier(), now.instant)
-        {
-            self.counters.probes += 1;
+        if self.membership.is_probed(peer) {
+            let multiplier = self.membership.timeout_multiplier();
+            let is_new = self.probes.begin(peer, multiplier, now.instant);
+            if is_new {
+                self.counters.probes += 1;
+            }
         }
-        // A node that calls a suspect tells it of the suspicion, so that it can refute it sooner
-        // (Lifeguard's buddy system, section IV-C).
+        // A node that calls a suspect tells it of the suspicion, so that the suspect can refute it
+        // sooner (Lifeguard's buddy system, section IV-C).
         if let Some(suspicion) = self.membership.suspicion(peer) {
             self.sync.rumors().push_suspicion(peer, suspicion);
         }
     }
 
-    /// A call to that member failed.
+    /// Handles a failed call to a member: asks other members to probe it, unless a probe that is
+    /// under way still has to wait.
     pub(in crate::node) fn on_unreached(&mut self, now: Now, peer: NodeId, out: &mut Outbox) {
         if self.membership.is_probed(peer) && self.probes.on_failed(peer, now.instant) {
             self.probe_indirectly(now, peer, out);
         }
     }
 
-    /// Handles the probes whose time is up: asks others, or suspects the member.
+    /// Handles the probes whose time is up. Each goes on with a round of indirect probes, or fails.
     pub(in crate::node) fn advance_probes(&mut self, now: Now, out: &mut Outbox) {
         while let Some(due) = self.probes.due(now.instant) {
             match due {
@@ -51,82 +51,89 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Sends the pings that are due, and lets the clients go on that wait for a member that has
-    /// become unresponsive.
+    /// Sends the pings that are due. If a member has just become unresponsive, the clients that
+    /// wait for it go on without it.
     pub(in crate::node) fn send_pings(&mut self, now: Now, out: &mut Outbox) {
         while let Some(ping) = self.membership.pings.due(now.instant) {
             if ping.ends_waits() {
                 self.placement.on_peer_unresponsive(now.instant);
             }
-            let Some(target) = self.membership.target(ping.to) else {
-                continue;
-            };
-            let probe = Probe {
-                id: ping.to,
-                address: target.address.clone(),
-            };
-            self.call(target, Request::Probe(probe), Purpose::Ping(ping), out);
+            if let Some(target) = self.membership.target(ping.to) {
+                let probe = Probe {
+                    id: ping.to,
+                    address: target.address.clone(),
+                };
+                self.call(target, Request::Probe(probe), Purpose::Ping(ping), out);
+            }
         }
     }
 
-    fn probe_indirectly(&mut self, now: Now, about: NodeId, out: &mut Outbox) {
-        let Some(target) = self
-            .membership
-            .target(about)
-            .filter(|_| self.membership.is_probed(about) && !self.leaving)
-        else {
-            self.probes.end(about);
+    /// Begins a round of SWIM's indirect probe: asks some random helpers to call `member`, and
+    /// calls it once more directly. Ends the probe instead if its result no longer matters.
+    fn probe_indirectly(&mut self, now: Now, member: NodeId, out: &mut Outbox) {
+        let Some(target) = self.membership.target(member) else {
+            self.probes.end(member);
             return;
         };
-        let helpers = self.membership.pick_some(HELPERS, &[about], &mut self.rng);
-        self.probes.on_asked(
-            about,
-            helpers.len(),
-            self.membership.timeout_multiplier(),
-            now.instant,
-        );
+        if self.leaving || !self.membership.is_probed(member) {
+            self.probes.end(member);
+            return;
+        }
+
+        let helpers = self.membership.pick_some(HELPERS, &[member], &mut self.rng);
+        let multiplier = self.membership.timeout_multiplier();
+        self.probes
+            .on_asked(member, helpers.len(), multiplier, now.instant);
         self.counters.probes_indirect += helpers.len() as u64;
+
         let probe = Probe {
-            id: about,
+            id: member,
             address: target.address.clone(),
         };
-        for id in helpers {
-            let Some(helper) = self.membership.target(id) else {
-                continue;
-            };
-            self.call(
-                helper,
-                Request::Probe(probe.clone()),
-                Purpose::IndirectProbe(id, about),
-                out,
-            );
+        for helper in helpers {
+            if let Some(helper_target) = self.membership.target(helper) {
+                let purpose = Purpose::IndirectProbe { helper, member };
+                self.call(helper_target, Request::Probe(probe.clone()), purpose, out);
+            }
         }
-        self.call(target, Request::Probe(probe), Purpose::Probe(about), out);
+        self.call(target, Request::Probe(probe), Purpose::Probe(member), out);
     }
 
-    /// A helper answered whether it reaches that member. `alive` is `None` if the helper gave no
-    /// answer, or if the second direct call failed.
+    /// Handles the result of one call in an indirect probe of `member`.
+    ///
+    /// `is_alive` is what a helper has reported. It is `None` if the helper gave no answer, or if
+    /// this node's own call to the member failed.
     pub(in crate::node) fn on_probe_result(
         &mut self,
         now: Now,
-        about: NodeId,
-        alive: Option<bool>,
+        member: NodeId,
+        is_alive: Option<bool>,
         out: &mut Outbox,
     ) {
-        if alive == Some(true) {
-            self.probes.end(about);
-        } else if let Some(Due::Missed { id, alone }) =
-            self.probes.on_unreached(about, alive.is_some())
-        {
+        if is_alive == Some(true) {
+            self.probes.end(member);
+            return;
+        }
+        let has_helper_answered = is_alive.is_some();
+        let next_step = self.probes.on_unreached(member, has_helper_answered);
+        if let Some(Due::Missed { id, alone }) = next_step {
             self.on_probe_failed(now, id, alone, out);
         }
     }
 
-    fn on_probe_failed(&mut self, now: Now, id: NodeId, alone: bool, out: &mut Outbox) {
-        if alone {
+    /// Suspects a member that neither this node nor its helpers have reached.
+    fn on_probe_failed(
+        &mut self,
+        now: Now,
+        member: NodeId,
+        no_helper_answered: bool,
+        out: &mut Outbox,
+    ) {
+        if no_helper_answered {
+            // The cause may be this node itself, so it lengthens its timeouts (Lifeguard).
             self.membership.health.on_strain();
         }
-        let Some((suspicion, doubt)) = self.membership.suspect(id, now.instant) else {
+        let Some((suspicion, doubt)) = self.membership.suspect(member, now.instant) else {
             return;
         };
         if doubt == Doubt::Raised {
@@ -135,7 +142,9 @@ impl<S: Store> Node<S> {
         self.act_on_suspicion(suspicion, doubt, None, out);
     }
 
-    /// Passes on what a suspicion changed. `from` is the other node that has it.
+    /// Refutes a suspicion of this node, or gossips a suspicion of another member if it is new.
+    /// `doubt` says what the suspicion has changed in the member list, and `from` is the peer that
+    /// has sent it, if any.
     pub(super) fn act_on_suspicion(
         &mut self,
         suspicion: Suspicion,
@@ -144,48 +153,43 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         match doubt {
-            Doubt::Known => return,
-            Doubt::Mine(incarnation) => {
-                self.persist_members(vec![], incarnation, out);
-                return;
+            Doubt::Known => {}
+            Doubt::Mine(refutation) => self.persist_members(vec![], refutation, out),
+            Doubt::Raised => {
+                let event = Event::MemberChanged(suspicion.id, MemberState::Suspect);
+                out.push(Output::Event(event));
+                self.sync.rumors().spread_suspicion(suspicion, from);
             }
-            Doubt::Raised => out.push(Output::Event(Event::MemberChanged(
-                suspicion.id,
-                MemberState::Suspect,
-            ))),
-            Doubt::Confirmed => self.counters.confirmations += 1,
+            Doubt::Confirmed => {
+                self.counters.confirmations += 1;
+                self.sync.rumors().spread_suspicion(suspicion, from);
+            }
         }
-        self.sync.rumors().spread_suspicion(suspicion, from);
     }
 
     /// Calls the members that this node itself suspects, and tells them of the suspicion.
     pub(super) fn warn_suspects(&mut self, now: Now, out: &mut Outbox) {
         for (target, suspicion) in self.membership.due_suspects(now.instant) {
-            let rumors = Rumors {
+            let request = Request::Rumors(Rumors {
                 suspicions: vec![suspicion],
                 ..Rumors::default()
-            };
-            self.call(
-                target,
-                Request::Rumors(rumors),
-                Purpose::Warning(suspicion.id),
-                out,
-            );
+            });
+            self.call(target, request, Purpose::Warning(suspicion.id), out);
         }
     }
 
-    /// Declares those suspects dead whose time to refute is over.
+    /// Declares the suspects dead that have not refuted their suspicions in time, and gossips that.
     pub(in crate::node) fn declare_suspects_dead(&mut self, now: Now, out: &mut Outbox) {
         let dead = self.membership.on_deadline(now.instant);
         self.counters.deaths += dead.len() as u64;
-        let ids: Vec<NodeId> = dead.iter().map(|member| member.id).collect();
+        for member in &dead {
+            self.sync.rumors().spread_member(member.id, None);
+        }
         self.persist_members(dead, None, out);
-        ids.into_iter()
-            .for_each(|id| self.sync.rumors().spread_member(id, None));
     }
 
-    /// A peer asks whether this node reaches another one. Returns the answer, or `None` if it has
-    /// to wait for that node's.
+    /// Handles a peer's question whether the node `probe.id` is alive. Returns the answer, or
+    /// `None` if this node first calls that node and answers later.
     pub(in crate::node) fn on_probe(
         &mut self,
         now: Now,
@@ -196,25 +200,23 @@ impl<S: Store> Node<S> {
         if probe.id == self.id() {
             return Some(true);
         }
-        // In a closed network a node calls only addresses that members have signed.
-        let named = || Some(Target::new(Some(probe.id), probe.address.clone()));
+        if !self.may_probe_for_peer() {
+            return Some(false);
+        }
+        // In a closed network, a node calls only addresses that members have signed.
         let target = if self.is_closed_network() {
             self.membership.target(probe.id)
         } else {
-            named()
+            Some(Target::new(Some(probe.id), probe.address.clone()))
         };
-        let Some(target) = target.filter(|_| self.may_probe_for_peer()) else {
+        let Some(target) = target else {
             return Some(false);
         };
-        // The peer must learn in time that the probe failed.
+
+        // If the probe fails, the peer must learn that in time.
         self.probe_requests.set(call, now.instant + PROBE_TIMEOUT);
-        let id = probe.id;
-        self.call(
-            target,
-            Request::Probe(probe),
-            Purpose::ProbeForPeer(id, call),
-            out,
-        );
+        let purpose = Purpose::ProbeForPeer(probe.id, call);
+        self.call(target, Request::Probe(probe), purpose, out);
         None
     }
 
@@ -223,33 +225,28 @@ impl<S: Store> Node<S> {
         self.probe_requests.len() < MAX_PROBE_REQUESTS && !self.leaving
     }
 
-    /// Answers the peer that asked for a probe, if it still waits.
+    /// Answers the peer that has asked for a probe or a callback, if it still waits.
     pub(in crate::node) fn answer_probe_request(
         &mut self,
         call: PeerCall,
-        alive: bool,
+        result: Probed,
         out: &mut Outbox,
     ) {
         if self.probe_requests.remove(call).is_some() {
-            out.push(Output::Answer(
-                call,
-                Ok(self.envelope(Answer::Probe(Probed { alive }))),
-            ));
+            self.send_answer(call, Answer::Probe(result), out);
         }
     }
 
-    /// Tells the peers whose time is up that the probe failed.
+    /// Reports a failure to the peers whose probes or callbacks have timed out at `now`.
     pub(in crate::node) fn expire_probe_requests(&mut self, now: Instant, out: &mut Outbox) {
         while let Some(call) = self.probe_requests.pop_due(now) {
-            out.push(Output::Answer(
-                call,
-                Ok(self.envelope(Answer::Probe(Probed { alive: false }))),
-            ));
+            self.send_answer(call, Answer::Probe(Probed { alive: false }), out);
         }
     }
 
-    /// Notices when this node is late. An exchange is due each second, so its delay shows how late
-    /// the node is with everything.
+    /// Detects that this node itself has stalled, so that it does not blame other members for the
+    /// silence. An exchange is due each second, so the delay of that exchange shows how late the
+    /// node is.
     pub(in crate::node) fn notice_lateness(&mut self, now: Now) {
         if now.instant.since(self.sync.next_exchange()) > LATE {
             self.membership.on_late(now.instant);
