@@ -3,11 +3,11 @@
 
 pub use crate::model::member::Target;
 
-/// A client's call, numbered by the shell.
+/// A client's call, numbered by the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientCall(pub u64);
 
-/// A peer's request waiting for its answer, numbered by the shell.
+/// A peer's request waiting for its answer, numbered by the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerCall(pub u64);
 

@@ -43,7 +43,7 @@ use crate::wire::{
     Ack, Answer, Enclosure, Envelope, Heartbeat, Incompatible, Introduction, Join, Request,
 };
 
-/// What happens to a node.
+/// An event that the runtime passes to the core.
 #[derive(Debug, Clone)]
 pub enum Input {
     /// Time has passed.
@@ -60,13 +60,13 @@ pub enum Input {
     Persisted(PersistId, Result<(), StoreError>),
     /// A transfer ended: for each block, whether it is here durably now.
     Fetched(TransferId, Vec<(ContentHash, Result<(), FetchError>)>),
-    /// Of the copies that were read for a handoff, these are whole.
+    /// The copies of an [`Output::Inspect`] have been read, and these are intact.
     Inspected(Inquirer, Vec<ContentHash>),
     /// A datagram came over the local network, from any sender.
     Datagram(Vec<u8>),
 }
 
-/// What a node wants done.
+/// An action that the core asks the runtime to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
     /// Call another node; report with [`Input::Answered`].
@@ -93,14 +93,14 @@ pub enum Output {
     Heartbeat(Heartbeat),
     /// Something for logs and metrics.
     Event(Event),
-    /// This core has ended: build a new one from the store.
+    /// This core has stopped because its store failed. Build a new core from the store.
     Stop(StoreError),
-    /// This core has ended, and its identity too: make a new key durable, then build a new core
-    /// with it from the store.
+    /// This core has stopped because another node has its key. Make a new key durable, and then
+    /// build a new core with that key from the store.
     IdentityTaken(Conflict),
 }
 
-/// Outputs, in the order in which the shell must perform them.
+/// Outputs, in the order in which the runtime must perform them.
 pub type Outbox = Vec<Output>;
 
 /// Why a call brought no answer.
@@ -143,7 +143,7 @@ pub enum Refusal {
         /// The peer may come back after so many seconds.
         retry_after: u32,
     },
-    /// The core has ended, and the shell is about to build a new one.
+    /// The core has ended, and the runtime is about to build a new one.
     #[error("this node (cluster {cluster:?}) temporarily cannot read or write its store")]
     Stopped {
         /// This node's cluster.
@@ -238,7 +238,7 @@ pub struct ShardFetch {
     pub holders: Vec<Target>,
 }
 
-/// Who wants to rely on the pieces that this node reads.
+/// The node that waits for an inspection of pieces, because a handoff relies on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Inquirer {
     /// The peer that made this call.
@@ -254,9 +254,9 @@ pub enum FetchError {
     Absent,
     /// The holder does not answer, or went silent midway.
     Unreachable,
-    /// The holder has too much to do, or refuses. Both are signs of life.
+    /// The holder is overloaded, or refuses. Both are signs of life.
     Busy,
-    /// The bytes do not match the hash. Misbehaviour.
+    /// The bytes do not match the hash. This counts as misbehaviour.
     WrongBytes,
     /// The bytes ended early. This is misbehaviour, though a holder that is killed midway looks the
     /// same.
@@ -265,7 +265,7 @@ pub enum FetchError {
     Local,
 }
 
-/// How far a count of copies goes.
+/// Which nodes a count of copies asks, and when it ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Counting {
     /// It waits for every member that was asked.
@@ -343,16 +343,16 @@ pub struct Say {
     pub wait: Option<Duration>,
 }
 
-/// A message that is durable here.
+/// The result of sending a message, which is now durable on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Said {
-    /// Its name.
+    /// Its id.
     pub id: MessageId,
-    /// How far its delivery is.
+    /// The progress of its delivery.
     pub standing: Standing,
 }
 
-/// How far the delivery of a message is, at the node that accepted it.
+/// The progress of a message's delivery, at the node that has accepted the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     /// It waits to be delivered.
@@ -402,7 +402,8 @@ pub enum Reply {
     Barrier(Result<u64, Unavailable>),
     /// To [`Command::Recover`]: this node belongs to that new log, durably.
     Recover(Result<Founding, RecoverError>),
-    /// To [`Command::MakeVisible`]: whether all of these members have said so.
+    /// To [`Command::MakeVisible`]: whether all those members have confirmed in time that they
+    /// serve the record.
     Visible(bool),
     /// To [`Command::Replicate`]: on how many nodes the version is known to be durable; `None` if a
     /// live node would keep it, but none has confirmed a copy in time.
@@ -468,7 +469,7 @@ pub enum ForgetError {
 /// The holders of a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holders {
-    /// The winner.
+    /// The winning version of the blob.
     pub version: VersionId,
     /// The nodes that said they hold it, this one included if it does.
     pub holders: Vec<Member>,
@@ -495,10 +496,10 @@ pub struct Status {
     pub wanted: usize,
     /// Live members that have answered this node, and this node itself.
     pub live_members: usize,
-    /// The factor by which this node extends its timeouts for others when it is under strain
-    /// itself: 1 when well, 8 at worst.
+    /// Lifeguard's local health multiplier: the factor by which this node lengthens its timeouts
+    /// while it is slow itself. It is 1 for a healthy node, and at most 8.
     pub local_health: u32,
-    /// Why other nodes do not listen to this one, as the last of them said; `None` once one has
+    /// The reason with which another node has last refused this node; `None` once a node has
     /// answered.
     pub refused: Option<String>,
     /// The addresses that have recently refused this node, and why. The rest of the network may
@@ -648,7 +649,7 @@ pub enum Event {
     ForeignCaller(String),
     /// This node was expelled from its closed network.
     Expelled,
-    /// The address of the first node answered with the id of the second.
+    /// The second node has answered at the first node's address.
     AddressTaken(NodeId, NodeId),
     /// A message of the log was delivered, durably.
     Delivered(Place),
@@ -656,7 +657,8 @@ pub enum Event {
     LogJoined(Founding),
     /// That node belongs to another log, and the two have not become one by themselves.
     LogsApart(NodeId, Founding),
-    /// This node found that another one has another batch in a slot, or learned more about it.
+    /// This node has found a peer with a different batch in some slot, or has learned more about
+    /// that fork.
     LogForked(Fork),
     /// A recovery has found no complete survivor with the greatest floor, so deleted objects may
     /// return.

@@ -38,17 +38,18 @@
 //!
 //! Each layer imports only from the layers below it.
 //!
-//! | layer | contents |
-//! |---|---|
-//! | [`node`] | dispatches inputs and connects the state machines |
-//! | [`writes`] | strong consistency: ordered writes, their pins, and read barriers |
-//! | [`placement`] | replication of blocks: transfers, acks, repair, handoff, quotas |
-//! | [`sync`] | anti-entropy for records: rumors, set reconciliation, snapshots, catch-up, read-after-write |
-//! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys, the network's time |
-//! | [`io`], [`wire`], [`store`] | the contract with the runtime and with other nodes |
-//! | [`log`] | the replicated log: causal broadcast and Multi-Paxos |
-//! | [`calls`], `schedule` | the ids that match results to requests; a queue of deadlines |
-//! | [`model`] | a crate of its own, with plain values: ids, clocks, versions, records, members, access keys, the layout |
+//! - [`node`]: dispatches inputs and connects the state machines.
+//! - [`writes`]: strong consistency, with ordered writes, their pins, and read barriers.
+//! - [`placement`]: replication of blocks, with transfers, acks, repair, handoff and quotas.
+//! - [`sync`]: anti-entropy for records, with rumors, set reconciliation, snapshots, catch-up and
+//!   read-after-write.
+//! - [`membership`]: the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys, and
+//!   the network's time.
+//! - [`io`], [`wire`], [`store`]: the contract with the runtime and with other nodes.
+//! - [`log`]: the replicated log, with causal broadcast and Multi-Paxos.
+//! - [`calls`], `schedule`: the ids that match results to requests, and a queue of deadlines.
+//! - [`model`]: a crate of its own with plain values, such as ids, clocks, versions, records,
+//!   members, access keys and the layout.
 
 pub mod calls;
 pub mod io;

@@ -7,61 +7,64 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::time::Instant;
 
-/// The moments by key, and in order of time.
+/// The due times, indexed both by key and by time.
 #[derive(Debug, Clone)]
 pub(crate) struct Schedule<K> {
-    moments: BTreeMap<K, Instant>,
+    due_times: BTreeMap<K, Instant>,
     order: BTreeSet<(Instant, K)>,
 }
 
 impl<K> Default for Schedule<K> {
     fn default() -> Self {
         Self {
-            moments: BTreeMap::new(),
+            due_times: BTreeMap::new(),
             order: BTreeSet::new(),
         }
     }
 }
 
 impl<K: Ord + Copy> Schedule<K> {
-    /// `key` is due at that moment, and at no other.
+    /// Makes `key` due at the time `at`, which replaces any earlier due time.
     pub(crate) fn set(&mut self, key: K, at: Instant) {
-        if let Some(before) = self.moments.insert(key, at) {
+        if let Some(before) = self.due_times.insert(key, at) {
             self.order.remove(&(before, key));
         }
         self.order.insert((at, key));
     }
 
-    /// `key` is no longer due; returns when it was.
+    /// Removes `key`, and returns its due time if it had one.
     pub(crate) fn remove(&mut self, key: K) -> Option<Instant> {
-        let at = self.moments.remove(&key)?;
+        let at = self.due_times.remove(&key)?;
         self.order.remove(&(at, key));
         Some(at)
     }
 
     pub(crate) fn contains(&self, key: K) -> bool {
-        self.moments.contains_key(&key)
+        self.due_times.contains_key(&key)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.moments.len()
+        self.due_times.len()
     }
 
-    /// The next moment.
+    /// Returns the earliest due time.
     pub(crate) fn first(&self) -> Option<Instant> {
         self.order.first().map(|(at, _)| *at)
     }
 
-    /// All keys that have a moment, in no order of time.
+    /// Returns all keys, in their own order and not in that of their due times.
     pub(crate) fn keys(&self) -> impl Iterator<Item = K> {
-        self.moments.keys().copied()
+        self.due_times.keys().copied()
     }
 
-    /// Takes out the earliest key whose moment has come.
+    /// Removes and returns the key with the earliest due time, if that time has come.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<K> {
-        let (at, key) = self.order.first().copied().filter(|(at, _)| *at <= now)?;
+        let &(at, key) = self.order.first()?;
+        if at > now {
+            return None;
+        }
         self.order.remove(&(at, key));
-        self.moments.remove(&key);
+        self.due_times.remove(&key);
         Some(key)
     }
 }

@@ -39,12 +39,16 @@ pub struct Missing {
 }
 
 impl Missing {
-    /// A block that the record of that key names.
-    pub fn new(Block { hash, size }: Block, key: RecordKey) -> Self {
-        Self { hash, size, key }
+    /// Describes a missing `block` that the record with that `key` names.
+    pub fn new(block: Block, key: RecordKey) -> Self {
+        Self {
+            hash: block.hash,
+            size: block.size,
+            key,
+        }
     }
 
-    /// Its hash and its size.
+    /// Returns the hash and the size of the block.
     pub fn block(&self) -> Block {
         Block {
             hash: self.hash,
@@ -55,26 +59,29 @@ impl Missing {
 
 /// The durable state of a node, as of the last commit.
 pub trait Store {
-    /// The committed record of that key.
+    /// Returns the committed record with that key.
     fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError>;
 
-    /// The keys of the committed records with that hash: one, unless hashes collide.
+    /// Returns the keys of the committed records with that hash. There is at most one, unless
+    /// hashes collide.
     fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError>;
 
-    /// At most `limit` committed items from `from` on, in the order of their keys. Reads no record.
+    /// Returns at most `limit` committed items in the order of their keys, starting at `from`.
+    /// Reads no record.
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError>;
 
     /// Counts all committed items into a summary.
     fn count(&self, hasher: &SketchHasher) -> Result<Summary, StoreError> {
         let mut summary = Summary::new(hasher.clone());
-        self.items(first_key(KeyHash(0)), usize::MAX)?
-            .into_iter()
-            .for_each(|(_, item)| summary.add(item));
+        for (_, item) in self.items(first_key(KeyHash(0)), usize::MAX)? {
+            summary.add(item);
+        }
         Ok(summary)
     }
 
-    /// Committed records from `from` on, in the order of their keys. Stops at `limit` records, or
-    /// once it has read about `budget` bytes, but returns at least one record if there is one.
+    /// Returns committed records in the order of their keys, starting at `from`. Stops at `limit`
+    /// records, or once it has read about `budget` bytes, but returns at least one record if there
+    /// is one.
     fn records(
         &self,
         from: RecordKey,
@@ -98,7 +105,7 @@ pub trait Store {
     /// The floors that were persisted last.
     fn floors(&self) -> Result<Floors, StoreError>;
 
-    /// At most `limit` committed tombstones that this floor would remove, the oldest first.
+    /// Returns at most `limit` committed tombstones that `floor` would remove, the oldest first.
     fn collectable(&self, floor: Floor, limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError>;
 
     /// Whether all records were checked for damage since the start.
@@ -109,12 +116,12 @@ pub trait Store {
     /// Whether the block is here durably.
     fn holds(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
-    /// At most `limit` blocks that committed records name and this node lacks, after `after` in
-    /// the order of hashes.
+    /// Returns at most `limit` blocks that committed records name and this node lacks, in the order
+    /// of their hashes, starting after `after`.
     fn missing(&self, after: Option<ContentHash>, limit: usize)
     -> Result<Vec<Missing>, StoreError>;
 
-    /// At most `limit` committed records that name a block, from `from` on.
+    /// Returns the keys of at most `limit` committed records that name a block, starting at `from`.
     fn claimants(
         &self,
         hash: ContentHash,
@@ -139,8 +146,8 @@ pub trait Store {
     /// The committed names of a block; `None` if no live version names it.
     fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError>;
 
-    /// At most `limit` blocks that committed records claim, here or not, after `after` in the
-    /// order of hashes.
+    /// Returns at most `limit` blocks that committed records name, whether they are stored here or
+    /// not, in the order of their hashes, starting after `after`.
     fn claimed(
         &self,
         after: Option<ContentHash>,
@@ -150,19 +157,19 @@ pub trait Store {
     /// At most `limit` missing blocks whose kept copy or shard was damaged.
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
 
-    /// At most `limit` blocks whose garbage collection is deferred, after `after` in the order of
-    /// hashes.
+    /// Returns at most `limit` blocks whose garbage collection is deferred, in the order of their
+    /// hashes, starting after `after`.
     fn deferred(
         &self,
         after: Option<ContentHash>,
         limit: usize,
     ) -> Result<Vec<ContentHash>, StoreError>;
 
-    /// Whether the store waits for a block: its copy was damaged, a part of it has come, or the
-    /// bytes of a covered version stay until it comes.
+    /// Returns whether the store waits for a block: its copy was damaged, some of its bytes have
+    /// arrived, or the bytes of a replaced version stay until it arrives.
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
-    /// Bytes of the live versions whose GUIDs name a guest.
+    /// Returns the total size of the live versions whose GUIDs name `guest`.
     fn published(&self, guest: OwnerId) -> u64;
 
     /// The space for blocks.
@@ -174,8 +181,8 @@ pub trait Store {
     /// Bytes of all blocks here.
     fn block_bytes(&self) -> Result<u64, StoreError>;
 
-    /// Whether the disk still has its reserve free after writing so many records. If not, the node
-    /// accepts only deletions from others.
+    /// Returns whether the disk's reserve would still be free after writing that many records. If
+    /// not, the node accepts only deletions from other nodes.
     fn has_room(&self, records: usize) -> bool;
 
     /// Whether half of the reserve is still free. The log may use the other half, so that a full
@@ -196,8 +203,10 @@ pub trait Store {
     /// All committed pins. Read once at a start.
     fn pins(&self) -> Result<Vec<Pin>, StoreError>;
 
-    /// The ids of at most `limit` committed archived versions of a key from before that stamp, the
-    /// newest first.
+    /// Returns the ids of at most `limit` committed archived versions of an object that were
+    /// written before the stamp `before`, the newest first.
+    ///
+    /// The default implementation reads all records.
     fn archived(
         &self,
         owner: OwnerId,
@@ -207,21 +216,21 @@ pub trait Store {
         limit: usize,
     ) -> Result<Vec<ObjectVersionId>, StoreError> {
         let records = self.records(first_key(KeyHash(0)), usize::MAX, usize::MAX)?;
-        let winners = records
-            .iter()
-            .filter(|(at, _)| at.blob.owner() == Some(owner))
-            .filter_map(|(_, record)| record.winner());
-        let mut versions: Vec<_> = winners
-            .filter(|winner| {
-                winner.content.is_archived() && winner.content.place() == Some((bucket, key))
-            })
-            .collect();
-        versions.retain(|version| version.written() < before);
+        let mut versions = Vec::new();
+        for (record_key, record) in &records {
+            if record_key.blob.owner() == Some(owner)
+                && let Some(version) = record.winner()
+                && version.content.is_archived()
+                && version.content.place() == Some((bucket, key))
+                && version.written() < before
+            {
+                versions.push(version);
+            }
+        }
+
         versions.sort_by_key(|version| version.written());
-        Ok(versions
-            .iter()
-            .rev()
-            .take(limit)
+        let newest = versions.iter().rev().take(limit);
+        Ok(newest
             .filter_map(|version| version.content.version_id())
             .collect())
     }

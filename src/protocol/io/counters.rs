@@ -19,8 +19,8 @@ pub struct Counters {
     pub items_compared: u64,
     /// Differences found: items that one side has and the other lacks.
     pub differences_found: u64,
-    /// Sketches that proved not to be those of two sets. There are none, unless a node mixes cells
-    /// of two instants or lies.
+    /// Sketches whose difference could not be decoded consistently. That happens only if a node
+    /// mixes cells from two points in time, or lies.
     pub decode_failures: u64,
     /// Reconciliations for which the sketch of the whole set was not enough.
     pub fallbacks: u64,

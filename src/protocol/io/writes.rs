@@ -30,7 +30,7 @@ pub struct Write {
     /// For the removal or replacement of a plain part, the record that may have taken over its
     /// blocks.
     pub heir: Option<Box<Heir>>,
-    /// Where it comes from, unless that is an ordinary request.
+    /// What has caused the write; `None` for a client's ordinary request.
     pub cause: Option<Cause>,
     /// The preconditions.
     pub condition: Condition,
@@ -47,17 +47,16 @@ pub struct Write {
 }
 
 impl Write {
-    /// A write without a condition or a name, which waits for no more copies than its bucket
-    /// demands.
+    /// Creates a write without a condition or a name, which waits for no more copies than its
+    /// bucket demands.
     pub fn new(blob: Option<BlobId>, change: Change) -> Self {
-        let (sources, condition) = Default::default();
         Self {
             blob,
             change,
-            sources,
+            sources: Vec::new(),
             heir: None,
             cause: None,
-            condition,
+            condition: Condition::default(),
             name: None,
             bucket: None,
             copies: 1,
@@ -65,16 +64,16 @@ impl Write {
         }
     }
 
-    /// Whether it takes over the blocks of plain parts.
+    /// Returns whether the write takes over the blocks of plain parts.
     pub fn has_plain_sources(&self) -> bool {
         self.sources
             .iter()
             .any(|source| source.is_of_plain_upload())
     }
 
-    /// The name of the blob's bucket, if the write tells it.
+    /// Returns the name of the blob's bucket, if the change or the request names it.
     pub fn bucket(&self) -> Option<&str> {
-        let named = match &self.change {
+        let bucket_of_change = match &self.change {
             Change::Put(payload) => payload.object().map(|object| object.bucket.as_str()),
             Change::Configure(settings) => Some(settings.name.as_str()),
             Change::Begin(_)
@@ -83,7 +82,7 @@ impl Write {
             | Change::Restore(_)
             | Change::Edit(_) => None,
         };
-        named.or(self.bucket.as_deref())
+        bucket_of_change.or(self.bucket.as_deref())
     }
 }
 

@@ -21,8 +21,8 @@ use crate::model::stamp::Stamp;
 use crate::model::time::TimeMemory;
 use crate::store::{Missing, Store};
 
-/// A map of records, empty at first, with either no block or every block. A clone is the same
-/// store. It keeps every block, always has room, and has no layout, keys or log.
+/// A store that consists of a map of records, which its clones share. It holds either no block or
+/// every block, always has room, and has no layout, access keys or log.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
     rows: Rc<RefCell<BTreeMap<RecordKey, (StateHash, Record)>>>,
@@ -74,22 +74,15 @@ impl Store for MemoryStore {
     }
 
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
-        let item = |(key, (state, _)): (&RecordKey, &(StateHash, Record))| {
-            (
-                *key,
-                Item {
-                    key: key.hash,
-                    state: *state,
-                },
-            )
-        };
-        Ok(self
-            .rows
-            .borrow()
-            .range(from..)
-            .take(limit)
-            .map(item)
-            .collect())
+        let mut items = Vec::new();
+        for (key, (state, _)) in self.rows.borrow().range(from..).take(limit) {
+            let item = Item {
+                key: key.hash,
+                state: *state,
+            };
+            items.push((*key, item));
+        }
+        Ok(items)
     }
 
     fn floors(&self) -> Result<Floors, StoreError> {
@@ -116,7 +109,7 @@ impl Store for MemoryStore {
         Ok(self
             .missing
             .iter()
-            .filter(|missing| Some(missing.hash) > after)
+            .filter(|missing| after.is_none_or(|after| missing.hash > after))
             .take(limit)
             .cloned()
             .collect())
@@ -211,16 +204,18 @@ impl Store for MemoryStore {
     }
 
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
-        let is_in = |key: &RecordKey, record: &Record| {
-            let place = record.winner().and_then(|winner| winner.content.place());
-            key.blob.owner() == Some(owner)
-                && place.is_some_and(|(name, key)| name == bucket && !key.is_empty())
-        };
-        Ok(self
-            .rows
-            .borrow()
-            .iter()
-            .any(|(key, (_, record))| is_in(key, record)))
+        for (record_key, (_, record)) in self.rows.borrow().iter() {
+            // The settings of a bucket have the empty key, and are not an object.
+            if record_key.blob.owner() == Some(owner)
+                && let Some(winner) = record.winner()
+                && let Some((object_bucket, object_key)) = winner.content.place()
+                && object_bucket == bucket
+                && !object_key.is_empty()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn has_room_for_log(&self) -> bool {
