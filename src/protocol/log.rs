@@ -22,22 +22,22 @@
 //! [`message`] and [`epoch`] define the shared types, [`disk`] what a node stores, and [`rpc`] the
 //! calls between nodes. [`chain`] hashes the decided slots.
 
-mod asking;
 pub mod causal;
 pub mod chain;
 pub mod conflict;
 mod delivery;
 pub mod disk;
 pub mod epoch;
+mod fetcher;
 pub mod memory;
 pub mod message;
 pub mod ordered;
 pub mod outcome;
+mod page_server;
 pub(crate) mod reconfiguration;
 pub mod replica;
 pub mod rpc;
 mod send_queue;
-mod sending;
 pub mod tail;
 pub mod transaction;
 mod zones;

@@ -7,7 +7,8 @@
 use blake3::Hasher;
 use serde::{Deserialize, Serialize};
 
-use crate::log::message::{Channel, Message, MessageId};
+use crate::log::epoch::Epoch;
+use crate::log::message::{Channel, Message};
 use crate::log::ordered::{Ballot, Batch, Entry};
 use crate::model::ids::{ContentHash, NodeId};
 
@@ -16,16 +17,16 @@ use crate::model::ids::{ContentHash, NodeId};
 pub struct Link {
     /// The slot.
     pub slot: u64,
-    /// The hash of the link before, and of the slot's batch.
+    /// The hash of the previous link and of the slot's batch.
     pub hash: ContentHash,
 }
 
-/// Another node of this log has another batch in a slot than this node, or says so.
+/// A divergence: a peer of this log has, or claims to have, a different batch in a decided slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fork {
-    /// The other node.
+    /// The peer.
     pub node: NodeId,
-    /// The first slot in which the two differ; `None` until they have found it.
+    /// The first slot in which the two logs differ; `None` until the search has found it.
     pub slot: Option<u64>,
     /// The ballot under which this node accepted its batch of that slot; `None` if it only learned
     /// the decision.
@@ -39,51 +40,42 @@ impl Link {
         hash: ContentHash([0; 32]),
     };
 
-    /// The link of the next slot, which has that batch. Outcomes leave the hash as it is, so that a
-    /// newcomer can compute the chain after they are deleted.
+    /// Returns the link of the next slot, which holds `batch`. A slot of outcomes does not change
+    /// the hash, so that a new node can compute the chain after such slots have been deleted.
     #[must_use]
-    pub fn then(self, batch: &Batch) -> Self {
+    pub fn followed_by(self, batch: &Batch) -> Self {
+        let slot = self.slot + 1;
         if batch.outcomes().is_some() {
-            return Self {
-                slot: self.slot + 1,
-                ..self
-            };
+            return Self { slot, ..self };
         }
+
         let mut hasher = Hasher::new_derive_key("gossip-cdn 2026 chain of decided slots");
         hasher.update(&self.hash.0);
         for entry in batch.entries.iter() {
             match entry {
-                Entry::Message(message) => hash_message(hasher.update(b"m"), message),
+                Entry::Message(message) => hash_message(&mut hasher, message),
+                Entry::Epoch(epoch) => hash_epoch(&mut hasher, epoch),
                 Entry::Outcomes(_) => {}
-                Entry::Epoch(epoch) => {
-                    hash_numbers(
-                        hasher.update(b"e"),
-                        &[epoch.number, epoch.voters.len() as u64],
-                    );
-                    epoch
-                        .voters
-                        .iter()
-                        .for_each(|voter| _ = hasher.update(voter.0.as_bytes()));
-                }
             }
         }
         Self {
-            slot: self.slot + 1,
+            slot,
             hash: ContentHash(hasher.finalize().into()),
         }
     }
 }
 
-fn hash_message(
-    hasher: &mut Hasher,
-    Message {
+/// Feeds a message to `hasher`: a tag, its numbers and the lengths of its variable fields, its id
+/// and its dependencies, and then its media type and body.
+fn hash_message(hasher: &mut Hasher, message: &Message) {
+    let Message {
         id,
         frontier,
         media_type,
         body,
         sent,
-    }: &Message,
-) {
+    } = message;
+    hasher.update(b"m");
     hash_numbers(
         hasher,
         &[
@@ -94,24 +86,33 @@ fn hash_message(
             body.bytes().len() as u64,
         ],
     );
-    for MessageId {
-        sender,
-        channel,
-        sequence,
-    } in std::iter::once(id).chain(&frontier.newest)
-    {
-        hash_numbers(
-            hasher.update(sender.0.as_bytes()),
-            &[u64::from(*channel == Channel::Ordered), *sequence],
-        );
+
+    for id in std::iter::once(id).chain(&frontier.newest) {
+        let channel = match id.channel {
+            Channel::Causal => 0,
+            Channel::Ordered => 1,
+        };
+        hasher.update(id.sender.0.as_bytes());
+        hash_numbers(hasher, &[channel, id.sequence]);
     }
-    hasher.update(media_type.as_bytes()).update(body.bytes());
+
+    hasher.update(media_type.as_bytes());
+    hasher.update(body.bytes());
+}
+
+/// Feeds an epoch to `hasher`: a tag, its number, and its voters with their count.
+fn hash_epoch(hasher: &mut Hasher, epoch: &Epoch) {
+    hasher.update(b"e");
+    hash_numbers(hasher, &[epoch.number, epoch.voters.len() as u64]);
+    for voter in &epoch.voters {
+        hasher.update(voter.0.as_bytes());
+    }
 }
 
 fn hash_numbers(hasher: &mut Hasher, numbers: &[u64]) {
-    numbers
-        .iter()
-        .for_each(|number| _ = hasher.update(&number.to_be_bytes()));
+    for number in numbers {
+        hasher.update(&number.to_be_bytes());
+    }
 }
 
 #[cfg(test)]
@@ -119,8 +120,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::log::epoch::Epoch;
-    use crate::log::message::{Body, Frontier};
+    use crate::log::message::{Body, Frontier, MessageId};
     use crate::model::fixture::node;
     use crate::model::time::WallTime;
 
@@ -190,8 +190,8 @@ mod tests {
         let hashes: Vec<_> = entries
             .map(|entry| {
                 Link::START
-                    .then(&Batch::of(vec![entry]))
-                    .then(&Batch::default())
+                    .followed_by(&Batch::of(vec![entry]))
+                    .followed_by(&Batch::default())
                     .hash
             })
             .collect();
@@ -201,9 +201,9 @@ mod tests {
     #[test]
     fn a_node_that_never_saw_a_slot_of_outcomes_computes_the_same_chain() {
         let epoch = Batch::of(vec![Entry::Epoch(Epoch::founding([node(1)]))]);
-        let before = Link::START.then(&epoch);
-        let applied = before.then(&Batch::of(vec![Entry::Outcomes(Default::default())]));
+        let before = Link::START.followed_by(&epoch);
+        let applied = before.followed_by(&Batch::of(vec![Entry::Outcomes(Default::default())]));
         let skipped = Link { slot: 2, ..before };
-        assert_eq!(applied.then(&epoch), skipped.then(&epoch));
+        assert_eq!(applied.followed_by(&epoch), skipped.followed_by(&epoch));
     }
 }

@@ -14,22 +14,27 @@ pub enum Conflict {
          timestamp {0})"
     )]
     UnknownStamp(Stamp),
-    /// A peer knows of a later run than this one.
+    /// A peer knows of a later incarnation of this node than the present one.
     #[error(
         "other nodes have seen this node with incarnation number {0}, which is higher than the \
          number in its store"
     )]
     UnknownIncarnation(u64),
-    /// Another node has the key, in this run or a later one.
+    /// The node at this address uses the same key, in this incarnation or a later one.
     #[error("the node at {0} uses the same key as this node")]
     Elsewhere(String),
-    /// A peer knows a message of this node under a name that this node never gave, or never sent.
+    /// A peer knows a message of this node under an id that this node never assigned or never sent.
     #[error(
         "other nodes received message {0} from this node, but this node has no record of sending \
          it"
     )]
     UnknownMessage(MessageId),
     /// A peer knows a ballot of this node, or its vote for one, that this node does not remember.
-    #[error("this node's store lacks a consensus vote that other nodes received from it (ballot {}, leader {})", .0.round, .0.node)]
+    #[error(
+        "this node's store lacks a consensus vote that other nodes received from it (ballot {}, \
+         leader {})",
+        .0.round,
+        .0.node
+    )]
     UnknownVote(Ballot),
 }

@@ -20,10 +20,10 @@ use crate::log::epoch::Epoch;
 use crate::log::message::{Channel, Message, MessageId};
 use crate::log::ordered::{Accepted, Ballot, Batch};
 use crate::model::error::StoreError;
-use crate::model::ids::{NetworkId, NodeId};
+use crate::model::ids::{ContentHash, NetworkId, NodeId};
 use crate::model::time::WallTime;
 
-/// How a log began.
+/// The identity of a log, and the facts that were fixed when it was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Founding {
     /// The log id, a random UUID.
@@ -32,50 +32,49 @@ pub struct Founding {
     pub founder: NodeId,
     /// The nodes that vote in its first epoch beside the founder.
     pub others: [Option<NodeId>; 2],
-    /// For a log that a recovery founded: the first log of its line, and its own timeline, which is
-    /// at least 1.
+    /// For a log that a recovery created: the id of the original log (its ancestor), and its own
+    /// timeline number, which is at least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub descent: Option<(Uuid, u16)>,
-    /// Whether the founder had no records, so that the log tells everything that was written.
+    /// Whether the founder had no records, so that the log contains everything that was written.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub began_empty: bool,
 }
 
 impl Founding {
-    /// The log of a network that several nodes found together. Each of its first `voters` computes
-    /// the same one.
+    /// Returns the log of a network that several nodes create together, or `None` if `voters` is
+    /// empty. The id is derived from the network's id, so every node computes the same log. The
+    /// first of the `voters` is the founder, and the next two also vote from the beginning.
     pub fn of_network(network: NetworkId, voters: &[NodeId]) -> Option<Self> {
-        let id = uuid::Builder::from_random_bytes(
-            crate::model::ids::ContentHash::of(network.0.as_bytes()).tag(),
-        )
-        .into_uuid();
-        let others = [voters.get(1).copied(), voters.get(2).copied()];
+        let network_hash = ContentHash::of(network.0.as_bytes());
         Some(Self {
-            id,
+            id: uuid::Builder::from_random_bytes(network_hash.tag()).into_uuid(),
             founder: *voters.first()?,
-            others,
+            others: [voters.get(1).copied(), voters.get(2).copied()],
             descent: None,
             began_empty: true,
         })
     }
 
-    /// The first log of its line. A log that no recovery founded is its own ancestor.
+    /// Returns the id of the original log from which recoveries have derived this one. A log that
+    /// no recovery created is its own ancestor.
     pub fn ancestor(&self) -> Uuid {
         self.descent.map_or(self.id, |(ancestor, _)| ancestor)
     }
 
-    /// How it ranks among the logs of its line: each recovery takes a greater number.
+    /// Returns the log's rank among the logs with the same ancestor. Each recovery takes a higher
+    /// number.
     pub fn timeline(&self) -> u16 {
         self.descent.map_or(0, |(_, timeline)| timeline)
     }
 
-    /// Whether a recovery has replaced that log by this one.
+    /// Returns whether this log replaces `other` after a recovery.
     pub fn succeeds(&self, other: &Self) -> bool {
         self.ancestor() == other.ancestor() && self.timeline() > other.timeline()
     }
 
-    /// The id under which it writes the versions that it decides. `network` is the id of a closed
-    /// network.
+    /// Returns the id that stands for this log as the writer of the versions that it decides. A log
+    /// from a recovery encodes its timeline in the id. `network` is `None` in an open network.
     pub fn writer_id(&self, network: Option<NetworkId>) -> NodeId {
         match self.descent {
             Some((ancestor, timeline)) => NodeId::of_timeline(self.id, ancestor, timeline, network),
@@ -83,7 +82,7 @@ impl Founding {
         }
     }
 
-    /// The first epoch.
+    /// Returns the log's first epoch.
     pub fn epoch(&self) -> Epoch {
         Epoch::founding(self.others.iter().flatten().copied().chain([self.founder]))
     }
@@ -101,7 +100,7 @@ pub struct Owner {
     pub before: BTreeMap<NodeId, Last>,
 }
 
-/// The numbers of a sender's last messages.
+/// The sequence numbers of a sender's last messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Last {
     /// The last one in the causal channel.
@@ -111,28 +110,30 @@ pub struct Last {
 }
 
 impl Owner {
-    /// Whether this node sent a message that is on its disk. Another node may still use an earlier
-    /// key, on a copy of this disk. Its messages have numbers above the last one that is recorded
-    /// here.
-    pub fn said(&self, id: MessageId) -> bool {
-        let before = |last: &Last| {
-            id.sequence
-                <= if id.channel == Channel::Causal {
-                    last.causal
-                } else {
-                    last.ordered
-                }
+    /// Returns whether this node sent the message, under its present key or an earlier one.
+    ///
+    /// Another node may still use an earlier key, on a copy of this disk. That node's messages have
+    /// sequence numbers above the last one that is recorded here.
+    pub fn has_sent(&self, id: MessageId) -> bool {
+        if id.sender == self.node {
+            return true;
+        }
+        let Some(last) = self.before.get(&id.sender) else {
+            return false;
         };
-        id.sender == self.node || self.before.get(&id.sender).is_some_and(before)
+        match id.channel {
+            Channel::Causal => id.sequence <= last.causal,
+            Channel::Ordered => id.sequence <= last.ordered,
+        }
     }
 }
 
 /// A change to make durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogChange {
-    /// This node belongs to that log from here on. Its own undelivered messages follow, with new
-    /// numbers, as [`LogChange::Keep`]. Deletes the slots of outcomes of the log that the node
-    /// leaves.
+    /// Switches this node to the given log, and deletes the slots of outcomes of the log that it
+    /// leaves. The node's own undelivered messages follow, with new sequence numbers, as
+    /// [`LogChange::Keep`].
     Join(Founding),
     /// Stores a message that is not delivered here yet: a causal one, or one of this node's own
     /// ordered ones.
@@ -140,47 +141,49 @@ pub enum LogChange {
     /// Marks a stored message of this node's own as withheld: no other node gets it before
     /// [`LogChange::Release`].
     Withhold(MessageId),
-    /// The withheld messages may be sent from here on.
+    /// Allows the withheld messages to be sent from now on.
     Release,
-    /// Deletes a withheld message, because it is stored under another name or was delivered after
+    /// Deletes a withheld message, because it is now stored under another id or was delivered after
     /// all.
     Forget(MessageId),
     /// Replaces the ids under which this node has sent messages in the log.
     Own(Owner),
-    /// This node votes for no older ballot from here on.
+    /// Records the promise to vote for no lower ballot.
     Promise(Ballot),
-    /// This node accepts a batch for a slot, which also promises the batch's ballot. Replaces what
-    /// it had accepted for that slot.
+    /// Records the batch that this node accepts for a slot, in place of any earlier one. This also
+    /// promises the batch's ballot.
     Accept(u64, Accepted),
-    /// The next slot is decided, and that epoch is in force after it. Adds its [`Link`], and
-    /// deletes what was accepted for the slot. The versions in a slot of outcomes are among the
-    /// records of the same persist.
+    /// Records the decision of the next slot, and the epoch that applies after it. Adds the slot's
+    /// [`Link`], and deletes what was accepted for the slot. The versions in a slot of outcomes are
+    /// among the records of the same persist.
     Decide(u64, Batch, Epoch),
-    /// The slots up to that one are decided, and held outcomes that others have deleted. Adds a
-    /// [`Link`] for the last one, with the hash of the link before, and deletes what was accepted
-    /// for them.
+    /// Marks the slots up to this one as decided. They held outcomes that other nodes have deleted.
+    /// Adds a [`Link`] for the last slot, with the hash of the previous link, and deletes what was
+    /// accepted for them.
     Skip(u64),
-    /// Deletes the decided slots of outcomes up to that one, with their links.
+    /// Deletes the decided slots of outcomes up to this one, with their links.
     Cut(u64),
-    /// The records may lack versions of the slots up to that one; 0 stands for the founder's
-    /// records from before the first slot. Raises [`Remembered::lacks`].
+    /// Notes that the records may lack versions of the slots up to this one; 0 stands for the
+    /// founder's records from before the first slot. Raises [`Remembered::lacks`].
     Lack(u64),
-    /// The records have all versions up to that slot. Clears [`Remembered::lacks`], unless that
-    /// names a later slot.
+    /// Notes that the records have all versions up to this slot. Clears [`Remembered::lacks`],
+    /// unless that is a later slot.
     CaughtUp(u64),
-    /// A message is delivered here. Deletes it from the undelivered ones.
+    /// Records the delivery of a message, and deletes it from the undelivered ones.
     Deliver(Place, Message),
-    /// All slots up to that one are delivered here.
+    /// Records that all slots up to this one are delivered.
     Reach(u64),
 }
 
 impl LogChange {
-    /// Whether the write may be delayed. It may if no client or node waits for what follows it: a
-    /// majority already has this part of the common order on disk, or is being asked to store it.
+    /// Returns whether this write may be delayed, so that it can share a sync with a later write.
+    ///
+    /// That is the case if no client or peer waits for it: a majority already has this part of the
+    /// total order on disk, or is being asked to store it.
     pub fn may_wait(&self) -> bool {
         match self {
             Self::Keep(message) => message.id.channel == Channel::Ordered,
-            Self::Decide(_, batch, _) => batch.messages().count() == batch.entries.len(),
+            Self::Decide(_, batch, _) => batch.has_only_messages(),
             Self::Deliver(place, _) => place.order.is_some(),
             Self::Reach(_) | Self::Cut(_) => true,
             Self::Skip(_) | Self::Lack(_) | Self::CaughtUp(_) => false,
@@ -190,20 +193,20 @@ impl LogChange {
     }
 }
 
-/// A message's place in this node's history.
+/// The position of a delivered message in this node's message history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// The message's name.
+    /// The message's id.
     pub id: MessageId,
-    /// Its index: its place in this node's delivery order.
+    /// Its position in this node's delivery order, from 1.
     pub index: u64,
-    /// For an ordered message: its slot, and its number in the common order.
+    /// For an ordered message, its position in the total order.
     pub order: Option<Order>,
     /// When this node delivered it, by its clock.
     pub delivered: WallTime,
 }
 
-/// The place of an ordered message in the common order, the same on every node.
+/// The position of an ordered message in the total order, which is the same on every node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// The slot whose batch contains it.
@@ -225,13 +228,13 @@ pub struct Remembered {
     pub accepted: BTreeMap<u64, Accepted>,
     /// The last slot decided here.
     pub decided: u64,
-    /// Set while the records may lack versions of the slots up to that one.
+    /// If set, the records may lack versions of the slots up to this one.
     pub lacks: Option<u64>,
     /// The epoch in force after the last decided slot; `None` for the founding one.
     pub epoch: Option<Epoch>,
     /// Stored messages that are not delivered here.
     pub kept: Vec<Message>,
-    /// The names of those that this node withholds.
+    /// The ids of the stored messages that this node withholds.
     pub withheld: BTreeSet<MessageId>,
     /// The ids under which this node has sent messages; `None` before the first change.
     pub owner: Option<Owner>,
@@ -243,40 +246,42 @@ pub struct Remembered {
     pub number: u64,
     /// The last delivered causal message of each sender.
     pub causal: Vec<Message>,
-    /// The number of the last delivered ordered message of each sender.
+    /// The sequence number of the last delivered ordered message of each sender.
     pub ordered: BTreeMap<NodeId, u64>,
 }
 
 /// The durable log of a node, as of the last commit.
 pub trait LogStore {
-    /// Everything but the delivered messages. Read once at a start, and after [`LogChange::Join`].
+    /// Returns everything but the delivered messages. Read once at startup, and after
+    /// [`LogChange::Join`].
     fn remembered(&self) -> Result<Remembered, StoreError>;
 
-    /// At most `limit` decided slots, from slot `from` on. Slots that were cut or skipped are left
-    /// out.
+    /// Returns at most `limit` decided slots, from slot `from` on. Slots that were cut or skipped
+    /// are left out.
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError>;
 
-    /// The numbers of all decided slots of outcomes that are here, in ascending order. Read once at
-    /// a start.
+    /// Returns the numbers of all decided slots of outcomes that are here, in ascending order. Read
+    /// once at a start.
     fn tail(&self) -> Result<Vec<u64>, StoreError>;
 
-    /// The link of a decided slot, unless the slot was cut or skipped. The last decided slot always
-    /// has one.
+    /// Returns the link of a decided slot, unless the slot was cut or skipped. The last decided
+    /// slot always has one.
     fn link(&self, slot: u64) -> Result<Option<Link>, StoreError>;
 
-    /// The ballot of a decided slot, if its batch is the one that this node accepted last for it.
+    /// Returns the ballot of a decided slot, if its batch is the one that this node accepted last
+    /// for it.
     fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreError>;
 
-    /// At most `limit` places, from index `from` on.
+    /// Returns at most `limit` places, from index `from` on.
     fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreError>;
 
-    /// The place of a delivered message.
+    /// Returns the place of a delivered message.
     fn place(&self, id: MessageId) -> Result<Option<Place>, StoreError>;
 
-    /// A message that is delivered, decided or stored undelivered.
+    /// Returns a message that is delivered, decided, or stored undelivered.
     fn message(&self, id: MessageId) -> Result<Option<Message>, StoreError>;
 
-    /// The index of the first delivered message of a later slot than `slot`. If there is none, the
-    /// index that the next delivered message gets.
+    /// Returns the index of the first delivered message of a later slot than `slot`. If there is
+    /// none, returns the index that the next delivered message will get.
     fn first_index_after(&self, slot: u64) -> Result<u64, StoreError>;
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
-/// Most voters. All other nodes are learners, which deliver the same history.
+/// The maximum number of voters. All other nodes are learners, which deliver the same messages.
 pub const MAX_VOTERS: usize = 7;
 
 /// The voters between two epoch changes.
@@ -28,7 +28,7 @@ pub struct Epoch {
 }
 
 impl Epoch {
-    /// The first epoch of a log.
+    /// Returns the first epoch of a log.
     pub fn founding(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             number: 1,
@@ -36,7 +36,7 @@ impl Epoch {
         }
     }
 
-    /// All voters except `me`.
+    /// Returns all voters except `me`.
     pub fn others(&self, me: NodeId) -> Vec<NodeId> {
         self.voters
             .iter()
@@ -45,43 +45,47 @@ impl Epoch {
             .collect()
     }
 
-    /// Whether that node is the only voter.
+    /// Returns whether that node is the only voter.
     pub fn is_only(&self, node: NodeId) -> bool {
         self.voters.len() == 1 && self.voters.contains(&node)
     }
 
-    /// Whether `nodes` holds more than half of the voters; others in it do not count.
+    /// Returns whether `nodes` contains more than half of the voters. Other nodes do not count.
     pub fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let learners = is_planted(Bug::LearnerCounted) && !self.voters.is_empty();
-        let counted = if learners {
+        let votes = if is_planted(Bug::LearnerCounted) && !self.voters.is_empty() {
             nodes.len()
         } else {
             self.voters.intersection(nodes).count()
         };
-        2 * counted > self.voters.len()
+        2 * votes > self.voters.len()
     }
 
-    /// Whether `next` may follow this epoch.
+    /// Returns whether `next` may follow this epoch: it has the next number, adds or removes
+    /// exactly one voter, and has an allowed number of voters.
     pub fn may_become(&self, next: &Self) -> bool {
-        let changed = self.voters.symmetric_difference(&next.voters).count();
+        let changed_voters = self.voters.symmetric_difference(&next.voters).count();
         next.number == self.number + 1
-            && changed == 1
+            && changed_voters == 1
             && (1..=MAX_VOTERS).contains(&next.voters.len())
     }
 
-    /// The next epoch, with one more voter.
+    /// Returns the next epoch, with `voter` added.
     pub fn with(&self, voter: NodeId) -> Self {
+        let mut voters = self.voters.clone();
+        voters.insert(voter);
         Self {
             number: self.number + 1,
-            voters: &self.voters | &BTreeSet::from([voter]),
+            voters,
         }
     }
 
-    /// The next epoch, without that voter.
+    /// Returns the next epoch, with `voter` removed.
     pub fn without(&self, voter: NodeId) -> Self {
+        let mut voters = self.voters.clone();
+        voters.remove(&voter);
         Self {
             number: self.number + 1,
-            voters: &self.voters - &BTreeSet::from([voter]),
+            voters,
         }
     }
 }

@@ -24,13 +24,18 @@ struct Tables {
     decided: u64,
     epoch: Option<Epoch>,
     lacks: Option<u64>,
+    /// The link of each decided slot, and the ballot under which this node had accepted its batch.
     links: BTreeMap<u64, (Link, Option<Ballot>)>,
+    /// The stored messages that are not delivered.
     kept: BTreeMap<MessageId, Message>,
     withheld: BTreeSet<MessageId>,
+    /// The delivered messages.
     messages: BTreeMap<MessageId, Message>,
     places: BTreeMap<u64, Place>,
     indexes: BTreeMap<MessageId, u64>,
+    /// The sequence number of the last delivered message of each channel and sender.
     last: BTreeMap<(Channel, NodeId), u64>,
+    /// The last delivered slot.
     slot: u64,
     owner: Option<Owner>,
 }
@@ -42,14 +47,68 @@ impl Tables {
             .map_or(Link::START, |(link, _)| *link)
     }
 
-    fn decide(&mut self, link: Link, ballot: Option<Ballot>) {
+    /// Makes `link` the end of the hash chain, and its slot the last decided one.
+    fn append_link(&mut self, link: Link, ballot: Option<Ballot>) {
         self.decided = link.slot;
         self.links.insert(link.slot, (link, ballot));
-        self.accepted.retain(|accepted, _| *accepted > link.slot);
+        self.accepted.retain(|slot, _| *slot > link.slot);
     }
 
+    /// Applies [`LogChange::Decide`].
+    fn decide(&mut self, slot: u64, batch: Batch, epoch: Epoch) {
+        assert_eq!(slot, self.decided + 1, "log slots must be decided in order");
+        let accepted_ballot = match self.accepted.get(&slot) {
+            Some(accepted) if accepted.batch == batch => Some(accepted.ballot),
+            Some(_) | None => None,
+        };
+        self.append_link(self.last_link().followed_by(&batch), accepted_ballot);
+        if batch.outcomes().is_some() {
+            self.tail.insert(slot);
+        }
+        self.slots.insert(slot, batch);
+        self.epoch = Some(epoch);
+    }
+
+    /// Applies [`LogChange::Deliver`].
+    fn deliver(&mut self, place: Place, message: Message) {
+        let id = message.id;
+        assert_eq!(
+            place.index,
+            self.places.len() as u64 + 1,
+            "delivery indexes must be consecutive"
+        );
+        // A withheld message with this id may be a different message, so it stays until the two
+        // have been compared.
+        if !self.withheld.contains(&id) {
+            self.kept.remove(&id);
+        }
+
+        let previous = self.last.insert((id.channel, id.sender), id.sequence);
+        assert!(
+            message.follows(previous.unwrap_or(0)),
+            "each node's messages must be delivered in sequence order"
+        );
+        self.indexes.insert(place.id, place.index);
+        self.places.insert(place.index, place);
+        self.messages.insert(id, message);
+    }
+
+    /// Applies [`LogChange::Release`]. A withheld message is deleted if a message has been
+    /// delivered under its id.
+    fn release(&mut self) {
+        for id in std::mem::take(&mut self.withheld) {
+            if self.indexes.contains_key(&id) {
+                self.kept.remove(&id);
+            }
+        }
+    }
+
+    /// Deletes the slots of outcomes up to `last`. The last decided slot keeps its link, because
+    /// the hash chain continues from there.
     fn cut(&mut self, last: u64) {
-        while let Some(slot) = self.tail.first().copied().filter(|slot| *slot <= last) {
+        while let Some(&slot) = self.tail.first()
+            && slot <= last
+        {
             self.tail.remove(&slot);
             self.slots.remove(&slot);
             if slot != self.decided {
@@ -64,22 +123,26 @@ impl Tables {
 pub struct MemoryLog {
     founding: Option<Founding>,
     tables: BTreeMap<Uuid, Tables>,
-    nothing: Tables,
+    /// What readers see of a log that has no tables yet.
+    empty: Tables,
 }
 
 impl MemoryLog {
+    /// Returns the id of the current log, or the nil id before the node has joined one.
+    fn current_id(&self) -> Uuid {
+        self.founding.map_or(Uuid::nil(), |founding| founding.id)
+    }
+
     fn current(&self) -> &Tables {
-        let id = self.founding.map_or(Uuid::nil(), |founding| founding.id);
-        self.tables.get(&id).unwrap_or(&self.nothing)
+        self.tables.get(&self.current_id()).unwrap_or(&self.empty)
     }
 
-    fn tables(&mut self) -> &mut Tables {
-        self.tables
-            .entry(self.founding.map_or(Uuid::nil(), |founding| founding.id))
-            .or_default()
+    fn current_mut(&mut self) -> &mut Tables {
+        let id = self.current_id();
+        self.tables.entry(id).or_default()
     }
 
-    /// Applies a change.
+    /// Applies a change to the current log.
     ///
     /// # Panics
     ///
@@ -87,23 +150,21 @@ impl MemoryLog {
     /// order.
     pub fn apply(&mut self, change: LogChange) {
         if let LogChange::Join(founding) = change {
-            self.tables().cut(u64::MAX);
+            // The log that the node leaves loses its slots of outcomes.
+            self.current_mut().cut(u64::MAX);
             self.founding = Some(founding);
         }
-        let tables = self.tables();
+
+        let tables = self.current_mut();
         match change {
             LogChange::Join(founding) => tables.founding = Some(founding),
-            LogChange::Keep(message) => _ = tables.kept.insert(message.id, message),
-            LogChange::Withhold(id) => _ = tables.withheld.insert(id),
-            LogChange::Release => {
-                // If a message was delivered under the name of a withheld one, the name is its own,
-                // and the withheld one is deleted.
-                let taken = |id: &MessageId| tables.indexes.contains_key(id);
-                std::mem::take(&mut tables.withheld)
-                    .iter()
-                    .filter(|id| taken(id))
-                    .for_each(|id| _ = tables.kept.remove(id));
+            LogChange::Keep(message) => {
+                tables.kept.insert(message.id, message);
             }
+            LogChange::Withhold(id) => {
+                tables.withheld.insert(id);
+            }
+            LogChange::Release => tables.release(),
             LogChange::Forget(id) => {
                 tables.kept.remove(&id);
                 tables.withheld.remove(&id);
@@ -114,108 +175,69 @@ impl MemoryLog {
                 tables.promised = tables.promised.max(Some(accepted.ballot));
                 tables.accepted.insert(slot, accepted);
             }
-            LogChange::Decide(slot, batch, epoch) => {
-                assert_eq!(
-                    slot,
-                    tables.decided + 1,
-                    "log slots must be decided in order"
-                );
-                let accepted = tables
-                    .accepted
-                    .get(&slot)
-                    .filter(|accepted| accepted.batch == batch);
-                tables.decide(
-                    tables.last_link().then(&batch),
-                    accepted.map(|accepted| accepted.ballot),
-                );
-                tables.tail.extend(batch.outcomes().map(|_| slot));
-                tables.slots.insert(slot, batch);
-                tables.epoch = Some(epoch);
-            }
+            LogChange::Decide(slot, batch, epoch) => tables.decide(slot, batch, epoch),
             LogChange::Skip(slot) => {
                 assert!(
                     slot > tables.decided,
                     "only undecided log slots may be skipped"
                 );
-                tables.decide(
-                    Link {
-                        slot,
-                        ..tables.last_link()
-                    },
-                    None,
-                );
+                let hash = tables.last_link().hash;
+                tables.append_link(Link { slot, hash }, None);
             }
             LogChange::Cut(slot) => tables.cut(slot),
             LogChange::Lack(slot) => tables.lacks = tables.lacks.max(Some(slot)),
             LogChange::CaughtUp(slot) => tables.lacks = tables.lacks.filter(|lacks| *lacks > slot),
-            LogChange::Deliver(place, message) => {
-                assert_eq!(
-                    place.index,
-                    tables.places.len() as u64 + 1,
-                    "delivery indexes must be consecutive"
-                );
-                // A withheld message with this name may be a different one, until the two are
-                // compared.
-                if !tables.withheld.contains(&message.id) {
-                    tables.kept.remove(&message.id);
-                }
-                let last = tables
-                    .last
-                    .insert((message.id.channel, message.id.sender), message.id.sequence);
-                assert!(
-                    message.follows(last.unwrap_or(0)),
-                    "each node's messages must be delivered in sequence order"
-                );
-                tables.indexes.insert(place.id, place.index);
-                tables.places.insert(place.index, place);
-                tables.messages.insert(message.id, message);
-            }
+            LogChange::Deliver(place, message) => tables.deliver(place, message),
             LogChange::Reach(slot) => tables.slot = slot,
         }
     }
 
-    /// All messages in the current log, whatever their state.
+    /// Returns all messages in the current log: undelivered, delivered, or in an accepted or
+    /// decided batch. A message may appear more than once.
     pub fn said(&self) -> impl Iterator<Item = &Message> {
         let tables = self.current();
         let accepted = tables.accepted.values().map(|accepted| &accepted.batch);
-        let batches = accepted.chain(tables.slots.values());
+        let in_batches = accepted
+            .chain(tables.slots.values())
+            .flat_map(Batch::messages);
         tables
             .kept
             .values()
             .chain(tables.messages.values())
-            .chain(batches.flat_map(Batch::messages))
+            .chain(in_batches)
     }
 
-    /// The epoch in force after the last slot.
+    /// Returns the epoch that applies after the last decided slot, or `None` before the node has
+    /// joined a log.
     pub fn epoch(&self) -> Option<Epoch> {
-        self.current()
-            .epoch
-            .clone()
-            .or_else(|| self.founding.map(|founding| founding.epoch()))
+        match &self.current().epoch {
+            Some(epoch) => Some(epoch.clone()),
+            None => self.founding.map(|founding| founding.epoch()),
+        }
     }
 
-    /// The last slot decided.
+    /// Returns the last slot decided.
     pub fn decided(&self) -> u64 {
         self.current().decided
     }
 
-    /// Whether the records may lack versions of the slots that are decided.
+    /// Returns whether the records may lack versions of the slots that are decided.
     pub fn is_incomplete(&self) -> bool {
         self.current().lacks.is_some()
     }
 
-    /// Every withheld message.
+    /// Returns every withheld message.
     pub fn withheld(&self) -> impl Iterator<Item = &Message> {
         let tables = self.current();
         tables.withheld.iter().filter_map(|id| tables.kept.get(id))
     }
 
-    /// Every stored message that is not delivered.
+    /// Returns every stored message that is not delivered.
     pub fn kept(&self) -> impl Iterator<Item = &Message> {
         self.current().kept.values()
     }
 
-    /// Every delivered message of the current log, in this node's order.
+    /// Returns every delivered message of the current log, in this node's order.
     pub fn delivered(&self) -> impl Iterator<Item = (&Place, &Message)> {
         let tables = self.current();
         tables
@@ -224,15 +246,15 @@ impl MemoryLog {
             .filter_map(|place| Some((place, tables.messages.get(&place.id)?)))
     }
 
-    /// The message delivered at that place, and its log: the current one, or one that the node has
-    /// left.
+    /// Returns the message that was delivered at `place`, and its log. Searches the current log
+    /// first, and then those that the node has left.
     pub fn at(&self, place: Place) -> Option<(Founding, &Message)> {
-        let mut all = std::iter::once(self.current()).chain(self.tables.values());
-        let tables = all.find(|tables| tables.places.get(&place.index) == Some(&place))?;
+        let mut logs = std::iter::once(self.current()).chain(self.tables.values());
+        let tables = logs.find(|tables| tables.places.get(&place.index) == Some(&place))?;
         Some((tables.founding?, tables.messages.get(&place.id)?))
     }
 
-    /// The log that the node belongs to.
+    /// Returns the log that the node belongs to.
     pub fn founding(&self) -> Option<Founding> {
         self.founding
     }
@@ -241,28 +263,32 @@ impl MemoryLog {
 impl LogStore for MemoryLog {
     fn remembered(&self) -> Result<Remembered, StoreError> {
         let tables = self.current();
-        let of = |channel: Channel| {
-            tables
-                .last
-                .iter()
-                .filter(move |((of, _), _)| *of == channel)
-                .map(|((_, node), last)| (*node, *last))
-        };
-        let last = of(Channel::Causal).filter_map(|(sender, sequence)| {
-            tables
-                .messages
-                .get(&MessageId {
-                    sender,
-                    channel: Channel::Causal,
-                    sequence,
-                })
-                .cloned()
-        });
-        let is_left =
-            |id: &Uuid| !id.is_nil() && self.founding.is_some_and(|founding| founding.id != *id);
+
+        // The last delivered message of each sender, in each channel.
+        let mut causal = Vec::new();
+        let mut ordered = BTreeMap::new();
+        for (&(channel, sender), &sequence) in &tables.last {
+            if channel == Channel::Ordered {
+                ordered.insert(sender, sequence);
+            } else if let Some(message) = tables.messages.get(&MessageId::causal(sender, sequence))
+            {
+                causal.push(message.clone());
+            }
+        }
+
+        let mut left = BTreeSet::new();
+        if let Some(current) = self.founding {
+            left.extend(
+                self.tables
+                    .keys()
+                    .filter(|id| !id.is_nil() && **id != current.id),
+            );
+        }
+
+        let orders = tables.places.values().filter_map(|place| place.order);
         Ok(Remembered {
             founding: self.founding,
-            left: self.tables.keys().copied().filter(is_left).collect(),
+            left,
             promised: tables.promised,
             accepted: tables.accepted.clone(),
             decided: tables.decided,
@@ -273,14 +299,9 @@ impl LogStore for MemoryLog {
             owner: tables.owner.clone(),
             slot: tables.slot,
             index: tables.places.len() as u64,
-            number: tables
-                .places
-                .values()
-                .filter_map(|place| Some(place.order?.number))
-                .max()
-                .unwrap_or(0),
-            causal: last.collect(),
-            ordered: of(Channel::Ordered).collect(),
+            number: orders.map(|order| order.number).max().unwrap_or(0),
+            causal,
+            ordered,
         })
     }
 
@@ -340,9 +361,12 @@ impl LogStore for MemoryLog {
 
     fn first_index_after(&self, slot: u64) -> Result<u64, StoreError> {
         let places = &self.current().places;
-        let first = places
-            .values()
-            .find(|place| place.order.is_some_and(|order| order.slot > slot));
-        Ok(first.map_or(places.len() as u64 + 1, |place| place.index))
+        for place in places.values() {
+            if place.order.is_some_and(|order| order.slot > slot) {
+                return Ok(place.index);
+            }
+        }
+        let next_index = places.len() as u64 + 1;
+        Ok(next_index)
     }
 }

@@ -27,23 +27,23 @@ use crate::model::text_serde;
 use crate::model::time::WallTime;
 use crate::model::version::MAX_TEXT;
 
-/// Largest body of a message, in bytes.
+/// The maximum size of a message's body, in bytes.
 pub const MAX_BODY: usize = 64 << 10;
-/// Most senders of one log. This version does not support networks in which more nodes send
-/// messages.
+/// The maximum number of senders in one log. This version does not support networks in which more
+/// nodes send messages.
 pub const MAX_SENDERS: usize = 10_000;
-/// Most names in a frontier: the newest message of each sender, and the sender's last ordered one.
-/// Usually there are 0 to 3.
+/// The maximum number of ids in a frontier: the newest message of each sender, and the sender's
+/// last ordered message. Usually there are 0 to 3.
 pub const MAX_FRONTIER: usize = MAX_SENDERS + 1;
 
 /// How a message is ordered among others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Channel {
-    /// It is delivered after everything that its sender had delivered, and after its sender's
-    /// earlier causal messages.
+    /// The message is delivered after everything that its sender had delivered, and after its
+    /// sender's earlier causal messages.
     Causal,
-    /// It has the same number 1, 2, 3, ... on every node.
+    /// The message has the same position 1, 2, 3, ... on every node.
     Ordered,
 }
 
@@ -56,15 +56,33 @@ impl Channel {
     }
 }
 
-/// The name of a message: `c<sequence>.<sender>` or `o<sequence>.<sender>`.
+/// The id of a message, written as `c<sequence>.<sender>` or `o<sequence>.<sender>`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId {
-    /// The node that took it from a client.
+    /// The node that accepted the message from a client.
     pub sender: NodeId,
     /// Its channel.
     pub channel: Channel,
     /// Its number among its sender's messages of this channel, from 1.
     pub sequence: u64,
+}
+
+impl MessageId {
+    pub(super) fn causal(sender: NodeId, sequence: u64) -> Self {
+        Self {
+            sender,
+            channel: Channel::Causal,
+            sequence,
+        }
+    }
+
+    pub(super) fn ordered(sender: NodeId, sequence: u64) -> Self {
+        Self {
+            sender,
+            channel: Channel::Ordered,
+            sequence,
+        }
+    }
 }
 
 impl fmt::Display for MessageId {
@@ -83,24 +101,26 @@ impl FromStr for MessageId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || {
+        let invalid = || {
             NameError::new(
                 text,
                 "a message id of the form c<sequence>.<node id> or o<sequence>.<node id>",
             )
         };
-        let (head, sender) = text.split_once('.').ok_or_else(bad)?;
-        let (channel, digits) = match head.strip_prefix('c') {
-            Some(digits) => (Channel::Causal, digits),
-            None => (Channel::Ordered, head.strip_prefix('o').ok_or_else(bad)?),
+        let (head, sender) = text.split_once('.').ok_or_else(invalid)?;
+        let (channel, digits) = match head.split_at_checked(1) {
+            Some(("c", digits)) => (Channel::Causal, digits),
+            Some(("o", digits)) => (Channel::Ordered, digits),
+            _ => return Err(invalid()),
         };
-        let sequence: u64 = digits.parse().map_err(|_| bad())?;
-        // One spelling for each name: no sign, no leading zero.
+
+        let sequence: u64 = digits.parse().map_err(|_| invalid())?;
+        // Each id has only one spelling: no sign, and no leading zero.
         if sequence == 0 || sequence.to_string() != digits {
-            return Err(bad());
+            return Err(invalid());
         }
         Ok(Self {
-            sender: sender.parse().map_err(|_| bad())?,
+            sender: sender.parse().map_err(|_| invalid())?,
             channel,
             sequence,
         })
@@ -109,21 +129,22 @@ impl FromStr for MessageId {
 
 text_serde!(MessageId);
 
-/// What comes before a message.
+/// The immediate causal dependencies of a message.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Frontier {
     /// The last slot that the sender had delivered, or may have reported to a client before a
     /// crash.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub slot: u64,
-    /// The newest causal messages delivered or sent there: those that come before no other of them.
-    /// If the number of an ordered message does not follow the one before it, that one too.
+    /// The causal messages that the sender had delivered or sent, except those on which another of
+    /// them depends. An ordered message after a gap in the sequence numbers also lists the last
+    /// ordered message before the gap.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub newest: BTreeSet<MessageId>,
 }
 
 impl Frontier {
-    /// The newest causal messages in it.
+    /// Returns the ids of the causal messages in the frontier.
     pub fn causal(&self) -> impl Iterator<Item = MessageId> {
         self.newest
             .iter()
@@ -137,25 +158,25 @@ fn is_zero(slot: &u64) -> bool {
     *slot == 0
 }
 
-/// Most bytes that a message takes in JSON without its media type, its body and the names in its
+/// The maximum size of a message in JSON, without its media type, its body and the ids in its
 /// frontier.
-const FRAME: usize = 240;
-/// Most bytes that one of these names takes.
-const NAME: usize = 64;
+const JSON_OVERHEAD: usize = 240;
+/// The maximum size of one of these ids in JSON.
+const JSON_ID_SIZE: usize = 64;
 
 /// A message, as it is stored and as it travels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// Its name.
+    /// Its id.
     pub id: MessageId,
-    /// What comes before it.
+    /// Its dependencies.
     #[serde(default)]
     pub frontier: Frontier,
     /// Media type of the body, as the client gave it.
     pub media_type: String,
     /// The body, at most [`MAX_BODY`] bytes.
     pub body: Body,
-    /// When its sender took it from a client, by the sender's clock.
+    /// When its sender accepted it from a client, by the sender's clock.
     pub sent: WallTime,
 }
 
@@ -170,7 +191,7 @@ pub enum Body {
 }
 
 impl Body {
-    /// Text if the bytes are valid UTF-8, base64 otherwise.
+    /// Wraps `bytes` as text if they are valid UTF-8, and as binary data otherwise.
     pub fn of(bytes: Vec<u8>) -> Self {
         match String::from_utf8(bytes) {
             Ok(text) => Self::Text(text),
@@ -178,7 +199,7 @@ impl Body {
         }
     }
 
-    /// The bytes.
+    /// Returns the bytes.
     pub fn bytes(&self) -> &[u8] {
         match self {
             Self::Text(text) => text.as_bytes(),
@@ -196,14 +217,14 @@ pub enum MessageError {
     /// The media type is longer than [`MAX_TEXT`].
     #[error("the media type of a message is longer than {MAX_TEXT} bytes")]
     MediaTypeTooLong,
-    /// The frontier names the message itself or a later one of its sender, an ordered message of
+    /// The frontier lists the message itself or a later one of its sender, an ordered message of
     /// another sender, or more than [`MAX_FRONTIER`] messages.
     #[error("a message has too many dependencies, or depends on a message that cannot precede it")]
     InvalidFrontier,
     /// Sequence numbers begin at 1.
     #[error("a message has sequence number 0, but sequence numbers start at 1")]
     NoSequence,
-    /// A message or a name is where only the other channel's belong.
+    /// A message or an id appears in a field that is for the other channel.
     #[error("a causal message appears where an ordered message is expected, or the reverse")]
     WrongChannel,
     /// A number is greater than any node can have reached.
@@ -218,7 +239,8 @@ pub enum MessageError {
     /// The version of an ordered write breaks a rule.
     #[error("{0}")]
     Version(#[from] crate::model::version::Malformed),
-    /// Outcomes share their slot with other entries, or make a version in the name of a node.
+    /// Outcomes share their slot with other entries, or contain a version whose writer is not a
+    /// log.
     #[error("a log entry for ordered writes is malformed")]
     InvalidOutcomes,
     /// Bytes that are valid text must travel as text, so that equal messages are written alike.
@@ -227,17 +249,18 @@ pub enum MessageError {
 }
 
 impl Message {
-    /// An upper bound, a little too high, for the bytes that it takes in a call to another node.
-    /// Calls are filled by it. A body of control characters takes six times its own size.
+    /// Returns a close upper bound of the message's size in JSON, which is used to limit the size
+    /// of calls. A body of control characters takes six times its own size.
     pub fn length(&self) -> usize {
         let body = match &self.body {
-            Body::Text(text) => escaped(text),
+            Body::Text(text) => escaped_length(text),
             Body::Base64(bytes) => bytes.len().div_ceil(3) * 4,
         };
-        FRAME + NAME * self.frontier.newest.len() + escaped(&self.media_type) + body
+        let frontier = JSON_ID_SIZE * self.frontier.newest.len();
+        JSON_OVERHEAD + frontier + escaped_length(&self.media_type) + body
     }
 
-    /// Checks a message that came from outside.
+    /// Checks the limits and the consistency of a message that came from another node.
     pub fn validate(&self, horizon: Horizon) -> Result<(), MessageError> {
         if self.body.bytes().len() > MAX_BODY {
             return Err(MessageError::BodyTooLarge);
@@ -256,45 +279,63 @@ impl Message {
         if matches!(&self.body, Body::Base64(bytes) if std::str::from_utf8(bytes).is_ok()) {
             return Err(MessageError::NotCanonical);
         }
-        let earlier = |named: &MessageId| {
-            let own = named.sender == self.id.sender && named.channel == self.id.channel;
-            let may_be_named = named.channel == Channel::Causal || own;
-            may_be_named && named.sequence > 0 && (!own || named.sequence < self.id.sequence)
-        };
-        if self.frontier.newest.len() <= MAX_FRONTIER && self.frontier.newest.iter().all(earlier) {
-            Ok(())
+        let dependencies = &self.frontier.newest;
+        if dependencies.len() > MAX_FRONTIER
+            || !dependencies.iter().all(|id| self.may_depend_on(*id))
+        {
+            return Err(MessageError::InvalidFrontier);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the frontier may list `dependency`: an earlier message of the same sender
+    /// and channel, or any other causal message.
+    fn may_depend_on(&self, dependency: MessageId) -> bool {
+        if dependency.sequence == 0 {
+            return false;
+        }
+        if dependency.sender == self.id.sender && dependency.channel == self.id.channel {
+            dependency.sequence < self.id.sequence
         } else {
-            Err(MessageError::InvalidFrontier)
+            dependency.channel == Channel::Causal
         }
     }
 
-    /// Whether this is its sender's next message after number `last`. It is if it has the next
-    /// number, or if it is ordered and names a message up to `last` in its frontier.
+    /// Returns whether this message may directly follow its sender's message number `last`.
+    ///
+    /// Normally it must have the next sequence number. But a sender skips numbers after a restart,
+    /// and marks the gap by listing its last ordered message before the gap in the frontier.
     pub fn follows(&self, last: u64) -> bool {
-        let names_one = || {
-            self.frontier
-                .newest
-                .iter()
-                .any(|id| id.channel == Channel::Ordered && id.sequence <= last)
-        };
-        self.id.sequence == last + 1 || self.id.sequence > last && names_one()
+        if self.id.sequence == last + 1 {
+            return true;
+        }
+        let marks_gap = |id: &MessageId| id.channel == Channel::Ordered && id.sequence <= last;
+        self.id.sequence > last && self.frontier.newest.iter().any(marks_gap)
     }
 }
 
-/// Length of a text in JSON (RFC 8259, section 7), without its quotes.
-fn escaped(text: &str) -> usize {
-    // Most texts have nothing to escape. This check handles many bytes at a time.
-    if text.bytes().fold(true, |plain, byte| {
-        plain & (byte >= 0x20) & (byte != b'"') & (byte != b'\\')
-    }) {
+/// Returns the length of `text` as a JSON string (RFC 8259, section 7), without the quotes.
+fn escaped_length(text: &str) -> usize {
+    // Most texts have nothing to escape. This loop has no branches, so that the compiler can check
+    // many bytes at a time.
+    let mut is_plain = true;
+    for byte in text.bytes() {
+        is_plain &= (byte >= b' ') & (byte != b'"') & (byte != b'\\');
+    }
+    if is_plain {
         return text.len();
     }
-    let length = |byte: u8| match byte {
-        b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
-        0..0x20 => 6,
-        _ => 1,
-    };
-    text.bytes().map(length).sum()
+
+    const BACKSPACE: u8 = 0x08;
+    const FORM_FEED: u8 = 0x0c;
+    text.bytes()
+        .map(|byte| match byte {
+            b'"' | b'\\' | b'\n' | b'\r' | b'\t' | BACKSPACE | FORM_FEED => 2,
+            // Other control characters are written as `\u00XX`.
+            0..0x20 => 6,
+            _ => 1,
+        })
+        .sum()
 }
 
 mod base64_bytes {

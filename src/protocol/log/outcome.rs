@@ -1,5 +1,4 @@
-//! The entries that ordered writes leave in the log: what the leader decided about each
-//! request.
+//! The entries that ordered writes leave in the log: what the leader decided about each request.
 //!
 //! A slot holds either messages or outcomes. Outcomes are not messages: they have no sequence
 //! numbers and no causal dependencies, clients never see them, and nodes delete them after a while
@@ -14,16 +13,16 @@ use crate::model::record::floors::Floor;
 use crate::model::record::version_size;
 use crate::model::version::{Version, VersionId};
 
-/// Most bytes of JSON that an outcome takes without its version. This is also about what it costs
-/// in memory.
+/// The maximum size of an outcome in JSON, without its version. This is also about its size in
+/// memory.
 const FRAME: usize = 320;
 
-/// The name of a request for an ordered write. All attempts of one request have the same.
+/// The id of a request for an ordered write. All attempts of one request have the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId {
     /// The blob to write.
     pub blob: BlobId,
-    /// A hash of the client's name for the request and of its change, or else a random number.
+    /// A hash of the client's idempotency key and of the requested change, or else a random number.
     pub name: Uuid,
 }
 
@@ -46,7 +45,7 @@ pub struct Outcomes {
 pub struct Outcome {
     /// The request.
     pub request: RequestId,
-    /// The node that has its client, and its bytes.
+    /// The node that has the client and the uploaded bytes.
     #[serde(rename = "sender")]
     pub requester: NodeId,
     /// The leader's decision.
@@ -61,7 +60,7 @@ pub enum Verdict {
     Written {
         /// The finished version, which every node merges.
         version: Box<Version>,
-        /// Whether it replaced a block.
+        /// Whether it replaced existing content.
         replaced: bool,
     },
     /// Another outcome has the version of the request: that of an earlier attempt, or that of an
@@ -69,19 +68,19 @@ pub enum Verdict {
     Repeated {
         /// That version.
         version: VersionId,
-        /// Whether it replaced a block.
+        /// Whether that version replaced existing content.
         replaced: bool,
     },
-    /// The request changed nothing. This is logged too, because a delayed copy of it could succeed
-    /// otherwise.
+    /// The request changed nothing. This is logged too, because a delayed duplicate of the request
+    /// could otherwise succeed.
     Rejected(Rejection),
 }
 
-/// A durable promise to keep the bytes of a request until the log shows that no version will name
-/// them.
+/// A durable promise to keep a block of a request until the log shows that no version will refer to
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pin {
-    /// The bytes.
+    /// The block's hash.
     pub hash: ContentHash,
     /// The request. A store has one pin for each pair of hash and request.
     pub request: RequestId,
@@ -94,36 +93,36 @@ pub struct Pin {
 /// A change of a store's pins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinChange {
-    /// Adds or replaces a pin. The block need not be here yet. While it is pinned, it is kept and
-    /// never cache.
+    /// Adds or replaces a pin. The block need not be here yet. While it is pinned, it is never
+    /// treated as cache.
     Add(Pin),
-    /// Removes a pin. The block is collected unless a record or another pin names it.
+    /// Removes a pin. The block is deleted unless a record or another pin refers to it.
     Remove(ContentHash, RequestId),
 }
 
 impl Outcomes {
-    /// The versions that the slot makes, each with its outcome.
+    /// Returns the versions that the slot creates, each with its outcome.
     pub fn versions(&self) -> impl Iterator<Item = (&Outcome, &Version)> {
         self.list
             .iter()
             .filter_map(|outcome| Some((outcome, outcome.verdict.version()?)))
     }
 
-    /// About how many bytes it takes in a call; never too few.
+    /// Returns an upper bound of the slot's size in a call, in bytes.
     pub fn weight(&self) -> usize {
         FRAME + self.list.iter().map(Outcome::weight).sum::<usize>()
     }
 }
 
 impl Outcome {
-    /// About how many bytes it takes in a call; never too few.
+    /// Returns an upper bound of the outcome's size in a call, in bytes.
     pub fn weight(&self) -> usize {
         FRAME + self.verdict.version().map_or(0, version_size)
     }
 }
 
 impl Verdict {
-    /// The version that it makes.
+    /// Returns the version that the request created, if any.
     pub fn version(&self) -> Option<&Version> {
         if let Self::Written { version, .. } = self {
             Some(version)
@@ -132,7 +131,8 @@ impl Verdict {
         }
     }
 
-    /// The verdict on a later attempt of the same request.
+    /// Returns the verdict for a retry of the same request: a reference to the version that was
+    /// already written, or the unchanged verdict if this one wrote nothing.
     #[must_use]
     pub fn repeated(&self) -> Self {
         if let Self::Written { version, replaced } = self {

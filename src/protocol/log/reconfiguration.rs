@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::log::epoch::{Epoch, MAX_VOTERS};
-use crate::log::message::{Channel, MessageId};
+use crate::log::message::MessageId;
 use crate::log::rpc::Holdings;
 use crate::log::zones;
 use crate::model::ids::NodeId;
@@ -43,92 +43,100 @@ use crate::model::time::Instant;
 
 /// A voter that has been gone for this long gives its vote to a learner that has caught up.
 pub(crate) const VOTER_GRACE: Duration = Duration::from_secs(60);
-/// The voters shrink to this number by themselves. Fewer could not lose another one.
+/// Absent voters are removed automatically down to this number. Fewer voters would not survive the
+/// loss of one.
 pub(super) const MIN_VOTERS: usize = 3;
 /// How often a learner asks to become a voter.
-pub(super) const SEEKING: Duration = Duration::from_millis(500);
+pub(super) const PROMOTION_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a node checks for a vacancy.
-pub(super) const LOOKING: Duration = Duration::from_secs(2);
+pub(super) const VACANCY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A learner that has not asked for this long is no longer a candidate.
-const CANDIDACY: Duration = Duration::from_secs(5);
+const CANDIDATE_TTL: Duration = Duration::from_secs(5);
 /// How often a node asks the voters what they have while it seals an epoch.
-pub(super) const ASKING: Duration = Duration::from_millis(250);
-/// Most candidates known at once.
+pub(super) const SEAL_INTERVAL: Duration = Duration::from_millis(250);
+/// The maximum number of candidates that a node tracks.
 const MAX_CANDIDATES: usize = 64;
 
 /// The sealing of one epoch.
 #[derive(Debug)]
 struct Sealing {
     epoch: u64,
+    /// The latest answer of each voter.
     answers: BTreeMap<NodeId, Holdings>,
-    /// Everything that the first majority to answer had.
-    all: Option<Holdings>,
+    /// What a majority must have to seal the epoch: everything that the first majority to answer
+    /// had.
+    required: Option<Holdings>,
+    /// When to ask the voters again.
     ask_at: Instant,
 }
 
 /// A learner that has asked for a vote.
 #[derive(Debug)]
 struct Candidate {
-    asked: Instant,
+    asked_at: Instant,
+    /// Whether it is reachable only through a relay.
     is_hidden: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
-    /// The maximum number of voters.
-    count: usize,
+    max_voters: usize,
     candidates: BTreeMap<NodeId, Candidate>,
-    /// Since when each absent voter has been gone.
-    gone: BTreeMap<NodeId, Instant>,
-    /// A voter that is gone, and that an operator has forgotten or expelled.
+    /// Since when each absent voter has been down.
+    down_since: BTreeMap<NodeId, Instant>,
+    /// A voter that is down, and that an operator has forgotten or expelled.
     forgotten: Option<NodeId>,
-    /// Whether a voter has been gone for long, and enough others remain.
-    has_sleeper: bool,
+    /// Whether a voter has been down for [`VOTER_GRACE`], and enough others remain without it.
+    has_removable_voter: bool,
     sealing: Option<Sealing>,
-    /// The last epoch known to be sealed.
+    /// The number of the last epoch known to be sealed.
     sealed: u64,
-    /// The voters whose answers have sealed it, or have come since.
+    /// The voters whose answers have sealed that epoch, or have come since.
     sealers: BTreeSet<NodeId>,
 }
 
 impl Reconfiguration {
-    /// Allows `count` voters, but at least 1 and at most [`MAX_VOTERS`].
-    pub(super) fn new(count: usize) -> Self {
+    /// Allows `max_voters` voters, but at least 1 and at most [`MAX_VOTERS`].
+    pub(super) fn new(max_voters: usize) -> Self {
         Self {
-            count: count.clamp(1, MAX_VOTERS),
+            max_voters: max_voters.clamp(1, MAX_VOTERS),
             ..Self::default()
         }
     }
 
-    /// The maximum number of voters.
-    pub(super) fn count(&self) -> usize {
-        self.count
+    pub(super) fn max_voters(&self) -> usize {
+        self.max_voters
     }
 
-    /// Whether that epoch has room for one more voter of that kind.
+    /// Returns whether `epoch` has room for another voter. A hidden node, which is reachable only
+    /// through a relay, gets a vote only if there are too few voters without it.
     pub(super) fn has_vacancy(&self, epoch: &Epoch, is_hidden: bool) -> bool {
-        epoch.voters.len()
-            < if is_hidden {
-                self.count.min(MIN_VOTERS)
-            } else {
-                self.count
-            }
-    }
-
-    /// A learner asks to become a voter.
-    pub(super) fn on_candidate(&mut self, node: NodeId, is_hidden: bool, now: Instant) {
-        if self.candidates.len() < MAX_CANDIDATES || self.candidates.contains_key(&node) {
-            self.candidates.insert(
-                node,
-                Candidate {
-                    asked: now,
-                    is_hidden,
-                },
-            );
+        if is_hidden {
+            self.has_too_few_voters(epoch)
+        } else {
+            epoch.voters.len() < self.max_voters
         }
     }
 
-    /// Updates which voters are gone and which candidates remain.
+    /// Returns whether `epoch` has fewer than [`MIN_VOTERS`] voters, and may have more.
+    pub(super) fn has_too_few_voters(&self, epoch: &Epoch) -> bool {
+        epoch.voters.len() < self.max_voters.min(MIN_VOTERS)
+    }
+
+    /// Records or renews a learner's request to become a voter. A new candidate is ignored if the
+    /// list is full.
+    pub(super) fn on_candidate(&mut self, node: NodeId, is_hidden: bool, now: Instant) {
+        if self.candidates.len() < MAX_CANDIDATES || self.candidates.contains_key(&node) {
+            let candidate = Candidate {
+                asked_at: now,
+                is_hidden,
+            };
+            self.candidates.insert(node, candidate);
+        }
+    }
+
+    /// Updates which voters are down and which candidates remain. For a voter that an operator has
+    /// removed, `vacated_after` returns how long it must be down to lose its vote.
     pub(super) fn observe(
         &mut self,
         epoch: &Epoch,
@@ -137,158 +145,179 @@ impl Reconfiguration {
         now: Instant,
     ) {
         self.candidates.retain(|node, candidate| {
-            now.since(candidate.asked) < CANDIDACY && is_live(*node) && !epoch.voters.contains(node)
+            let is_recent = now.since(candidate.asked_at) < CANDIDATE_TTL;
+            is_recent && is_live(*node) && !epoch.voters.contains(node)
         });
-        self.gone
+
+        self.down_since
             .retain(|node, _| epoch.voters.contains(node) && !is_live(*node));
-        for voter in epoch.voters.iter().filter(|voter| !is_live(**voter)) {
-            self.gone.entry(*voter).or_insert(now);
+        for voter in &epoch.voters {
+            if !is_live(*voter) {
+                self.down_since.entry(*voter).or_insert(now);
+            }
         }
-        let is_vacated =
-            |voter, since| vacated_after(voter).is_some_and(|silence| now.since(since) >= silence);
-        self.forgotten = self
-            .gone
-            .iter()
-            .find(|(voter, since)| is_vacated(**voter, **since))
-            .map(|(voter, _)| *voter);
-        self.has_sleeper = epoch.voters.len() > MIN_VOTERS && self.long_gone(now).next().is_some();
+
+        self.forgotten = None;
+        for (voter, since) in &self.down_since {
+            if vacated_after(*voter).is_some_and(|grace| now.since(*since) >= grace) {
+                self.forgotten = Some(*voter);
+                break;
+            }
+        }
+        self.has_removable_voter =
+            epoch.voters.len() > MIN_VOTERS && self.overdue_voter(now).is_some();
     }
 
-    /// Voters that have been gone for [`VOTER_GRACE`].
-    fn long_gone(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        self.gone
-            .iter()
-            .filter(move |(_, since)| now.since(**since) >= VOTER_GRACE)
-            .map(|(voter, _)| *voter)
+    /// Returns the voter that has been down the longest, if it has been down for [`VOTER_GRACE`].
+    fn overdue_voter(&self, now: Instant) -> Option<NodeId> {
+        let (voter, since) = self.down_since.iter().min_by_key(|(_, since)| **since)?;
+        (now.since(*since) >= VOTER_GRACE).then_some(*voter)
     }
 
-    /// The epoch that should follow: without a forgotten voter, with one more voter, or without a
-    /// voter that has been gone for long, if a candidate can replace it or enough others remain.
-    pub(super) fn wanted(&self, epoch: &Epoch, now: Instant) -> Option<Epoch> {
-        if let Some(forgotten) = self.forgotten.filter(|voter| epoch.voters.contains(voter)) {
+    /// Returns the epoch that should follow `epoch` if zones are ignored, or `None` if the voters
+    /// should stay as they are.
+    fn next_epoch(&self, epoch: &Epoch, now: Instant) -> Option<Epoch> {
+        // First remove a voter that an operator has forgotten.
+        if let Some(forgotten) = self.forgotten
+            && epoch.voters.contains(&forgotten)
+        {
             return Some(epoch.without(forgotten));
         }
-        let candidate = self
+
+        // Then fill a vacancy, preferably with a candidate that is not hidden.
+        let best_candidate = self
             .candidates
             .iter()
             .min_by_key(|(_, candidate)| candidate.is_hidden);
-        if let Some((node, _)) =
-            candidate.filter(|(_, candidate)| self.has_vacancy(epoch, candidate.is_hidden))
+        if let Some((node, candidate)) = best_candidate
+            && self.has_vacancy(epoch, candidate.is_hidden)
         {
             return Some(epoch.with(*node));
         }
-        let leaver = self.long_gone(now).min_by_key(|voter| self.gone.get(voter));
-        leaver
-            .filter(|_| candidate.is_some() || self.has_sleeper)
-            .map(|voter| epoch.without(voter))
+
+        // Then remove a voter that has been down for long, if a candidate can replace it or enough
+        // voters remain.
+        let overdue = self.overdue_voter(now)?;
+        if best_candidate.is_some() || self.has_removable_voter {
+            Some(epoch.without(overdue))
+        } else {
+            None
+        }
     }
 
-    /// Like [`Self::wanted`], but the votes follow the zones where that is possible. `me` proposes
-    /// the epoch, and stays.
-    pub(super) fn wanted_in_zones<'a>(
+    /// Returns the epoch that should follow `epoch`, or `None` if the voters should stay as they
+    /// are.
+    ///
+    /// Where possible, the change is a step towards a set of voters in which no zone has half of
+    /// the votes. The proposing node `me` is part of that set.
+    pub(super) fn next_epoch_by_zones<'a>(
         &self,
         epoch: &Epoch,
         me: NodeId,
-        zone: impl Fn(NodeId) -> Option<&'a str>,
+        zone_of: impl Fn(NodeId) -> Option<&'a str>,
         now: Instant,
     ) -> Option<Epoch> {
-        let candidates = self
-            .candidates
-            .iter()
-            .filter(|(_, candidate)| !candidate.is_hidden)
-            .map(|(node, _)| *node);
-        let nodes = Vec::from_iter(
-            [me].into_iter()
-                .chain(epoch.others(me))
-                .chain(candidates)
-                .map(|node| (node, zone(node))),
-        );
-        let is_replacing = self.forgotten.is_some() || self.long_gone(now).next().is_some();
-        let Some(goal) =
-            zones::balanced(&nodes, self.count.max(epoch.voters.len())).filter(|_| !is_replacing)
-        else {
-            return self.wanted(epoch, now);
+        // Replacing a lost voter comes first, with a candidate from any zone.
+        if self.forgotten.is_some() || self.overdue_voter(now).is_some() {
+            return self.next_epoch(epoch, now);
+        }
+
+        // The possible voters, in order of preference.
+        let mut nodes = vec![(me, zone_of(me))];
+        for voter in epoch.others(me) {
+            nodes.push((voter, zone_of(voter)));
+        }
+        for (node, candidate) in &self.candidates {
+            if !candidate.is_hidden {
+                nodes.push((*node, zone_of(*node)));
+            }
+        }
+        let Some(goal) = zones::balanced(&nodes, self.max_voters.max(epoch.voters.len())) else {
+            return self.next_epoch(epoch, now);
         };
-        if let Some(newcomer) = goal
-            .difference(&epoch.voters)
-            .next()
-            .filter(|_| self.has_vacancy(epoch, false))
+
+        if epoch.voters.len() < self.max_voters
+            && let Some(newcomer) = goal.difference(&epoch.voters).next()
         {
             return Some(epoch.with(*newcomer));
         }
         // While a voter is down, every live one is needed.
-        epoch
-            .voters
-            .difference(&goal)
-            .next()
-            .filter(|_| self.gone.is_empty())
-            .map(|voter| epoch.without(*voter))
+        if !self.down_since.is_empty() {
+            return None;
+        }
+        let surplus_voter = epoch.voters.difference(&goal).next()?;
+        Some(epoch.without(*surplus_voter))
     }
 
-    /// Whether that epoch is sealed.
+    /// Returns whether `epoch` is sealed.
     pub(super) fn is_sealed(&self, epoch: &Epoch) -> bool {
         self.sealed >= epoch.number
     }
 
-    /// Whether that epoch was sealed by a majority of the `next` one, which therefore was running a
-    /// moment ago.
+    /// Returns whether the voters that sealed `epoch` include a majority of `next`. If so, that
+    /// majority was running a moment ago.
     pub(super) fn is_sealed_for(&self, epoch: &Epoch, next: &Epoch) -> bool {
         self.is_sealed(epoch) && next.is_majority(&self.sealers)
     }
 
-    /// Whether to ask the voters of that epoch now what they have.
-    pub(super) fn asks(&mut self, epoch: &Epoch, now: Instant) -> bool {
-        let sealing = match &mut self.sealing {
-            Some(sealing) if sealing.epoch == epoch.number => sealing,
-            stale => stale.insert(Sealing {
-                epoch: epoch.number,
-                answers: BTreeMap::new(),
-                all: None,
-                ask_at: now,
-            }),
-        };
-        let due = sealing.ask_at <= now;
-        if due {
-            sealing.ask_at = now + ASKING;
+    /// Begins to seal `epoch`, unless that is in progress. Returns whether it is time to ask the
+    /// voters what they have, and if so schedules the next request.
+    pub(super) fn poll_seal_request(&mut self, epoch: &Epoch, now: Instant) -> bool {
+        self.sealing
+            .take_if(|sealing| sealing.epoch != epoch.number);
+        let sealing = self.sealing.get_or_insert_with(|| Sealing {
+            epoch: epoch.number,
+            answers: BTreeMap::new(),
+            required: None,
+            ask_at: now,
+        });
+        if sealing.ask_at > now {
+            return false;
         }
-        due
+        sealing.ask_at = now + SEAL_INTERVAL;
+        true
     }
 
-    /// A voter, perhaps this node itself, said what it has.
+    /// Records what a voter, perhaps this node, has on its disk.
+    ///
+    /// The first majority to answer determines which slots and messages are required. The epoch is
+    /// sealed as soon as a majority has all of them.
     pub(super) fn on_holdings(&mut self, epoch: &Epoch, from: NodeId, holdings: Holdings) {
-        let Some(sealing) = self
-            .sealing
-            .as_mut()
-            .filter(|sealing| sealing.epoch == epoch.number)
-        else {
+        let Some(sealing) = &mut self.sealing else {
             return;
         };
-        if holdings.epoch != epoch.number || !epoch.voters.contains(&from) {
+        let is_current = sealing.epoch == epoch.number && holdings.epoch == epoch.number;
+        if !is_current || !epoch.voters.contains(&from) {
             return;
         }
+
         sealing.answers.insert(from, holdings);
         let answered: BTreeSet<NodeId> = sealing.answers.keys().copied().collect();
-        if sealing.all.is_none() && epoch.is_majority(&answered) {
-            sealing.all = Some(union(sealing.answers.values()));
+        if sealing.required.is_none() && epoch.is_majority(&answered) {
+            sealing.required = Some(union(sealing.answers.values()));
         }
-        let Some(all) = &sealing.all else { return };
-        let having = sealing
+        let Some(required) = &sealing.required else {
+            return;
+        };
+
+        let complete_voters = sealing
             .answers
             .iter()
-            .filter(|(_, holdings)| has_all(holdings, all))
+            .filter(|(_, holdings)| has_all(holdings, required))
             .map(|(node, _)| *node)
             .collect();
-        if epoch.is_majority(&having) {
-            (self.sealed, self.sealers) = (epoch.number, having);
+        if epoch.is_majority(&complete_voters) {
+            self.sealed = epoch.number;
+            self.sealers = complete_voters;
         }
     }
 
-    /// Whether [`Self::wanted`] may have an epoch to propose.
-    pub(super) fn is_wanted(&self) -> bool {
-        self.forgotten.is_some() || self.has_sleeper || !self.candidates.is_empty()
+    /// Returns whether [`Self::next_epoch`] may have an epoch to propose.
+    pub(super) fn is_change_possible(&self) -> bool {
+        self.forgotten.is_some() || self.has_removable_voter || !self.candidates.is_empty()
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants.
     pub(super) fn check(&self) {
         assert!(
             self.candidates.len() <= MAX_CANDIDATES,
@@ -303,53 +332,59 @@ impl Reconfiguration {
     }
 }
 
-fn union<'a>(all: impl Iterator<Item = &'a Holdings>) -> Holdings {
+/// Returns the holdings that contain every slot and message of any of the `answers`.
+fn union<'a>(answers: impl Iterator<Item = &'a Holdings>) -> Holdings {
     let mut union = Holdings::default();
-    let mut kept: BTreeSet<MessageId> = BTreeSet::new();
-    for holdings in all {
+    let mut undelivered: BTreeSet<MessageId> = BTreeSet::new();
+    for holdings in answers {
         union.epoch = holdings.epoch;
         union.slot = union.slot.max(holdings.slot);
         for (sender, last) in &holdings.delivered {
-            let known = union.delivered.entry(*sender).or_default();
-            *known = (*known).max(*last);
+            let highest = union.delivered.entry(*sender).or_default();
+            *highest = (*highest).max(*last);
         }
-        kept.extend(&holdings.kept);
+        undelivered.extend(&holdings.kept);
     }
-    kept.retain(|id| {
-        union
-            .delivered
-            .get(&id.sender)
-            .is_none_or(|last| id.sequence > *last)
+
+    // A message that some voter has delivered need not be listed as undelivered too.
+    undelivered.retain(|id| {
+        let last_delivered = union.delivered.get(&id.sender);
+        last_delivered.is_none_or(|last| id.sequence > *last)
     });
-    union.kept = kept.into_iter().collect();
+    union.kept = undelivered.into_iter().collect();
     union
 }
 
-fn has_all(holdings: &Holdings, all: &Holdings) -> bool {
-    let kept: BTreeSet<&MessageId> = holdings.kept.iter().collect();
-    let delivered = |sender: &NodeId| holdings.delivered.get(sender).map_or(0, |last| *last);
-    let has = |id: MessageId| id.sequence <= delivered(&id.sender) || kept.contains(&id);
-    let has_range = |(sender, last): (&NodeId, &u64)| {
-        // If more messages are missing than the voter has stored undelivered, it cannot have all of
-        // them.
-        let missing = last.saturating_sub(delivered(sender));
-        missing <= kept.len() as u64
-            && (delivered(sender) + 1..=*last).all(|sequence| {
-                has(MessageId {
-                    sender: *sender,
-                    channel: Channel::Causal,
-                    sequence,
-                })
-            })
-    };
-    holdings.slot >= all.slot
-        && all.kept.iter().all(|id| has(*id))
-        && all.delivered.iter().all(has_range)
+/// Returns whether a voter with these `holdings` has every slot and message in `required`. It does
+/// not matter whether the voter has delivered a message or only stored it.
+fn has_all(holdings: &Holdings, required: &Holdings) -> bool {
+    if holdings.slot < required.slot {
+        return false;
+    }
+    let stored: BTreeSet<&MessageId> = holdings.kept.iter().collect();
+
+    for id in &required.kept {
+        if id.sequence > holdings.last_delivered(id.sender) && !stored.contains(id) {
+            return false;
+        }
+    }
+
+    // The voter must have stored each required message that it has not delivered. The search ends
+    // at the first missing one, so a huge range costs nothing.
+    for (sender, last_required) in &required.delivered {
+        for sequence in holdings.last_delivered(*sender) + 1..=*last_required {
+            if !stored.contains(&MessageId::causal(*sender, sequence)) {
+                return false;
+            }
+        }
+    }
+    true
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::message::Channel;
     use crate::model::fixture::node;
 
     fn three() -> Epoch {
@@ -381,7 +416,8 @@ mod tests {
         let mut reconfiguration = Reconfiguration::new(MAX_VOTERS);
         let epoch = three();
         assert!(
-            reconfiguration.asks(&epoch, Instant(0)) && !reconfiguration.asks(&epoch, Instant(1))
+            reconfiguration.poll_seal_request(&epoch, Instant(0))
+                && !reconfiguration.poll_seal_request(&epoch, Instant(1))
         );
         reconfiguration.on_holdings(&epoch, node(1), holdings(4, 7, &[(1, 2)], &[]));
         reconfiguration.on_holdings(&epoch, node(9), holdings(4, 7, &[(1, 2)], &[]));
@@ -423,15 +459,15 @@ mod tests {
     fn a_learner_that_asks_fills_a_vacancy() {
         let mut reconfiguration = Reconfiguration::new(MAX_VOTERS);
         let epoch = three();
-        assert_eq!(reconfiguration.wanted(&epoch, Instant(0)), None);
+        assert_eq!(reconfiguration.next_epoch(&epoch, Instant(0)), None);
         reconfiguration.on_candidate(node(4), false, Instant(0));
         assert_eq!(
-            reconfiguration.wanted(&epoch, Instant(0)),
+            reconfiguration.next_epoch(&epoch, Instant(0)),
             Some(epoch.with(node(4)))
         );
         reconfiguration.observe(&epoch, |_| true, |_| None, Instant(5_000_000));
         assert_eq!(
-            reconfiguration.wanted(&epoch, Instant(5_000_000)),
+            reconfiguration.next_epoch(&epoch, Instant(5_000_000)),
             None,
             "it asks no more"
         );
@@ -447,17 +483,17 @@ mod tests {
         let second = |n: u64| Instant(n * 1_000_000);
         let gone = |id: NodeId| id != node(3);
         reconfiguration.observe(&epoch, gone, |_| None, second(0));
-        assert_eq!(reconfiguration.wanted(&epoch, second(70)), None);
+        assert_eq!(reconfiguration.next_epoch(&epoch, second(70)), None);
         reconfiguration.on_candidate(node(8), false, second(59));
         reconfiguration.observe(&epoch, gone, |_| None, second(59));
-        assert_eq!(reconfiguration.wanted(&epoch, second(59)), None);
+        assert_eq!(reconfiguration.next_epoch(&epoch, second(59)), None);
         assert_eq!(
-            reconfiguration.wanted(&epoch, second(60)),
+            reconfiguration.next_epoch(&epoch, second(60)),
             Some(epoch.without(node(3)))
         );
         reconfiguration.observe(&epoch, |_| true, |_| None, second(61));
         assert_eq!(
-            reconfiguration.wanted(&epoch, second(63)),
+            reconfiguration.next_epoch(&epoch, second(63)),
             None,
             "it is back"
         );
@@ -477,8 +513,8 @@ mod tests {
             );
             assert_eq!(
                 (
-                    reconfiguration.is_wanted(),
-                    reconfiguration.wanted(&epoch, now)
+                    reconfiguration.is_change_possible(),
+                    reconfiguration.next_epoch(&epoch, now)
                 ),
                 (next.is_some(), next),
                 "{second}"
@@ -492,12 +528,12 @@ mod tests {
         let two = three().without(node(3));
         reconfiguration.on_candidate(node(4), true, Instant(0));
         assert_eq!(
-            [&two, &three()].map(|epoch| reconfiguration.wanted(epoch, Instant(0))),
+            [&two, &three()].map(|epoch| reconfiguration.next_epoch(epoch, Instant(0))),
             [Some(two.with(node(4))), None]
         );
         reconfiguration.on_candidate(node(5), false, Instant(0));
         assert_eq!(
-            reconfiguration.wanted(&two, Instant(0)),
+            reconfiguration.next_epoch(&two, Instant(0)),
             Some(two.with(node(5)))
         );
     }
@@ -519,7 +555,7 @@ mod tests {
                 reconfiguration.on_candidate(*learner, false, Instant(0));
             }
             let Some(next) =
-                reconfiguration.wanted_in_zones(&epoch, node(voters[0]), zone, Instant(0))
+                reconfiguration.next_epoch_by_zones(&epoch, node(voters[0]), zone, Instant(0))
             else {
                 return epoch;
             };
@@ -572,7 +608,7 @@ mod tests {
             reconfiguration.on_candidate(node(4), false, now);
             reconfiguration.observe(&epoch, |id| id != node(3), |_| None, now);
             assert_eq!(
-                reconfiguration.wanted_in_zones(&epoch, node(1), zone, now),
+                reconfiguration.next_epoch_by_zones(&epoch, node(1), zone, now),
                 next
             );
         }
@@ -583,10 +619,10 @@ mod tests {
         let mut reconfiguration = Reconfiguration::new(3);
         let three = three();
         reconfiguration.on_candidate(node(8), false, Instant(0));
-        assert_eq!(reconfiguration.wanted(&three, Instant(0)), None);
+        assert_eq!(reconfiguration.next_epoch(&three, Instant(0)), None);
         let two = three.without(node(3));
         assert_eq!(
-            reconfiguration.wanted(&two, Instant(0)),
+            reconfiguration.next_epoch(&two, Instant(0)),
             Some(two.with(node(8)))
         );
         let five = Epoch {
@@ -594,7 +630,7 @@ mod tests {
             voters: (1..=5).map(node).collect(),
         };
         assert_eq!(
-            reconfiguration.wanted(&five, Instant(0)),
+            reconfiguration.next_epoch(&five, Instant(0)),
             None,
             "who votes goes on voting"
         );

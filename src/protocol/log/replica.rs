@@ -6,7 +6,7 @@
 //! | [`Causal`], [`Ordered`] | the two channels: causal broadcast and Multi-Paxos |
 //! | `Delivery` | merges them into this node's delivery order |
 //! | `SendQueue` | batches outgoing messages for each peer |
-//! | `Asking`, `Sending` | catch-up: fetch and serve missing parts of the log |
+//! | `LogFetcher`, `PageServer` | catch-up: fetch and serve missing parts of the log |
 //! | `Reconfiguration` | changes the set of voters |
 //! | `Forks` | detects peers whose log has diverged |
 //!
@@ -34,35 +34,36 @@ mod fence;
 mod forks;
 mod inbound;
 mod joining;
-mod names;
+mod numbering;
 mod readers;
 mod routing;
+mod startup;
 mod voters;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use fence::Speech;
+use fence::Fence;
 use forks::Forks;
-use names::MessageNames;
+use numbering::Numbering;
 use rand::rngs::ChaCha8Rng;
 use uuid::Uuid;
 
 use crate::calls::PeerCall;
-use crate::log::asking::{Asking, SessionId};
-use crate::log::causal::{self, Causal};
-use crate::log::chain::{Fork, Link};
-use crate::log::delivery::Delivery;
-use crate::log::disk::{Founding, LogChange, LogStore, Order, Owner, Place, Remembered};
+use crate::log::causal::Causal;
+use crate::log::chain::Fork;
+use crate::log::delivery::{DeliveredSlot, Delivery};
+use crate::log::disk::{Founding, LogChange, LogStore, Order, Owner, Place};
 use crate::log::epoch::Epoch;
+use crate::log::fetcher::{LogFetcher, SessionId};
 use crate::log::message::{Body, Channel, Message, MessageId};
-use crate::log::ordered::{self, Batch, Ordered};
+use crate::log::ordered::Ordered;
+use crate::log::page_server::PageServer;
 use crate::log::reconfiguration::Reconfiguration;
 use crate::log::rpc::{Ask, Head, Holdings, LogAnswer, LogCall};
 use crate::log::send_queue::SendQueue;
-use crate::log::sending::Sending;
-use crate::log::tail::{Retention, Tail};
+use crate::log::tail::Tail;
 use crate::log::transaction::Transaction;
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
@@ -71,56 +72,59 @@ use crate::model::time::{Instant, Now};
 
 /// How many other nodes a node passes a rumor to.
 pub const FAN_OUT: usize = 4;
-/// If there are at most this many other nodes, a voter itself tells all of them what it has. If
-/// there are more, they hear it as a rumor. With seven voters, each node then gets as many calls as
-/// with a rumor of the message and one of its delivery.
+/// If there are at most this many other nodes, a voter notifies all of them directly. If there are
+/// more, they get the news as a rumor. With seven voters, each node then gets as many calls as with
+/// a rumor of the message and one of its delivery.
 pub const MAX_NOTIFIED: usize = 32;
-/// How many members besides the voters a node asks how far they are when it synchronises.
-const ASKED_BESIDE: usize = 4;
-/// A sender that sent nothing for this long is compared only when all senders are.
-const LATELY: Duration = Duration::from_secs(60);
+/// How many random peers, besides the voters, a node asks how far their logs reach when it
+/// synchronises.
+const EXTRA_SOURCES: usize = 4;
+/// A sender that has sent nothing for this long is compared only when all senders are.
+const RECENT_SENDER_TTL: Duration = Duration::from_secs(60);
 /// A list of undelivered messages ends when their bodies have this many bytes. It always has room
 /// for one message.
 pub const UNDELIVERED_BUDGET: usize = 4 << 20;
-/// A node requests no page while this many persists are under way.
-const MAX_UNDER_WAY: usize = 32;
+/// A node requests no page of the log while this many disk writes are in flight.
+const MAX_PERSISTS_IN_FLIGHT: usize = 32;
 
 /// What the replica sees of the network.
 pub trait Network {
-    /// Whether that node is believed alive.
+    /// Returns whether `node` is believed to be alive.
     fn is_live(&self, node: NodeId) -> bool;
 
-    /// After what silence a voter loses its vote though nobody takes it: an operator said that it
-    /// will not come back. `None` for all others.
+    /// If an operator has declared that the voter `node` will not come back, returns how long it
+    /// must be down to lose its vote without a replacement. Returns `None` for all other nodes.
     fn vacated_after(&self, node: NodeId) -> Option<Duration>;
 
-    /// Whether that node has answered this one at its address, and is no mere reader of the log.
+    /// Returns whether `node` is verified: it has answered a call at its address, and it is
+    /// trusted.
     fn has_met(&self, node: NodeId) -> bool;
 
-    /// Whether that node, which may be this one, needs a relay.
+    /// Returns whether `node`, which may be this node, is reachable only through a relay.
     fn is_hidden(&self, _node: NodeId) -> bool {
         false
     }
 
-    /// The zone of that node, which may be this one, if it is known to have one.
+    /// Returns the zone of `node`, which may be this node, if it is known to have one.
     fn zone(&self, _node: NodeId) -> Option<&str> {
         None
     }
 
-    /// The name under which that node takes a place. All nodes of a guest share one.
+    /// Returns the id under which `node` counts towards per-peer limits. All nodes of a guest share
+    /// one.
     fn account(&self, node: NodeId) -> NodeId {
         node
     }
 
-    /// At most `n` random live peers.
+    /// Returns at most `n` random live peers.
     fn few(&self, n: usize, rng: &mut ChaCha8Rng) -> Vec<NodeId>;
 
-    /// All live peers that have answered this node; `None` if there are more than `most`.
+    /// Returns all live peers that have answered this node; `None` if there are more than `most`.
     fn all(&self, most: usize) -> Option<Vec<NodeId>>;
 
-    /// At most `n` live peers to which this node passes rumors on. They stay the same while the
-    /// same nodes live. They are chosen so that all nodes know a rumor after log n (count of nodes)
-    /// steps.
+    /// Returns at most `n` live peers to which this node forwards rumors. They stay the same while
+    /// the same nodes are alive, and are chosen so that a rumor reaches all nodes in a logarithmic
+    /// number of steps.
     fn next(&self, n: usize) -> Vec<NodeId>;
 }
 
@@ -154,25 +158,24 @@ pub enum LogPurpose {
     News,
     /// A leader's step.
     Step,
-    /// Messages handed over.
+    /// Messages that were forwarded to the leader.
     HandOver,
-    /// How far a node is.
+    /// A request to report how far a peer's log reaches.
     Versions(SessionId),
-    /// A page.
+    /// A request for a page of the log.
     Page(SessionId),
     /// A request to become a voter.
     Promote,
-    /// What a voter has, in that epoch.
+    /// A request to list what a voter has, to seal this epoch.
     Holdings(u64),
-    /// A link of the chain. The answer must leave at most this many slots in question.
+    /// A step of the search for a fork. The answer must narrow it to at most this many slots.
     Link(u64),
 }
 
-/// What the caller has to do, in this order.
+/// An action that the caller has to perform. Effects must be performed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Make these changes durable together. Report that with [`Replica::on_persisted`], in the same
-    /// order.
+    /// Write these changes to disk atomically, and then call [`Replica::on_persisted`].
     Persist(Vec<LogChange>),
     /// Call that node. Report the answer with [`Replica::on_answer`].
     Call(NodeId, LogCall, LogPurpose),
@@ -180,73 +183,84 @@ pub enum Effect {
     Answer(PeerCall, LogAnswer),
     /// A client's message is durable.
     Accepted(MessageId),
-    /// These undelivered messages of this node get new names in the log that it joins.
+    /// These undelivered messages of this node get new ids in the log that it joins.
     Renamed(BTreeMap<MessageId, MessageId>),
-    /// A message of this node has its final place in the common order, and everything before it is
-    /// here. The persist that follows contains its delivery. Only reported if the disk has the
-    /// batch already.
+    /// A message of this node has its final position in the total order, and everything before it
+    /// is here. The persist that follows contains its delivery. Only reported if the disk already
+    /// has the batch.
     Ordered(MessageId, Order),
     /// The delivery of a message is durable. Each message is reported once, in this node's order.
     Delivered(Place),
     /// This node belongs to that log now.
     Joined(Founding),
-    /// That node belongs to another log, and this node stays in its own. The other node may still
-    /// come over.
+    /// The given peer belongs to another log, and this node stays in its own. The peer may still
+    /// switch to this node's log.
     Apart(NodeId, Founding),
     /// This node found a fork, or learned more about one.
     Forked(Fork),
 }
 
-/// What to do when a persist is durable.
+/// What to do when a disk write has become durable.
 #[derive(Debug)]
-enum Then {
-    /// With the place of the message that this persist delivers, if there is one.
+enum AfterPersist {
+    /// Notify the causal channel, and report the message that the write delivers, if any.
     Causal(Option<Place>),
+    /// Notify the ordered channel.
     Ordered,
+    /// Report the delivery of these ordered messages.
     Delivered(Vec<Place>),
+    /// Report this node's new ordered message as accepted.
     OwnOrdered(Message),
+    /// Answer a request to seal the epoch, or count this node's own answer if there is no call.
     Holdings(Option<PeerCall>, Holdings),
-    /// With the new names of this node's undelivered messages.
+    /// Restart in the new log. The map has the new ids of this node's undelivered messages.
     Join(Founding, BTreeMap<MessageId, MessageId>),
+    /// Lift the startup fence.
     Released,
-    Forgotten,
+    /// Note that the records cover all slots up to this one.
     CaughtUp(u64),
+    Nothing,
 }
 
-/// One node's part in the log.
+/// One node's replica of the log.
 #[derive(Debug)]
 pub struct Replica {
     me: NodeId,
+    /// The log that this node belongs to.
     founding: Option<Founding>,
-    left: BTreeSet<Uuid>,
+    /// The logs that this node has left, and must not join again.
+    left_logs: BTreeSet<Uuid>,
+    /// Whether the switch to another log is being written to disk.
     joining: bool,
     causal: Causal,
     ordered: Ordered,
     delivery: Delivery,
     send_queue: SendQueue,
-    asking: Asking,
-    sending: Sending,
+    fetcher: LogFetcher,
+    page_server: PageServer,
     reconfiguration: Reconfiguration,
     forks: Forks,
-    /// The names of this node's ordered messages.
-    names: MessageNames,
-    /// The ids under which messages are this node's own.
+    /// The sequence numbers of this node's ordered messages.
+    numbering: Numbering,
+    /// The node ids under which messages are this node's own.
     owner: Owner,
-    /// Whether the disk has `owner`.
-    owned: bool,
-    /// What this node withholds for now.
-    speech: Speech,
-    disk: VecDeque<Then>,
-    /// When each sender's last message was delivered here, for the senders of the last minute.
-    lately: BTreeMap<NodeId, Instant>,
-    seek_at: Instant,
-    /// The voter to ask to become a voter.
-    usher: Option<NodeId>,
+    /// Whether `owner` is on disk or is being written.
+    is_owner_stored: bool,
+    fence: Fence,
+    /// The disk writes in flight, oldest first.
+    persists: VecDeque<AfterPersist>,
+    /// When each sender's last causal message was delivered here, for the senders of the last
+    /// minute.
+    recent_senders: BTreeMap<NodeId, Instant>,
+    /// When to ask for a vote, or to check whether the voters should change.
+    reconfigure_at: Instant,
+    /// The leader that the last answer to a request for a vote has named. It gets the next request.
+    leader_hint: Option<NodeId>,
     /// The epoch in which this node gives up its vote.
-    retires: Option<u64>,
+    resigns_in_epoch: Option<u64>,
     fitness: voters::Fitness,
-    /// Voters of the first epoch that were heard to belong to another log.
-    gone_over: BTreeSet<NodeId>,
+    /// The voters of the first epoch that are known to belong to another log.
+    departed_voters: BTreeSet<NodeId>,
     /// Whether this node seeks a vote, and keeps one that it has.
     wants_vote: bool,
     tail: Tail,
@@ -255,243 +269,152 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// A node with what its disk remembers. It adds no voter when `max_voters` nodes vote.
-    pub fn new(
-        me: NodeId,
-        max_voters: usize,
-        store: &dyn LogStore,
-        now: Instant,
-    ) -> Result<Self, StoreError> {
-        let remembered = store.remembered()?;
-        let mut decided = VecDeque::new();
-        let mut last = remembered.slot;
-        while last < remembered.decided {
-            // The log may end with a hole.
-            let (slot, batch) = store
-                .slots(last + 1, 1)?
-                .pop()
-                .unwrap_or((remembered.decided, Batch::default()));
-            decided.push_back((slot, batch));
-            last = slot;
-        }
-        let epoch = remembered
-            .epoch
-            .clone()
-            .or_else(|| remembered.founding.map(|founding| founding.epoch()))
-            .unwrap_or_default();
-        let mut ordered = remembered.ordered.clone();
-        for message in decided.iter().flat_map(|(_, batch)| batch.messages()) {
-            ordered::advance_if_next(&mut ordered, message);
-        }
-        let owner = fence::owner(me, &remembered);
-        let (speech, kept) = Speech::new(me, &remembered);
-        let (kept_ordered, kept_causal): (Vec<Message>, Vec<Message>) = kept
-            .into_iter()
-            .partition(|message| message.id.channel == Channel::Ordered);
-        let own = kept_ordered
-            .iter()
-            .filter(|message| message.id.sender == me)
-            .map(|message| message.id.sequence)
-            .max();
-        let last = own
-            .max(speech.last_ordered())
-            .max(ordered.get(&me).copied())
-            .unwrap_or(0);
-        let answered = answered(&remembered, &decided, &kept_ordered);
-        let mut asking = Asking::default();
-        asking.doubt(now);
-        let mut replica = Self {
-            me,
-            founding: remembered.founding,
-            left: remembered.left.clone(),
-            wants_vote: true,
-            tail: Tail::load(store, now)?,
-            progress: writes::Progress::new(&remembered),
-            joining: false,
-            names: MessageNames::new(me, last),
-            owned: remembered
-                .owner
-                .as_ref()
-                .is_some_and(|owner| owner.node == me),
-            owner: owner.clone(),
-            speech,
-            causal: Causal::new(
-                me,
-                epoch.clone(),
-                causal_memory(&owner, &remembered, kept_causal),
-                now,
-            ),
-            forks: Forks::new(store.link(remembered.decided)?.unwrap_or(Link::START)),
-            delivery: Delivery::new(&remembered, decided),
-            ordered: Ordered::new(
-                me,
-                epoch,
-                Remembered {
-                    ordered,
-                    ..remembered
-                },
-                now,
-            ),
-            send_queue: SendQueue::default(),
-            asking,
-            sending: Sending::default(),
-            reconfiguration: Reconfiguration::new(max_voters),
-            disk: VecDeque::new(),
-            lately: BTreeMap::new(),
-            seek_at: now,
-            usher: None,
-            retires: None,
-            fitness: voters::Fitness::Fit,
-            gone_over: BTreeSet::new(),
-        };
-        for message in kept_ordered {
-            replica.ordered.on_message(message, now);
-        }
-        replica.ordered.set_silent(true);
-        replica.causal.fall_silent();
-        replica.causal.follow(answered);
-        Ok(replica)
-    }
-
-    /// The same, with other settings than the default: whether the node wants a vote, and how much
-    /// it keeps.
-    #[must_use]
-    pub fn with(mut self, wants_vote: bool, retention: Retention) -> Self {
-        (self.wants_vote, self.tail.retention, self.ordered.window) =
-            (wants_vote, retention, retention.slots);
-        self
-    }
-
-    /// The log that this node belongs to.
+    /// Returns the log that this node belongs to.
     pub fn founding(&self) -> Option<Founding> {
         self.founding
     }
 
-    /// Whether this node is joining a log that is not on its disk yet.
+    /// Returns whether this node is joining a log that is not on its disk yet.
     pub fn is_joining(&self) -> bool {
         self.joining
     }
 
-    /// Whether this node belonged to that log and left it for another one.
+    /// Returns whether this node belonged to that log and left it for another one.
     pub fn has_left(&self, log: Uuid) -> bool {
-        self.left.contains(&log)
+        self.left_logs.contains(&log)
     }
 
-    /// What this node tells others about its log. It does not call the log young before it knows
-    /// how far the log is.
+    /// Returns the summary of this node's log that it sends to peers, or `None` if it belongs to no
+    /// log or is switching logs.
+    ///
+    /// Peers use the summary to decide which of two logs yields to the other ([`Head::yields_to`]).
     pub fn head(&self) -> Option<Head> {
-        let founding = self.founding.filter(|_| !self.joining)?;
-        let knows = founding.founder == self.me || self.is_synchronised();
+        let founding = self.current_log()?;
+        let is_founder = founding.founder == self.me;
         let epoch = self.ordered.epoch();
-        let lone = epoch.number == 1 && epoch.voters.len() == 1;
-        // A restored node that has founded a log of its own may meet the one that it left, and
-        // cannot yield to it.
-        let may_yield =
-            founding.founder != self.me || founding.descent.is_some() || self.left.is_empty();
-        let young = may_yield && self.is_untouched();
-        let mute = may_yield && lone && self.is_mute();
+        let is_lone = epoch.number == 1 && epoch.voters.len() == 1;
+
+        // A restored node that has founded a log of its own may meet the log that it left, which it
+        // cannot rejoin. So its new log must never look empty.
+        let cannot_yield = is_founder && founding.descent.is_none() && !self.left_logs.is_empty();
+        let seems_young = !cannot_yield && self.is_untouched();
+        let seems_mute = !cannot_yield && is_lone && self.has_no_messages();
+
+        // Until it has caught up, any node but the founder may just not know the log's contents.
+        let is_sure = is_founder || self.is_synchronised();
         Some(Head {
             founding,
-            young: knows && young,
-            lone,
-            mute: knows && mute,
-            unsure: !knows && (young || mute),
+            young: is_sure && seems_young,
+            lone: is_lone,
+            mute: is_sure && seems_mute,
+            unsure: !is_sure && (seems_young || seems_mute),
             active: self.is_active(),
         })
     }
 
-    /// Whether no message was accepted, decided or delivered here.
-    fn is_mute(&self) -> bool {
+    /// Returns the log that this node belongs to, or `None` if it has none or is switching logs.
+    fn current_log(&self) -> Option<Founding> {
+        if self.joining { None } else { self.founding }
+    }
+
+    /// Returns whether no message was accepted, decided or delivered here.
+    fn has_no_messages(&self) -> bool {
         self.delivery.index() == 0
             && self.delivery.undelivered().next().is_none()
             && !self.ordered.has_accepted_messages()
     }
 
-    /// Whether nothing was decided or delivered here.
+    /// Returns whether nothing was decided or delivered here.
     fn is_untouched(&self) -> bool {
         self.ordered.is_untouched() && self.delivery.index() == 0
     }
 
-    /// A fingerprint of the log and of everything that is known of it here. It is equal on two
-    /// nodes if neither lacks anything, and both have the same batches in their slots.
+    /// Returns a hash of the log's id, its decided slots and its delivered causal messages. Two
+    /// nodes have the same fingerprint if neither lacks anything and both have the same batches in
+    /// their slots.
     pub fn fingerprint(&self) -> Option<u64> {
-        let founding = self.founding.filter(|_| !self.joining)?;
+        let founding = self.current_log()?;
+        let last_link = self.forks.last;
         let mut hasher = blake3::Hasher::new();
-        hasher
-            .update(founding.id.as_bytes())
-            .update(&self.forks.last.hash.0)
-            .update(&self.forks.last.slot.to_be_bytes());
+        hasher.update(founding.id.as_bytes());
+        hasher.update(&last_link.hash.0);
+        hasher.update(&last_link.slot.to_be_bytes());
         for (sender, last) in self.causal.delivered() {
-            hasher
-                .update(sender.0.as_bytes())
-                .update(&last.to_be_bytes());
+            hasher.update(sender.0.as_bytes());
+            hasher.update(&last.to_be_bytes());
         }
         Some(first_eight(&hasher.finalize()))
     }
 
-    /// The epoch in force.
+    /// Returns the current epoch, as of the last decision that is durable here.
     pub fn epoch(&self) -> &Epoch {
         self.causal.epoch()
     }
 
-    /// The last slot decided here.
+    /// Returns the last slot decided here.
     pub fn decided(&self) -> u64 {
         self.ordered.decided()
     }
 
-    /// How many messages are delivered here.
+    /// Returns how many messages are delivered here.
     pub fn delivered(&self) -> u64 {
         self.delivery.index()
     }
 
-    /// How many ordered messages are delivered here.
+    /// Returns how many ordered messages are delivered here.
     pub fn number(&self) -> u64 {
         self.delivery.number()
     }
 
-    /// The messages that are known and not delivered.
+    /// Returns the messages that are known and not delivered.
     pub fn pending(&self) -> impl Iterator<Item = &Message> {
-        self.in_channels().chain(self.speech.messages())
+        self.messages_in_channels().chain(self.fence.messages())
     }
 
-    fn in_channels(&self) -> impl Iterator<Item = &Message> {
+    /// Returns the undelivered messages that the causal and the ordered channel hold.
+    fn messages_in_channels(&self) -> impl Iterator<Item = &Message> {
         self.causal
             .pending()
             .chain(self.delivery.undelivered())
             .chain(self.ordered.waiting())
     }
 
-    /// At most `limit` undelivered messages after that name, in the order of their names. Messages
-    /// on their way to the disk are included. See [`UNDELIVERED_BUDGET`].
-    pub fn undelivered(&self, after: Option<MessageId>, limit: usize) -> Vec<Message> {
-        let stored = self.disk.iter().filter_map(|then| {
-            if let Then::OwnOrdered(message) = then {
+    /// Returns this node's ordered messages that are being written to disk.
+    fn own_ordered_in_flight(&self) -> impl Iterator<Item = &Message> {
+        self.persists.iter().filter_map(|after| {
+            if let AfterPersist::OwnOrdered(message) = after {
                 Some(message)
             } else {
                 None
             }
-        });
-        let behind = self
-            .pending()
-            .chain(stored)
-            .filter(|message| after.is_none_or(|after| message.id > after));
-        let known: BTreeMap<MessageId, &Message> =
-            behind.map(|message| (message.id, message)).collect();
-        let mut bytes = 0;
-        let fits = |message: &&Message| {
-            let first = bytes == 0;
-            bytes += message.body.bytes().len() + 1;
-            first || bytes <= UNDELIVERED_BUDGET
-        };
-        known
-            .into_values()
-            .take(limit)
-            .take_while(fits)
-            .cloned()
-            .collect()
+        })
     }
 
-    /// Whether a message is delivered here.
+    /// Lists the undelivered messages with ids above `after`, in the order of their ids. Messages
+    /// that are being written to disk are included. The list ends at `limit` messages or at
+    /// [`UNDELIVERED_BUDGET`].
+    pub fn undelivered(&self, after: Option<MessageId>, limit: usize) -> Vec<Message> {
+        // A message may be in several places, so the map removes duplicates.
+        let mut by_id = BTreeMap::new();
+        for message in self.pending().chain(self.own_ordered_in_flight()) {
+            if after.is_none_or(|after| message.id > after) {
+                by_id.insert(message.id, message);
+            }
+        }
+
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        for message in by_id.into_values().take(limit) {
+            bytes += message.body.bytes().len() + 1;
+            if bytes > UNDELIVERED_BUDGET && !messages.is_empty() {
+                break;
+            }
+            messages.push(message.clone());
+        }
+        messages
+    }
+
+    /// Returns whether a message is delivered here.
     pub fn is_delivered(&self, id: MessageId) -> bool {
         match id.channel {
             Channel::Causal => self.causal.is_delivered(id),
@@ -499,40 +422,46 @@ impl Replica {
         }
     }
 
-    /// Whether this node has everything that a majority of the voters had.
+    /// Returns whether this node has everything that a majority of the voters had.
     pub fn is_synchronised(&self) -> bool {
-        self.founding.is_some() && self.asking.is_synchronised()
+        self.founding.is_some() && self.fetcher.is_synchronised()
     }
 
-    /// Whether other nodes may already know an ordered message of this node, durable or not.
+    /// Returns whether other nodes may already know an ordered message of this node, durable or
+    /// not.
     pub fn is_published(&self, id: MessageId) -> bool {
         id.channel == Channel::Ordered
-            && (self.ordered.known(id).is_some() || self.ordered.is_ordered(id))
+            && (self.ordered.waiting_message(id).is_some() || self.ordered.is_ordered(id))
     }
 
-    /// What is under way, in the states of the founding table.
+    /// Returns what this replica is currently doing, for status reports.
     pub fn transaction(&self) -> &Transaction {
         &self.ordered.transaction
     }
 
-    /// The leader that this node follows.
+    /// Returns the leader that this node follows.
     pub fn leader(&self) -> Option<NodeId> {
         self.ordered.leader()
     }
 
-    fn persist(&mut self, changes: Vec<LogChange>, then: Then, out: &mut Vec<Effect>) {
+    /// Asks the caller to write `changes` to disk, and remembers what to do when they are durable.
+    fn persist(&mut self, mut changes: Vec<LogChange>, after: AfterPersist, out: &mut Vec<Effect>) {
         // While this node leaves a log, changes in that log are dropped: the replica is about to be
-        // built again from the disk.
-        if self.joining && !matches!(then, Then::Join(..)) {
+        // rebuilt from the disk.
+        if self.joining && !matches!(after, AfterPersist::Join(..)) {
             return;
         }
-        let own =
-            (!std::mem::replace(&mut self.owned, true)).then(|| LogChange::Own(self.owner.clone()));
-        self.disk.push_back(then);
-        out.push(Effect::Persist(own.into_iter().chain(changes).collect()));
+        // The first write under a new key also records that key.
+        if !self.is_owner_stored {
+            self.is_owner_stored = true;
+            changes.insert(0, LogChange::Own(self.owner.clone()));
+        }
+        self.persists.push_back(after);
+        out.push(Effect::Persist(changes));
     }
 
-    /// Takes a message from a client. [`Effect::Accepted`] follows when it is durable.
+    /// Accepts a message from a client, and returns its id. [`Effect::Accepted`] follows when the
+    /// message is durable.
     pub fn on_local(
         &mut self,
         world: &mut World<'_>,
@@ -546,170 +475,173 @@ impl Replica {
         }
         let sent = world.now.wall;
         let id = self
-            .say(world, channel, media_type, body, sent, out)
+            .submit(world, channel, media_type, body, sent, out)
             .ok_or(Full::Pending)?;
         self.advance(world, out);
         Ok(id)
     }
 
-    /// The `count` oldest persists that were not reported yet are durable.
+    /// Handles the completion of the `count` oldest disk writes in flight.
     pub fn on_persisted(
         &mut self,
         world: &mut World<'_>,
         count: usize,
         out: &mut Vec<Effect>,
     ) -> Result<(), StoreError> {
-        (0..count).try_for_each(|_| self.on_one_persisted(world, out))?;
+        for _ in 0..count {
+            self.on_one_persisted(world, out)?;
+        }
         self.advance(world, out);
         Ok(())
     }
 
+    /// Does what waited for the oldest disk write in flight.
     fn on_one_persisted(
         &mut self,
         world: &mut World<'_>,
         out: &mut Vec<Effect>,
     ) -> Result<(), StoreError> {
-        match self.disk.pop_front() {
-            Some(Then::Causal(delivered)) => {
+        let Some(after) = self.persists.pop_front() else {
+            return Ok(());
+        };
+        match after {
+            AfterPersist::Causal(delivered) => {
                 self.with_causal(world, out, |causal, _, out| causal.on_persisted(out));
-                out.extend(delivered.map(Effect::Delivered));
-            }
-            Some(Then::Ordered) => self.with_ordered(world, out, Ordered::on_persisted),
-            Some(Then::Delivered(places)) => out.extend(places.into_iter().map(Effect::Delivered)),
-            Some(Then::OwnOrdered(message)) => {
-                let id = message.id;
-                self.names.on_durable(id);
-                // The channel has the message already if it was sent before it was durable.
-                if let Some(message) = self.speech.unless_withheld(message) {
-                    self.ordered.on_message(message, world.now.instant);
+                if let Some(place) = delivered {
+                    out.push(Effect::Delivered(place));
                 }
-                self.accepted(id, out);
             }
-            Some(Then::Released) => self.speak(world, out),
-            Some(Then::Holdings(Some(call), holdings)) => {
+            AfterPersist::Ordered => self.with_ordered(world, out, Ordered::on_persisted),
+            AfterPersist::Delivered(places) => {
+                out.extend(places.into_iter().map(Effect::Delivered))
+            }
+            AfterPersist::OwnOrdered(message) => self.on_own_ordered_stored(world, message, out),
+            AfterPersist::Released => self.lift_fence(world, out),
+            AfterPersist::Holdings(Some(call), holdings) => {
                 out.push(Effect::Answer(call, LogAnswer::Holdings(holdings)))
             }
-            Some(Then::Holdings(None, holdings)) => {
-                let epoch = self.causal.epoch().clone();
-                self.reconfiguration.on_holdings(&epoch, self.me, holdings);
+            AfterPersist::Holdings(None, holdings) => {
+                self.reconfiguration
+                    .on_holdings(self.causal.epoch(), self.me, holdings)
             }
-            Some(Then::Join(founding, renamed)) => {
-                let joined = Self::new(
-                    self.me,
-                    self.reconfiguration.count(),
-                    world.store,
-                    world.now.instant,
-                )?;
-                *self = Self {
-                    fitness: self.fitness,
-                    ..joined.with(self.wants_vote, self.tail.retention)
-                };
-                self.names.leave_none_out();
-                let accepted: Vec<MessageId> = renamed.values().copied().collect();
-                out.push(Effect::Renamed(renamed));
-                out.extend(accepted.into_iter().map(Effect::Accepted));
-                out.push(Effect::Joined(founding));
+            AfterPersist::Join(founding, new_ids) => {
+                self.finish_join(world, founding, new_ids, out)?
             }
-            Some(Then::CaughtUp(slot)) => self.on_complete(world, slot, out),
-            Some(Then::Forgotten) | None => {}
+            AfterPersist::CaughtUp(slot) => self.on_caught_up_durable(world, slot, out),
+            AfterPersist::Nothing => {}
         }
         Ok(())
     }
 
-    /// When to call [`Self::on_deadline`].
+    /// Returns when to call [`Self::on_deadline`].
     pub fn deadline(&self) -> Option<Instant> {
         if self.founding.is_none() || self.joining {
             return None;
         }
-        let seek = Some(self.seek_at).filter(|_| {
-            self.seeks() || self.is_retiring() || self.causal.epoch().voters.contains(&self.me)
-        });
-        let asking = self.asking.deadline().filter(|_| self.may_ask());
-        [
+        let may_reconfigure = self.may_seek_vote() || self.is_retiring() || self.is_voter();
+        let deadlines = [
             self.causal.deadline(),
             self.ordered.deadline(),
-            asking,
-            seek,
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+            if self.may_fetch() {
+                self.fetcher.deadline()
+            } else {
+                None
+            },
+            may_reconfigure.then_some(self.reconfigure_at),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
-    /// Does what is due.
+    /// Handles the expired timers of both channels, of catch-up and of reconfiguration.
     pub fn on_deadline(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         if self.founding.is_none() || self.joining {
             return;
         }
         let now = world.now.instant;
         self.with_causal(world, out, Causal::on_deadline);
-        let mut effects = Vec::new();
+
         if !self.sees_majority_of(self.causal.epoch(), world.network) {
             self.ordered.on_minority(now);
         }
         if self.ordered.deadline().is_some_and(|at| at <= now) {
+            let mut effects = Vec::new();
             self.ordered.on_deadline(now, world.rng, &mut effects);
+            self.route_ordered(world, effects, out);
         }
-        self.route_ordered(world, effects, out);
         self.advance(world, out);
+
+        // This may give the leader a new epoch to propose, so the replica advances again.
         self.reconfigure(world, out);
         self.advance(world, out);
     }
 
+    /// Sends a request about this node's log to `node`. Does nothing if this node belongs to no
+    /// log.
     fn ask(&self, node: NodeId, ask: Ask, purpose: LogPurpose, out: &mut Vec<Effect>) {
         if let Some(founding) = self.founding {
-            out.push(Effect::Call(
-                node,
-                LogCall {
-                    log: founding.id,
-                    ask,
-                },
-                purpose,
-            ));
+            let log = founding.id;
+            out.push(Effect::Call(node, LogCall { log, ask }, purpose));
         }
     }
 
-    /// Does what has become possible: delivers slots, proposes batches, asks for missing parts of
-    /// the log, sends calls.
+    /// Does what an input may have made possible: delivers slots, proposes a batch, fetches missing
+    /// parts of the log, lifts the startup fence, and sends queued news.
     fn advance(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         if self.joining {
             return;
         }
-        self.say_again(world, out);
-        while let Some((changes, places)) = self.delivery.next(&self.causal, world.now.wall) {
-            let slot = self.delivery.slot();
-            for place in places.iter().filter(|place| place.id.sender == self.me) {
-                self.names.on_ordered(place.id.sequence);
-                out.extend(
-                    place
-                        .order
-                        .filter(|_| slot == self.ordered.last_accepted_early())
-                        .map(|order| Effect::Ordered(place.id, order)),
-                );
-            }
-            self.persist(changes, Then::Delivered(places), out);
-            self.with_causal(world, out, |causal, now, out| {
-                causal.on_slot(now, slot, out)
-            });
+        self.resubmit_withheld(world, out);
+        while let Some(delivered) = self
+            .delivery
+            .deliver_next_slot(&self.causal, world.now.wall)
+        {
+            self.on_slot_delivered(world, delivered, out);
         }
         self.with_ordered(world, out, Ordered::proceed);
-        self.ask_for_more(world, out);
-        self.end_silence(world, out);
+        self.continue_catch_up(world, out);
+        self.try_lift_fence(world, out);
+
         if self.founding.is_some() {
-            for (node, news) in self.send_queue.due() {
+            for (node, news) in self.send_queue.take_due() {
                 self.ask(node, Ask::News(news), LogPurpose::News, out);
             }
         }
     }
 
-    /// Asserts what must hold at all times.
+    /// Writes the delivery of a slot to disk, and unblocks the causal messages that depend on the
+    /// slot.
+    fn on_slot_delivered(
+        &mut self,
+        world: &mut World<'_>,
+        delivered: DeliveredSlot,
+        out: &mut Vec<Effect>,
+    ) {
+        let DeliveredSlot { changes, places } = delivered;
+        let slot = self.delivery.slot();
+
+        // If the batch is already on this node's disk, its clients need not wait for another write.
+        let may_report_early = slot == self.ordered.last_accepted_early();
+        for place in places.iter().filter(|place| place.id.sender == self.me) {
+            self.numbering.on_ordered(place.id.sequence);
+            if may_report_early && let Some(order) = place.order {
+                out.push(Effect::Ordered(place.id, order));
+            }
+        }
+
+        self.persist(changes, AfterPersist::Delivered(places), out);
+        self.with_causal(world, out, |causal, now, out| {
+            causal.on_slot(now, slot, out)
+        });
+    }
+
+    /// Asserts the invariants.
     pub fn check(&self) {
         self.causal.check();
         self.ordered.check();
         self.delivery.check();
         self.send_queue.check();
-        self.asking.check();
-        self.sending.check();
+        self.fetcher.check();
+        self.page_server.check();
         self.reconfiguration.check();
         assert_eq!(
             self.forks.last.slot,
@@ -720,70 +652,6 @@ impl Replica {
             self.founding.is_some() || self.delivery.index() == 0,
             "a node must join a log before it delivers messages"
         );
-    }
-}
-
-/// The last slot that this node may have reported to a client before it ended, and whose delivery
-/// the disk lacks; 0 if there is none. `own` are the node's undelivered ordered messages.
-///
-/// That slot will be decided, even if its batch never had a majority: the message in it is in no
-/// earlier slot, and this node hands it over until it has a place.
-fn answered(remembered: &Remembered, decided: &VecDeque<(u64, Batch)>, own: &[Message]) -> u64 {
-    let own: BTreeSet<MessageId> = own.iter().map(|message| message.id).collect();
-    let accepted = remembered
-        .accepted
-        .iter()
-        .map(|(slot, accepted)| (*slot, &accepted.batch));
-    let batches = decided
-        .iter()
-        .map(|(slot, batch)| (*slot, batch))
-        .chain(accepted);
-    batches
-        .filter(|(_, batch)| batch.messages().any(|message| own.contains(&message.id)))
-        .map(|(slot, _)| slot)
-        .max()
-        .unwrap_or(0)
-}
-
-/// What the causal channel remembers. The disk does not keep the channel's newest messages.
-/// Instead, this takes the last message of each sender, except those that another one of them
-/// names. That works as well, but the list may be longer.
-fn causal_memory(
-    owner: &Owner,
-    remembered: &Remembered,
-    pending: Vec<Message>,
-) -> causal::CausalMemory {
-    let named: BTreeSet<MessageId> = remembered
-        .causal
-        .iter()
-        .flat_map(|message| message.frontier.newest.iter().copied())
-        .collect();
-    let mut newest: BTreeSet<MessageId> = remembered
-        .causal
-        .iter()
-        .map(|message| message.id)
-        .filter(|id| !named.contains(id))
-        .collect();
-    for sender in owner.before.keys().chain([&owner.node]) {
-        let said = pending
-            .iter()
-            .map(|message| message.id)
-            .filter(|id| id.sender == *sender && owner.said(*id));
-        if let Some(own) = said.max() {
-            newest.retain(|id| id.sender != *sender);
-            newest.insert(own);
-        }
-    }
-    let delivered = remembered
-        .causal
-        .iter()
-        .map(|message| (message.id.sender, message.id.sequence))
-        .collect();
-    causal::CausalMemory {
-        delivered,
-        pending,
-        newest,
-        slot: remembered.slot,
     }
 }
 

@@ -2,13 +2,12 @@
 //!
 //! Every request carries the id of its log. A node that belongs to another log refuses the request.
 
-mod parts;
+mod fields;
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-pub use parts::Part;
-pub(crate) use parts::validate_accepted;
+pub use fields::Field;
+pub(crate) use fields::validate_accepted;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -19,10 +18,10 @@ use crate::log::message::{Message, MessageId};
 use crate::log::ordered::{Ballot, Batch, Step, Vote};
 use crate::model::ids::NodeId;
 
-/// Most slots in one call. Nodes learn of others when they compare logs.
+/// The maximum number of slots in one call. Nodes learn of further slots when they compare logs.
 pub const MAX_SLOTS: usize = 8;
-/// Most pieces in one page of the log.
-pub const MAX_PIECES: usize = 512;
+/// The maximum number of items in one page of the log.
+pub const MAX_PAGE_ITEMS: usize = 512;
 /// A page is filled until its messages take about this many bytes in the answer.
 pub const PAGE_BUDGET: usize = 1 << 20;
 
@@ -36,7 +35,7 @@ pub struct LogCall {
     pub ask: Ask,
 }
 
-/// What a node tells another one, or asks it.
+/// A request from one replica of the log to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ask {
@@ -45,9 +44,10 @@ pub enum Ask {
     News(News),
     /// A leader's step. Answered by [`LogAnswer::Vote`].
     Step(Step),
-    /// Ordered messages for the leader. Answered by [`LogAnswer::Taken`].
+    /// Ordered messages that are forwarded to the leader. Answered by [`LogAnswer::Taken`].
     HandOver(Vec<Message>),
-    /// Asks what the other node has beyond this. Answered by [`LogAnswer::Versions`].
+    /// Reports how far the caller's log reaches, and asks what the other node has beyond that.
+    /// Answered by [`LogAnswer::Versions`].
     Versions(Known),
     /// Asks for a page of the log. Answered by [`LogAnswer::Update`].
     UpdateMe(UpdateMe),
@@ -74,7 +74,7 @@ pub struct News {
     pub slots: BTreeMap<u64, Batch>,
 }
 
-/// How far a node is in the log.
+/// A report of how far a node's log reaches.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Known {
     /// The last slot decided there.
@@ -82,7 +82,7 @@ pub struct Known {
     /// The last delivered causal message of each sender, or only of the senders that sent something
     /// lately.
     pub senders: BTreeMap<NodeId, u64>,
-    /// Whether `senders` names every sender.
+    /// Whether `senders` lists every sender.
     pub full: bool,
     /// In an answer: what the answering node has seen of the asking one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,13 +92,13 @@ pub struct Known {
     pub link: Option<Link>,
 }
 
-/// What a node has seen of another one. The other one remembers all of it, unless its disk has
-/// forgotten something or another node uses the same key.
+/// The last messages and votes that a node has seen from a peer. The peer remembers all of them,
+/// unless its disk has lost something or another node uses the same key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Traces {
-    /// The greatest number of its causal messages; 0 for none.
+    /// The highest sequence number of the peer's causal messages; 0 for none.
     pub causal: u64,
-    /// The greatest number of its ordered messages.
+    /// The highest sequence number of the peer's ordered messages; 0 for none.
     pub ordered: u64,
     /// The greatest ballot that it started or voted for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,17 +122,18 @@ pub struct UpdateMe {
 /// A page of a log, in the delivery order of the node that sends it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Update {
-    /// The pieces.
-    pub pieces: Vec<Piece>,
+    /// The page's contents.
+    #[serde(rename = "pieces")]
+    pub items: Vec<PageItem>,
     /// The index where the next page begins; absent at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
 
-/// A piece of a log.
+/// An item in a page of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Piece {
+pub enum PageItem {
     /// A causal message.
     Message(Message),
     /// A decided slot.
@@ -159,7 +160,15 @@ pub struct Holdings {
     pub kept: Vec<MessageId>,
 }
 
-/// An answer.
+impl Holdings {
+    /// Returns the sequence number of the last delivered message of `sender`, or 0 if there is
+    /// none.
+    pub(super) fn last_delivered(&self, sender: NodeId) -> u64 {
+        self.delivered.get(&sender).copied().unwrap_or(0)
+    }
+}
+
+/// The response to an [`Ask`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LogAnswer {
@@ -168,11 +177,12 @@ pub enum LogAnswer {
     Report(CausalReport),
     /// A voter's answer to a leader's step.
     Vote(Vote),
-    /// The same, from a voter whose disk is at its reserve.
+    /// A voter's answer to a leader's step, if the voter's disk has only its reserve of space left.
     VoteAtReserve(Vote),
     /// The call was received. Names the leader that the answering node follows, if any.
     Taken(Option<NodeId>),
-    /// How far the answering node is, where it is ahead of the asking one.
+    /// How far the answering node's log reaches. Lists only the senders of which it has more
+    /// messages than the caller.
     Versions(Known),
     /// A page of the log.
     Update(Update),
@@ -181,7 +191,7 @@ pub enum LogAnswer {
     /// The answering node's link of the same slot, if that is decided there.
     Link(Option<Link>),
     /// The answering node cannot do this now: it serves as many nodes as it can, its disk is full,
-    /// or it is silent after a start.
+    /// or it is still fenced after its startup.
     Busy,
     /// The answering node belongs to no log, or to this other one.
     Elsewhere(Option<Head>),
@@ -197,7 +207,7 @@ pub struct Head {
     /// Whether no node but its founder has ever voted in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lone: bool,
-    /// Whether that node knows that it holds no message of a user.
+    /// Whether that node knows that the log holds no message of a client.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mute: bool,
     /// Whether the log may be young or mute, but that node has not asked a majority yet.
@@ -208,41 +218,65 @@ pub struct Head {
     pub active: bool,
 }
 
+/// What the nodes of a log would lose by leaving it, from the least to the most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stake {
+    /// Nothing has happened in the log.
+    Nothing,
+    /// Only the founder has voted, and the log holds no message.
+    FounderOnly,
+    /// Other nodes or clients rely on the log.
+    Shared,
+}
+
 impl Head {
-    /// Whether the nodes of this log leave it for that one without an operator's command. They do
-    /// if they lose nothing by it: the records travel by reconciliation. Of two logs, the same one
-    /// yields on both sides.
+    /// Returns whether the nodes of this log switch to `other` without an operator's command.
+    ///
+    /// They do so only if nobody relies on their log: their records survive, because anti-entropy
+    /// spreads them. If neither log is relied on, both sides choose the same one to yield.
     pub fn yields_to(&self, other: &Self) -> bool {
-        self.weight() < 2 && (self.weight(), other.founding.id) < (other.weight(), self.founding.id)
+        if self.stake() == Stake::Shared {
+            return false;
+        }
+        if self.stake() != other.stake() {
+            return self.stake() < other.stake();
+        }
+        // The log with the smaller id stays.
+        other.founding.id < self.founding.id
     }
 
-    /// Whether this log goes on ordering writes while the other one exists. Of two active logs
-    /// exactly one does, and never one that yields, because its nodes may be unable to leave it.
+    /// Returns whether this log goes on ordering writes while `other` exists too.
+    ///
+    /// Of two active logs exactly one does. It is never the one that should yield, because that
+    /// log's nodes may be unable to leave it.
     pub fn outranks(&self, other: &Self) -> bool {
-        let rank = |head: &Self| {
-            (
-                head.active,
-                head.weight(),
-                !head.lone,
-                Reverse(head.founding.id),
-            )
-        };
-        self.active && rank(self) > rank(other)
+        if !self.active || !other.active {
+            return self.active;
+        }
+        if self.stake() != other.stake() {
+            return self.stake() > other.stake();
+        }
+        if self.lone != other.lone {
+            // The log in which a second node has voted wins.
+            return other.lone;
+        }
+        self.founding.id < other.founding.id
     }
 
-    /// What leaving the log would lose: nothing (0), its founder's log (1), or what others rely on
-    /// (2).
-    fn weight(&self) -> u8 {
+    /// Returns what the nodes of this log would lose by leaving it.
+    fn stake(&self) -> Stake {
         if self.young {
-            0
+            Stake::Nothing
+        } else if self.lone && self.mute {
+            Stake::FounderOnly
         } else {
-            2 - u8::from(self.lone && self.mute)
+            Stake::Shared
         }
     }
 }
 
 impl Ask {
-    /// Whether the answering node changes nothing on its disk for this call.
+    /// Returns whether the answering node changes nothing on its disk for this call.
     pub fn only_reads(&self) -> bool {
         match self {
             Self::Versions(_)

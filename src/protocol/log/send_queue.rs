@@ -10,124 +10,134 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::log::causal::{CausalReport, MAX_REPORTED, REPORT_BUDGET};
-use crate::log::message::Message;
+use crate::log::message::{Message, MessageId};
 use crate::log::ordered::{BATCH_BUDGET, Batch};
 use crate::log::rpc::{MAX_SLOTS, News};
 use crate::model::ids::NodeId;
 
-/// Most calls under way to one node.
-const MAX_UNDER_WAY: usize = 2;
-/// Most nodes for which a call waits.
+/// The maximum number of calls in flight to one peer.
+const MAX_IN_FLIGHT: usize = 2;
+/// The maximum number of peers for which news is queued.
 const MAX_QUEUES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
     waiting: BTreeMap<NodeId, News>,
-    /// Nodes for which something urgent waits.
+    /// The peers whose queued news is urgent.
     urgent: BTreeSet<NodeId>,
-    /// How many calls are under way to each node, from 1 to [`MAX_UNDER_WAY`].
-    under_way: BTreeMap<NodeId, usize>,
+    /// How many calls are in flight to each peer, from 1 to [`MAX_IN_FLIGHT`].
+    in_flight: BTreeMap<NodeId, usize>,
 }
 
 impl SendQueue {
-    fn to(&mut self, node: NodeId) -> Option<&mut News> {
+    /// Returns the queued news for `node`, which may be empty. Returns `None` if the node has no
+    /// queue yet and there are too many queues.
+    fn queue_for(&mut self, node: NodeId) -> Option<&mut News> {
         if self.waiting.len() >= MAX_QUEUES && !self.waiting.contains_key(&node) {
             return None;
         }
         Some(self.waiting.entry(node).or_default())
     }
 
-    /// Adds news of causal messages.
+    /// Queues a report about causal messages for `node`.
     pub(super) fn push_report(&mut self, node: NodeId, report: CausalReport) {
-        let Some(news) = self.to(node) else { return };
-        merge(&mut news.report, report);
+        if let Some(news) = self.queue_for(node) {
+            merge_reports(&mut news.report, report);
+        }
     }
 
-    /// Takes the waiting news of causal messages, to give it to that node now.
-    pub(super) fn take(&mut self, node: NodeId) -> CausalReport {
+    /// Removes and returns the queued report for `node`. Its queued slots stay in the queue.
+    pub(super) fn take_report(&mut self, node: NodeId) -> CausalReport {
         self.urgent.remove(&node);
-        let News { report, slots } = self.waiting.remove(&node).unwrap_or_default();
-        if !slots.is_empty() {
-            self.waiting.insert(
-                node,
-                News {
-                    report: CausalReport::default(),
-                    slots,
-                },
-            );
+        let mut news = self.waiting.remove(&node).unwrap_or_default();
+        let report = std::mem::take(&mut news.report);
+        if !news.slots.is_empty() {
+            self.waiting.insert(node, news);
         }
         report
     }
 
-    /// Marks what waits for that node as urgent: it does not wait for the answer to an earlier
-    /// call.
-    pub(super) fn hurry(&mut self, node: NodeId) {
+    /// Lets the queued news for `node` be sent without waiting for the answer to an earlier call.
+    pub(super) fn mark_urgent(&mut self, node: NodeId) {
         if self.waiting.contains_key(&node) {
             self.urgent.insert(node);
         }
     }
 
-    /// Adds a decided slot.
-    pub(super) fn decided(&mut self, node: NodeId, slot: u64, batch: &Batch) {
-        let Some(news) = self.to(node) else { return };
-        news.slots.insert(slot, batch.clone());
-        // The latest slots matter most: a node that lacks earlier ones fetches them all anyway.
-        let is_too_long = |slots: &BTreeMap<u64, Batch>| {
-            slots.values().map(Batch::length).sum::<usize>() > BATCH_BUDGET
+    /// Queues a decided slot for `node`. If the queue becomes too large, its oldest slots are
+    /// dropped: a node that lacks earlier slots fetches them all anyway.
+    pub(super) fn push_slot(&mut self, node: NodeId, slot: u64, batch: &Batch) {
+        let Some(news) = self.queue_for(node) else {
+            return;
         };
-        while news.slots.len() > MAX_SLOTS || news.slots.len() > 1 && is_too_long(&news.slots) {
+        news.slots.insert(slot, batch.clone());
+        while news.slots.len() > 1 && !fits_in_one_call(&news.slots) {
             news.slots.pop_first();
         }
     }
 
-    /// Takes the calls that may be sent now.
-    pub(super) fn due(&mut self) -> Vec<(NodeId, News)> {
-        let may = |node: &&NodeId| {
-            let most = if self.urgent.contains(node) {
-                MAX_UNDER_WAY
-            } else {
-                1
-            };
-            self.under_way.get(node).is_none_or(|count| *count < most)
-        };
-        let due: Vec<NodeId> = self.waiting.keys().filter(may).copied().collect();
-        for node in &due {
-            self.urgent.remove(node);
-            *self.under_way.entry(*node).or_default() += 1;
+    /// Removes and returns the news that may be sent now, and counts each entry as a call in
+    /// flight.
+    pub(super) fn take_due(&mut self) -> Vec<(NodeId, News)> {
+        let ready: Vec<NodeId> = self
+            .waiting
+            .keys()
+            .copied()
+            .filter(|node| self.may_call(*node))
+            .collect();
+        let mut calls = Vec::new();
+        for node in ready {
+            if let Some(news) = self.waiting.remove(&node) {
+                self.urgent.remove(&node);
+                *self.in_flight.entry(node).or_default() += 1;
+                calls.push((node, news));
+            }
         }
-        due.into_iter()
-            .filter_map(|node| self.waiting.remove_entry(&node))
-            .collect()
+        calls
     }
 
-    /// A call was answered, or the call failed.
+    /// Returns whether another call to `node` may start. Only urgent news may overlap with a call
+    /// in flight.
+    fn may_call(&self, node: NodeId) -> bool {
+        let in_flight = self.in_flight.get(&node).copied().unwrap_or(0);
+        if self.urgent.contains(&node) {
+            in_flight < MAX_IN_FLIGHT
+        } else {
+            in_flight == 0
+        }
+    }
+
+    /// Records that a call to `node` has been answered or has failed.
     pub(super) fn on_ended(&mut self, node: NodeId) {
-        if let Some(count) = self.under_way.get_mut(&node) {
+        if let Some(count) = self.in_flight.get_mut(&node) {
             *count -= 1;
             if *count == 0 {
-                self.under_way.remove(&node);
+                self.in_flight.remove(&node);
             }
         }
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants.
     pub(super) fn check(&self) {
         assert!(
             self.waiting.len() <= MAX_QUEUES && self.urgent.len() <= MAX_QUEUES,
             "the number of send queues is limited"
         );
         assert!(
-            self.under_way
+            self.in_flight
                 .values()
-                .all(|count| (1..=MAX_UNDER_WAY).contains(count)),
+                .all(|count| (1..=MAX_IN_FLIGHT).contains(count)),
             "the calls in flight per peer are limited"
         );
     }
 }
 
-/// Merges two tells, as far as they fit into one. The later epoch counts, because a node still
-/// holds in it what it held in an earlier one.
-fn merge(report: &mut CausalReport, more: CausalReport) {
+fn fits_in_one_call(slots: &BTreeMap<u64, Batch>) -> bool {
+    slots.len() <= MAX_SLOTS && slots.values().map(Batch::length).sum::<usize>() <= BATCH_BUDGET
+}
+
+/// Adds the contents of `more` to `report`, without duplicates, and drops what does not fit.
+fn merge_reports(report: &mut CausalReport, more: CausalReport) {
     let CausalReport {
         epoch,
         messages,
@@ -135,29 +145,33 @@ fn merge(report: &mut CausalReport, more: CausalReport) {
         delivered,
         lacks,
     } = more;
+    // The later epoch is right for both, because a node still has what it had in an earlier epoch.
     report.epoch = report.epoch.max(epoch);
+
     let mut bytes: usize = report.messages.iter().map(Message::length).sum();
     for message in messages {
-        if report.messages.iter().any(|known| known.id == message.id) {
+        if report.messages.iter().any(|queued| queued.id == message.id) {
             continue;
         }
         bytes += message.length();
-        if report.messages.len() >= MAX_REPORTED
-            || bytes > REPORT_BUDGET && !report.messages.is_empty()
-        {
+        // The first message always fits.
+        let is_too_large = bytes > REPORT_BUDGET && !report.messages.is_empty();
+        if report.messages.len() >= MAX_REPORTED || is_too_large {
             break;
         }
         report.messages.push(message);
     }
-    for (names, more) in [
-        (&mut report.holds, holds),
-        (&mut report.delivered, delivered),
-        (&mut report.lacks, lacks),
-    ] {
-        for id in more {
-            if names.len() < MAX_REPORTED && !names.contains(&id) {
-                names.push(id);
-            }
+
+    merge_ids(&mut report.holds, holds);
+    merge_ids(&mut report.delivered, delivered);
+    merge_ids(&mut report.lacks, lacks);
+}
+
+/// Appends `more` to `ids`, without duplicates, until the list is full.
+fn merge_ids(ids: &mut Vec<MessageId>, more: Vec<MessageId>) {
+    for id in more {
+        if ids.len() < MAX_REPORTED && !ids.contains(&id) {
+            ids.push(id);
         }
     }
 }
@@ -178,16 +192,16 @@ mod tests {
     fn one_call_is_under_way_and_a_second_one_where_something_cannot_wait() {
         let mut send_queue = SendQueue::default();
         let to = node(1);
-        let due = |send_queue: &mut SendQueue| send_queue.due().len();
+        let due = |send_queue: &mut SendQueue| send_queue.take_due().len();
         send_queue.push_report(to, of_epoch(1));
         assert_eq!(due(&mut send_queue), 1);
         send_queue.push_report(to, of_epoch(2));
         assert_eq!(due(&mut send_queue), 0, "it waits for the answer");
-        send_queue.hurry(to);
+        send_queue.mark_urgent(to);
         assert_eq!(due(&mut send_queue), 1);
         send_queue.push_report(to, of_epoch(3));
-        send_queue.hurry(to);
-        send_queue.hurry(node(2));
+        send_queue.mark_urgent(to);
+        send_queue.mark_urgent(node(2));
         assert_eq!(due(&mut send_queue), 0, "there are two");
         send_queue.on_ended(to);
         assert_eq!(due(&mut send_queue), 1, "it is still urgent");

@@ -2,11 +2,11 @@
 //! still has. Older ones are deleted, because the records hold their versions. Slots of messages
 //! and epochs are never deleted.
 //!
-//! The leader divides the log into numbered **periods**. A request is valid only in its own
-//! period and the next one, which bounds how long anybody must remember it.
+//! The leader divides the log into numbered **periods**. A request is valid only in its own period
+//! and the next one, which bounds how long anybody must remember it.
 //!
-//! 1. The tail always has the present period and the one before. So the leader knows every
-//!    request that it could be asked to judge a second time.
+//! 1. The tail always has the present period and the one before. So the leader knows every request
+//!    that it could be asked to judge a second time.
 //! 2. The tail always has the last [`Retention::slots`] slots. A voter accepts no slot farther
 //!    ahead of its records, so a majority has applied every slot that any node has deleted.
 //! 3. Beyond that, the tail keeps what [`Retention`] allows, so that a client can repeat a request
@@ -24,29 +24,30 @@ use crate::model::stamp::Stamp;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 
-/// Most slots that one commit deletes.
+/// The maximum number of slots that one commit deletes.
 const MAX_CUT: usize = 256;
 
 /// How long periods last, and how much of the log of writes a node keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// The next slot begins a new period after this time,
+    /// A period ends after this time.
     pub period: Duration,
-    /// or after this many bytes of outcomes.
+    /// A period also ends after this many bytes of outcomes.
     pub period_bytes: usize,
-    /// Slots are deleted when they are this old,
+    /// Slots are deleted when they are this old.
     pub tail: Duration,
-    /// or when the tail has more bytes than this.
+    /// Slots are also deleted when the tail has more bytes than this.
     pub tail_bytes: usize,
-    /// The fewest slots of the tail, from 1 to [`MAX_AHEAD`]. All nodes of a network must have the
-    /// same number.
+    /// The minimum number of slots in the tail, from 1 to [`MAX_AHEAD`]. All nodes of a network
+    /// must have the same number.
     pub slots: u64,
     /// The floor passes a tombstone when it is this old.
     pub tombstones: Duration,
 }
 
 impl Default for Retention {
-    /// Guesses: an hour outlasts the retries of every SDK, and 64 MiB hold about 70,000 writes.
+    /// Returns the default limits. They are guesses: an hour outlasts the retries of every SDK, and
+    /// 64 MiB hold about 70,000 writes.
     fn default() -> Self {
         Self {
             period: Duration::from_secs(60),
@@ -76,7 +77,7 @@ pub struct Decided {
     pub slot: u64,
     /// The period of that slot.
     pub period: u64,
-    /// The verdict on another attempt.
+    /// The verdict that a retry of the request gets.
     pub verdict: Verdict,
 }
 
@@ -101,85 +102,95 @@ impl Tail {
             ..Self::default()
         };
         for number in store.tail()? {
-            for (number, batch) in store.slots(number, 1)? {
-                batch
-                    .outcomes()
-                    .into_iter()
-                    .for_each(|outcomes| tail.add(number, outcomes, now));
+            for (slot, batch) in store.slots(number, 1)? {
+                if let Some(outcomes) = batch.outcomes() {
+                    tail.add(slot, outcomes, now);
+                }
             }
         }
         Ok(tail)
     }
 
-    /// The period of the last slot of outcomes that is decided here.
+    /// Returns the period of the last slot of outcomes that is decided here.
     pub fn period(&self) -> u64 {
         self.period
     }
 
-    /// About how many bytes the tail has.
+    /// Returns about how many bytes the tail has.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The greatest stamp of the versions that the tail has had since the start.
+    /// Returns the highest stamp of the versions that the tail has held since startup.
     pub(crate) fn greatest_stamp(&self) -> Stamp {
         self.greatest_stamp
     }
 
-    /// When the last slot of outcomes was applied.
+    /// Returns when the last slot of outcomes was applied.
     pub(crate) fn last_applied(&self) -> Option<Instant> {
         self.slots.back().map(|slot| slot.applied)
     }
 
-    /// The limits in force.
+    /// Returns the limits in force.
     pub fn retention(&self) -> Retention {
         self.retention
     }
 
-    /// The period of a slot that is proposed now.
+    /// Returns the period of a slot that is proposed now: the next one if the present period has
+    /// reached its limit of time or bytes.
     pub(crate) fn next_period(&self, now: Instant) -> u64 {
         let is_over = now.since(self.period_began) >= self.retention.period
             || self.period_bytes >= self.retention.period_bytes;
-        self.period + u64::from(is_over)
+        if is_over {
+            self.period + 1
+        } else {
+            self.period
+        }
     }
 
-    /// The last outcome of a request, if the tail reaches back to it.
+    /// Returns the last outcome of a request, if the tail still has it.
     pub fn outcome_of(&self, request: RequestId) -> Option<&Decided> {
-        self.decided
-            .get(&request)
-            .filter(|_| !is_planted(Bug::NoNames))
+        if is_planted(Bug::NoNames) {
+            return None;
+        }
+        self.decided.get(&request)
     }
 
-    /// The outcome that also answers an attempt of that period. A lack of room passes, so a later
-    /// attempt is judged again.
+    /// Returns the earlier outcome that also answers an attempt of `request` in `period`, or `None`
+    /// if the attempt has to be judged.
     pub(crate) fn answer_to(&self, request: RequestId, period: u64) -> Option<&Decided> {
-        self.outcome_of(request).filter(|decided| {
-            decided.verdict != Verdict::Rejected(Rejection::NoRoom) || decided.period >= period
-        })
+        let decided = self.outcome_of(request)?;
+        // A lack of room is temporary, so an attempt in a later period is judged again.
+        if decided.verdict == Verdict::Rejected(Rejection::NoRoom) && decided.period < period {
+            return None;
+        }
+        Some(decided)
     }
 
-    /// Adds a slot that is decided.
+    /// Appends the decided slot `number` to the tail, and indexes its outcomes by request.
     pub(super) fn add(&mut self, number: u64, outcomes: &Outcomes, now: Instant) {
         if outcomes.period > self.period {
-            (self.period, self.period_bytes, self.period_began) = (outcomes.period, 0, now);
+            self.period = outcomes.period;
+            self.period_bytes = 0;
+            self.period_began = now;
         }
         let period = self.period;
-        let weight = outcomes.weight();
+
+        let mut requests = Vec::with_capacity(outcomes.list.len());
         for outcome in &outcomes.list {
-            self.decided.insert(
-                outcome.request,
-                Decided {
-                    slot: number,
-                    period,
-                    verdict: outcome.verdict.repeated(),
-                },
-            );
+            let decided = Decided {
+                slot: number,
+                period,
+                verdict: outcome.verdict.repeated(),
+            };
+            self.decided.insert(outcome.request, decided);
+            requests.push(outcome.request);
         }
-        let requests = outcomes
-            .list
-            .iter()
-            .map(|outcome| outcome.request)
-            .collect();
+        for (_, version) in outcomes.versions() {
+            self.greatest_stamp = self.greatest_stamp.max(version.stamp);
+        }
+
+        let weight = outcomes.weight();
         self.slots.push_back(Slot {
             number,
             period,
@@ -187,41 +198,54 @@ impl Tail {
             applied: now,
             requests,
         });
-        self.greatest_stamp = outcomes
-            .versions()
-            .map(|(_, version)| version.stamp)
-            .fold(self.greatest_stamp, Stamp::max);
         self.bytes += weight;
         self.period_bytes += weight;
     }
 
-    /// Forgets the slots that are no longer needed when `decided` is the last one. Returns the last
-    /// one forgotten.
-    pub(super) fn cut(&mut self, decided: u64, now: Instant) -> Option<u64> {
-        let mut last = None;
+    /// Removes the oldest slots that are no longer needed, at most `MAX_CUT` of them. Returns the
+    /// number of the last removed slot.
+    pub(super) fn cut(&mut self, last_decided: u64, now: Instant) -> Option<u64> {
+        let mut last_removed = None;
         for _ in 0..MAX_CUT {
-            let Some(slot) = self.slots.pop_front_if(|slot| {
-                let is_needed =
-                    slot.period + 1 >= self.period || slot.number + self.retention.slots > decided;
-                let is_surplus = self.bytes > self.retention.tail_bytes
-                    || now.since(slot.applied) >= self.retention.tail;
-                is_surplus && (!is_needed || is_planted(Bug::CutEarly) && slot.number < decided)
-            }) else {
+            if !self.may_remove_oldest(last_decided, now) {
+                break;
+            }
+            let Some(slot) = self.slots.pop_front() else {
                 break;
             };
             for request in &slot.requests {
-                if self
-                    .decided
-                    .get(request)
-                    .is_some_and(|decided| decided.slot == slot.number)
+                // A request that was repeated in a later slot stays in the index.
+                if let Some(decided) = self.decided.get(request)
+                    && decided.slot == slot.number
                 {
                     self.decided.remove(request);
                 }
             }
             self.bytes -= slot.weight;
-            last = Some(slot.number);
+            last_removed = Some(slot.number);
         }
-        last
+        last_removed
+    }
+
+    /// Returns whether the oldest slot exceeds the retention limits, and is safe to remove.
+    fn may_remove_oldest(&self, last_decided: u64, now: Instant) -> bool {
+        let Some(slot) = self.slots.front() else {
+            return false;
+        };
+        let exceeds_limits = self.bytes > self.retention.tail_bytes
+            || now.since(slot.applied) >= self.retention.tail;
+        if !exceeds_limits {
+            return false;
+        }
+        if is_planted(Bug::CutEarly) && slot.number < last_decided {
+            return true;
+        }
+
+        // Requests of the present period and the one before may still be retried.
+        let may_be_retried = slot.period + 1 >= self.period;
+        // A majority may not have applied the most recent slots yet.
+        let is_recent = slot.number + self.retention.slots > last_decided;
+        !may_be_retried && !is_recent
     }
 }
 
@@ -276,9 +300,9 @@ mod tests {
             },
             ..Tail::default()
         };
-        (1..)
-            .zip(periods)
-            .for_each(|(slot, period)| tail.add(slot, &refusal(period, slot), START));
+        for (slot, period) in (1..).zip(periods) {
+            tail.add(slot, &refusal(period, slot), START);
+        }
         tail
     }
 
@@ -391,7 +415,9 @@ mod tests {
             decide(5, Entry::Outcomes(refusal(6, 5))),
             LogChange::Cut(2),
         ];
-        changes.into_iter().for_each(|change| disk.apply(change));
+        for change in changes {
+            disk.apply(change);
+        }
         let tail = Tail::load(&disk, START).unwrap();
         assert_eq!(
             [1, 5].map(|name| tail.outcome_of(request(name)).map(|decided| decided.slot)),

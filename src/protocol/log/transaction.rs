@@ -1,15 +1,15 @@
 //! Tracks what this node's replica of the log is currently doing, for status reports. The state
 //! names are those of the table in proposal 0013, where a "transaction" is one round of Paxos.
 //!
-//! Four activities can run concurrently, and each has its own state: leading a round (as
-//! leader), voting in a round (as participant), fetching missing parts of the log, and serving
-//! the log to a peer. The protocol's decisions depend on ballots, never on these states.
+//! Four activities can run concurrently, and each has its own state: leading a round (as leader),
+//! voting in a round (as participant), fetching missing parts of the log, and serving the log to a
+//! peer. The protocol's decisions depend on ballots, never on these states.
 
 use std::collections::BTreeMap;
 
 use crate::model::time::Instant;
 
-/// A state of the founding table.
+/// The state of one of a node's roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
     /// Nothing is under way.
@@ -30,7 +30,7 @@ pub enum State {
     WaitForUpdateByRequest,
 }
 
-/// A signal of the founding table.
+/// An event that changes the [`State`] of a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Signal {
     /// A leader starts a ballot, and this node promises it.
@@ -59,21 +59,21 @@ pub enum Signal {
     UpdateMeRequestSent,
     /// A page of the update arrives.
     UpdateByRequestReceived,
-    /// An expected answer does not come. A leader that times out rolls back, and only the
-    /// rollback is counted.
+    /// An expected answer does not come. A leader that times out rolls back, and only the rollback
+    /// is counted.
     Timeout,
 }
 
-/// One of the four things that may be under way.
+/// One of the four activities that can run concurrently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Line {
+pub(super) enum Role {
     Leader,
     Participant,
     Asker,
     Sender,
 }
 
-/// What is under way at a node, in four lines of states.
+/// The states of a node's four roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transaction {
     /// As leader.
@@ -86,7 +86,7 @@ pub struct Transaction {
     pub sender: State,
     /// When the node entered the present [`Self::state`].
     pub since: Instant,
-    /// How often each signal came since the start.
+    /// How often each signal has occurred since startup.
     pub signals: BTreeMap<Signal, u64>,
 }
 
@@ -109,87 +109,91 @@ impl Signal {
         Self::Timeout,
     ];
 
-    /// The line that it moves, and to which state. A timeout may end any line, so it has none of
-    /// its own.
-    fn leads(self) -> Option<(Line, State)> {
-        Some(match self {
-            Self::StartTransactionReceived => (Line::Participant, State::InTransaction),
+    /// Returns the role that this signal affects, and the role's new state. Returns `None` for a
+    /// timeout, which can affect any role.
+    fn transition(self) -> Option<(Role, State)> {
+        let transition = match self {
+            Self::StartTransactionReceived => (Role::Participant, State::InTransaction),
             // A steady leader skips Start. The node then moves as if a Start had come.
-            Self::UpdateReceived => (Line::Participant, State::UpdatedByRemote),
-            Self::CommitReceived | Self::RollbackReceived => (Line::Participant, State::Connected),
-            Self::IncomingMessageArrived => (Line::Leader, State::IncomingMessageReceived),
-            Self::StartTransactionSent => (Line::Leader, State::StartedTransaction),
-            Self::UpdateRemoteNodes => (Line::Leader, State::UpdatingRemote),
-            Self::RollbackSent | Self::CommitSent => (Line::Leader, State::Connected),
-            Self::UpdateMeRequestReceived => (Line::Sender, State::SendingUpdateByRequest),
-            Self::UpdateMeRequestSent => (Line::Asker, State::WaitForUpdateByRequest),
-            Self::UpdateByRequestSent => (Line::Sender, State::Connected),
-            Self::UpdateByRequestReceived => (Line::Asker, State::Connected),
+            Self::UpdateReceived => (Role::Participant, State::UpdatedByRemote),
+            Self::CommitReceived | Self::RollbackReceived => (Role::Participant, State::Connected),
+            Self::IncomingMessageArrived => (Role::Leader, State::IncomingMessageReceived),
+            Self::StartTransactionSent => (Role::Leader, State::StartedTransaction),
+            Self::UpdateRemoteNodes => (Role::Leader, State::UpdatingRemote),
+            Self::RollbackSent | Self::CommitSent => (Role::Leader, State::Connected),
+            Self::UpdateMeRequestReceived => (Role::Sender, State::SendingUpdateByRequest),
+            Self::UpdateMeRequestSent => (Role::Asker, State::WaitForUpdateByRequest),
+            Self::UpdateByRequestSent => (Role::Sender, State::Connected),
+            Self::UpdateByRequestReceived => (Role::Asker, State::Connected),
             Self::Timeout => return None,
-        })
+        };
+        Some(transition)
     }
 }
 
 impl Transaction {
-    /// Nothing is under way.
+    /// Returns the state in which all roles are idle.
     pub(super) fn new(now: Instant) -> Self {
-        let connected = State::Connected;
+        let idle = State::Connected;
         Self {
-            leader: connected,
-            participant: connected,
-            asker: connected,
-            sender: connected,
+            leader: idle,
+            participant: idle,
+            asker: idle,
+            sender: idle,
             since: now,
             signals: BTreeMap::new(),
         }
     }
 
-    fn enter(&mut self, line: Line, state: State, now: Instant) {
+    /// Sets the state of one role, and updates `since` if that changes the node's overall state.
+    fn enter(&mut self, role: Role, state: State, now: Instant) {
         let before = self.state();
-        match line {
-            Line::Leader => self.leader = state,
-            Line::Participant => self.participant = state,
-            Line::Asker => self.asker = state,
-            Line::Sender => self.sender = state,
+        match role {
+            Role::Leader => self.leader = state,
+            Role::Participant => self.participant = state,
+            Role::Asker => self.asker = state,
+            Role::Sender => self.sender = state,
         }
         if self.state() != before {
             self.since = now;
         }
     }
 
-    /// Counts a signal, and moves the line that it concerns.
+    /// Counts a signal, and updates the state of the role that it affects. `Connected` is the idle
+    /// state.
     pub(super) fn on_signal(&mut self, signal: Signal, now: Instant) {
         *self.signals.entry(signal).or_default() += 1;
+
         // A message that arrives during a transaction does not change the leader's state.
-        let joins = signal == Signal::IncomingMessageArrived && self.leader != State::Connected;
-        if let Some((line, state)) = signal.leads().filter(|_| !joins) {
-            self.enter(line, state, now);
+        if signal == Signal::IncomingMessageArrived && self.leader != State::Connected {
+            return;
         }
-        // Another leader decided the slot that this node proposed a batch for, or had messages
-        // for.
+        if let Some((role, state)) = signal.transition() {
+            self.enter(role, state, now);
+        }
+        // Another leader decided the slot that this node proposed a batch for, or had messages for.
         if signal == Signal::CommitReceived && self.leader != State::StartedTransaction {
-            self.enter(Line::Leader, State::Connected, now);
+            self.enter(Role::Leader, State::Connected, now);
         }
     }
 
-    /// The answer that the line waited for did not come.
-    pub(super) fn on_timeout(&mut self, line: Line, now: Instant) {
+    /// Makes `role` idle, because the answer that it waited for has not come.
+    pub(super) fn on_timeout(&mut self, role: Role, now: Instant) {
         self.on_signal(Signal::Timeout, now);
-        self.enter(line, State::Connected, now);
+        self.enter(role, State::Connected, now);
     }
 
-    /// A majority confirmed, and there is nothing to propose.
+    /// Makes the leader's role idle, because it has won its election and has nothing to propose.
     pub(super) fn on_nothing_to_propose(&mut self, now: Instant) {
         if self.leader == State::StartedTransaction {
-            self.enter(Line::Leader, State::Connected, now);
+            self.enter(Role::Leader, State::Connected, now);
         }
     }
 
-    /// The state of the first line that is busy, in the order leader, participant, asker,
-    /// sender.
+    /// Returns the node's overall state: that of the first busy role, in the order leader,
+    /// participant, asker, sender. Returns `Connected` if all are idle.
     pub fn state(&self) -> State {
-        let lines = [self.leader, self.participant, self.asker, self.sender];
-        lines
+        [self.leader, self.participant, self.asker, self.sender]
             .into_iter()
             .find(|state| *state != State::Connected)
             .unwrap_or(State::Connected)

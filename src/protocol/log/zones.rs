@@ -9,31 +9,42 @@ use crate::log::reconfiguration::MIN_VOTERS;
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
-/// The largest set of at most `most` of these nodes in which no zone has half of the votes; `None`
-/// if there is no such set. Earlier nodes are preferred.
-pub(super) fn balanced(nodes: &[(NodeId, Option<&str>)], most: usize) -> Option<BTreeSet<NodeId>> {
-    (MIN_VOTERS..=most.min(nodes.len()))
+/// Returns the largest set of at most `max_voters` of these nodes in which no zone has half of the
+/// votes, or `None` if there is no such set. Each node is given with its zone, and earlier nodes
+/// are preferred.
+pub(super) fn balanced(
+    nodes: &[(NodeId, Option<&str>)],
+    max_voters: usize,
+) -> Option<BTreeSet<NodeId>> {
+    let max_size = max_voters.min(nodes.len());
+    (MIN_VOTERS..=max_size)
         .rev()
         .find_map(|size| balanced_of_size(nodes, size))
 }
 
+/// Picks `size` nodes in the given order, and skips any that would give its zone half of the votes.
+/// Returns `None` if too few remain.
 fn balanced_of_size(nodes: &[(NodeId, Option<&str>)], size: usize) -> Option<BTreeSet<NodeId>> {
-    let most_in_zone = if is_planted(Bug::HalfInOneZone) {
+    let max_per_zone = if is_planted(Bug::HalfInOneZone) {
         size / 2
     } else {
         (size - 1) / 2
     };
     let mut chosen: Vec<(NodeId, Option<&str>)> = Vec::new();
     for &(node, zone) in nodes {
-        let neighbours = chosen
-            .iter()
-            .filter(|(_, other)| zone.is_some() && *other == zone)
-            .count();
-        if chosen.len() < size && neighbours < most_in_zone {
+        let chosen_in_zone = match zone {
+            Some(_) => chosen.iter().filter(|(_, other)| *other == zone).count(),
+            // A node without a zone counts as a zone of its own.
+            None => 0,
+        };
+        if chosen_in_zone < max_per_zone {
             chosen.push((node, zone));
         }
+        if chosen.len() == size {
+            return Some(chosen.into_iter().map(|(node, _)| node).collect());
+        }
     }
-    (chosen.len() == size).then(|| chosen.into_iter().map(|(node, _)| node).collect())
+    None
 }
 
 #[cfg(test)]

@@ -255,7 +255,7 @@ impl Changing {
         }
         let link = super::link(rows, self.id, slot - 1)?
             .unwrap_or(Link::START)
-            .then(batch);
+            .followed_by(batch);
         rows.insert(tables::CHAIN, &key, &link.hash.0);
         self.at = Some(Slot {
             number: slot,

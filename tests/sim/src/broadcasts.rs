@@ -17,7 +17,7 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::log::causal::CausalReport;
 use gossip_cdn_protocol::log::message::{Channel, Message, MessageId};
-use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer, LogCall, Piece};
+use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer, LogCall, PageItem};
 
 /// Rounds that it takes to get a page of missing messages.
 const PAGE_ROUNDS: u64 = 3;
@@ -142,8 +142,8 @@ impl Broadcasts {
         match answer {
             LogAnswer::Report(report) => self.on_report(from, to, report),
             LogAnswer::Update(update) => {
-                for piece in &update.pieces {
-                    if let Piece::Message(Message { id, .. }) = piece
+                for item in &update.items {
+                    if let PageItem::Message(Message { id, .. }) = item
                         && let Some(followed) = self.followed.get_mut(id)
                     {
                         followed.on_page(from, to);

@@ -454,7 +454,7 @@ fn log_answer(answer: &LogAnswer) -> String {
         LogAnswer::Versions(known) => {
             format!("slot {}, {} senders", known.slot, known.senders.len())
         }
-        LogAnswer::Update(update) => format!("{} pieces", update.pieces.len()),
+        LogAnswer::Update(update) => format!("{} pieces", update.items.len()),
         LogAnswer::Holdings(holdings) => {
             format!("holds slot {} in epoch {}", holdings.slot, holdings.epoch)
         }

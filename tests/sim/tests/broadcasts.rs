@@ -3,7 +3,7 @@
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::log::causal::CausalReport;
 use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};
-use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer, LogCall, News, Piece, Update};
+use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer, LogCall, News, PageItem, Update};
 use gossip_cdn_protocol::{NodeId, WallTime};
 use gossip_cdn_sim::broadcasts::Broadcasts;
 
@@ -92,7 +92,7 @@ fn a_round_is_a_call_and_a_page_costs_three() {
     );
     broadcasts.on_delivered(node(2), id, 10);
     let page = Update {
-        pieces: vec![Piece::Message(message())],
+        items: vec![PageItem::Message(message())],
         next: None,
     };
     broadcasts.on_answer(node(2), node(3), &LogAnswer::Update(page));

@@ -7,51 +7,73 @@
 
 use std::collections::BTreeMap;
 
-use super::{Message, MessageId};
+use crate::log::message::{Message, MessageId};
 use crate::model::ids::NodeId;
 
-/// Most messages that wait. A guess: how many arrive out of order in the time of a few disk writes.
-const MOST: usize = 256;
-/// A message with more names in its frontier is not stored, because these names take more memory
-/// than its body. The sender retransmits it.
-const MOST_NAMES: usize = 1024;
+/// The maximum number of buffered messages. A guess: how many arrive out of order in the time of a
+/// few disk writes.
+const MAX_BUFFERED: usize = 256;
+/// A message with more ids in its frontier is not buffered, because these ids take more memory than
+/// its body. The sender retransmits it.
+const MAX_BUFFERED_FRONTIER: usize = 1024;
 
-/// What has to be here before a message can be taken.
+/// Something that a node must have before it stores a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Before {
+pub(super) enum Dependency {
+    /// A causal message, which must be pending or delivered.
     Message(MessageId),
-    /// A slot of the ordered channel.
+    /// A slot of the ordered channel, which must be delivered.
     Slot(u64),
 }
 
-/// A message, the node that sent it, and the epoch of that node.
-pub(super) type Arrival = (Message, NodeId, u64);
+/// A message as it arrived from a peer.
+#[derive(Debug)]
+pub(super) struct Arrival {
+    pub(super) message: Message,
+    /// The peer, which need not be the message's sender.
+    pub(super) from: NodeId,
+    /// The epoch that the peer was in.
+    pub(super) epoch: u64,
+}
+
+#[derive(Debug)]
+struct Blocked {
+    arrival: Arrival,
+    missing: Dependency,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Early {
-    waiting: BTreeMap<MessageId, (Arrival, Before)>,
+    blocked: BTreeMap<MessageId, Blocked>,
 }
 
 impl Early {
-    /// Stores a message that lacks something. If all places are taken, one waiting message is
-    /// dropped, so that no node holds the places for long.
-    pub(super) fn keep(&mut self, arrival: Arrival, lacks: Before) {
-        if arrival.0.frontier.newest.len() > MOST_NAMES {
+    /// Buffers a message until its `missing` dependency arrives. If the buffer is full, another
+    /// message is dropped, so that no peer can block the buffer for long.
+    pub(super) fn insert(&mut self, arrival: Arrival, missing: Dependency) {
+        if arrival.message.frontier.newest.len() > MAX_BUFFERED_FRONTIER {
             return;
         }
-        if self.waiting.len() >= MOST {
-            self.waiting.pop_last();
+        if self.blocked.len() >= MAX_BUFFERED {
+            self.blocked.pop_last();
         }
-        self.waiting.insert(arrival.0.id, (arrival, lacks));
+        self.blocked
+            .insert(arrival.message.id, Blocked { arrival, missing });
     }
 
-    /// Takes out a message that got what it lacked.
-    pub(super) fn take(&mut self, is_here: impl Fn(Before) -> bool) -> Option<Arrival> {
-        let id = self
-            .waiting
+    /// Returns the id of the first buffered message whose missing dependency has arrived.
+    pub(super) fn find_unblocked(
+        &self,
+        has_arrived: impl Fn(Dependency) -> bool,
+    ) -> Option<MessageId> {
+        let (id, _) = self
+            .blocked
             .iter()
-            .find(|(_, (_, lacks))| is_here(*lacks))
-            .map(|(id, _)| *id)?;
-        self.waiting.remove(&id).map(|(arrival, _)| arrival)
+            .find(|(_, blocked)| has_arrived(blocked.missing))?;
+        Some(*id)
+    }
+
+    pub(super) fn remove(&mut self, id: MessageId) -> Option<Arrival> {
+        self.blocked.remove(&id).map(|blocked| blocked.arrival)
     }
 }

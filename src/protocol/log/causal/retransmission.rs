@@ -1,104 +1,116 @@
 //! Retransmits each undelivered causal message to the voters that have not acknowledged it.
 
 use super::{
-    Causal, CausalEffect, CausalReport, LOOKING, MAX_REPORTED, PendingMessage, REPORT_BUDGET, Whom,
+    Causal, CausalEffect, CausalReport, MAX_REPORTED, REPORT_BUDGET, RETRANSMISSION_CHECK,
+    Recipients,
 };
-use crate::log::message::{Message, MessageId};
+use crate::log::message::MessageId;
+use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
 impl Causal {
-    /// When to call [`Self::on_deadline`]: never while nothing is pending.
+    /// Returns when to call [`Self::on_deadline`], or `None` while nothing is pending.
     pub fn deadline(&self) -> Option<Instant> {
-        self.retransmit_at.filter(|_| !self.pending.is_empty())
+        if self.pending.is_empty() {
+            None
+        } else {
+            self.retransmit_at
+        }
     }
 
-    /// Retransmits the pending messages that are due.
+    /// Retransmits the pending messages that are due, and expires old placeholders.
     pub fn on_deadline(&mut self, now: Instant, out: &mut Vec<CausalEffect>) {
         if self.deadline().is_some_and(|at| at <= now) {
-            self.retransmit_at = Some(now + LOOKING);
-            self.forget_names(now);
-            self.take_early(now, out);
+            self.retransmit_at = Some(now + RETRANSMISSION_CHECK);
+            self.expire_placeholders(now);
+            self.retry_early_messages(now, out);
             self.retransmit(now, out);
-            // A founder that votes alone is a majority, and no answer from another node starts the
-            // delivery.
+            // A sole voter is a quorum by itself, so no answer from a peer triggers its deliveries.
             self.try_deliver(out);
         }
     }
 
-    /// Sends each voter the due messages that it has not acknowledged. If this node is a voter, it
-    /// also sends the names of the other due messages, because the receiver may not know that this
-    /// node has them. A few random nodes get the names too: they may reach a voter that this node
-    /// does not reach. What does not fit is sent at the next check.
+    /// Sends each voter a report about the messages that are due for retransmission. Messages that
+    /// do not fit into one report are sent at the next check.
     pub(super) fn retransmit(&mut self, now: Instant, out: &mut Vec<CausalEffect>) {
-        let epoch = self.epoch().number;
-        let voter = self.epoch().voters.contains(&self.me);
-        let due = self.due(now);
-        for to in self.epoch().others(self.me) {
-            let mut report = CausalReport {
-                epoch,
-                ..CausalReport::default()
-            };
-            for (id, pending) in due.iter().filter_map(|id| self.pending.get_key_value(id)) {
-                let theirs = pending
-                    .holders
-                    .get(&epoch)
-                    .is_some_and(|holders| holders.contains(&to));
-                match &pending.message {
-                    None if pending.known_to.is_some_and(|(node, _)| node == to) || theirs => {
-                        report.lacks.push(*id)
-                    }
-                    Some(message) if pending.durable && !theirs => {
-                        report.messages.push(message.clone())
-                    }
-                    // The receiver may not know that this voter has it.
-                    Some(_) if pending.durable && voter => report.holds.push(*id),
-                    Some(_) | None => {}
-                }
-            }
-            if report
-                != (CausalReport {
-                    epoch,
-                    ..CausalReport::default()
-                })
-            {
-                out.push(CausalEffect::Send(Whom::Node(to), report));
+        let due_ids = self.due_ids(now);
+        for voter in self.epoch().others(self.me) {
+            let report = self.retransmission_for(voter, &due_ids);
+            if !report.is_empty() {
+                out.push(CausalEffect::Send(Recipients::Node(voter), report));
             }
         }
-        let mut holds = Vec::new();
-        for id in due {
+
+        let mut durable_ids = Vec::new();
+        for id in due_ids {
             let Some(pending) = self.pending.get_mut(&id) else {
                 continue;
             };
             pending.sent_at = Some(now);
-            holds.extend(pending.durable.then_some(id));
+            if pending.is_durable {
+                durable_ids.push(id);
+            }
         }
-        if !holds.is_empty() {
-            out.push(CausalEffect::Send(
-                Whom::AFew,
-                CausalReport {
-                    epoch,
-                    holds,
-                    ..CausalReport::default()
-                },
-            ));
+
+        // A few random peers get the ids too: they may reach a voter that this node cannot reach.
+        if !durable_ids.is_empty() {
+            let report = CausalReport::acknowledging(self.epoch().number, durable_ids);
+            out.push(CausalEffect::Send(Recipients::RandomPeers, report));
         }
     }
 
-    /// Names of the messages that are due and fit into one [`CausalReport`].
-    fn due(&self, now: Instant) -> Vec<MessageId> {
-        let due = self
-            .pending
-            .iter()
-            .filter(|(id, pending)| pending.is_due(now) && !self.is_withheld(**id));
+    /// Builds the report that sends `voter` those of the due messages that it has not acknowledged,
+    /// and asks it for those that this node lacks.
+    fn retransmission_for(&self, voter: NodeId, due_ids: &[MessageId]) -> CausalReport {
+        let epoch = self.epoch().number;
+        let is_voter = self.is_voter(self.me);
+        let mut report = CausalReport::empty(epoch);
+        for id in due_ids {
+            let Some(pending) = self.pending.get(id) else {
+                continue;
+            };
+            let has_acked = pending
+                .holders
+                .get(&epoch)
+                .is_some_and(|holders| holders.contains(&voter));
+
+            let Some(message) = &pending.message else {
+                let has_mentioned = pending.mention.is_some_and(|mention| mention.peer == voter);
+                if has_acked || has_mentioned {
+                    report.lacks.push(*id);
+                }
+                continue;
+            };
+            if !pending.is_durable {
+                continue;
+            }
+            if !has_acked {
+                report.messages.push(message.clone());
+            } else if is_voter {
+                // The other voter may have missed this node's acknowledgement.
+                report.holds.push(*id);
+            }
+        }
+        report
+    }
+
+    /// Returns the ids of the messages that are due for retransmission, as many as fit into one
+    /// [`CausalReport`].
+    fn due_ids(&self, now: Instant) -> Vec<MessageId> {
+        let mut ids = Vec::new();
         let mut bytes = 0;
-        let fits = |(_, pending): &(&MessageId, &PendingMessage)| {
-            let before = bytes;
-            bytes += pending.message.as_ref().map_or(0, Message::length);
-            before <= REPORT_BUDGET
-        };
-        due.take(MAX_REPORTED)
-            .take_while(fits)
-            .map(|(id, _)| *id)
-            .collect()
+        for (id, pending) in &self.pending {
+            if ids.len() == MAX_REPORTED || bytes > REPORT_BUDGET {
+                break;
+            }
+            if !pending.is_due(now) || self.is_withheld(*id) {
+                continue;
+            }
+            ids.push(*id);
+            if let Some(message) = &pending.message {
+                bytes += message.length();
+            }
+        }
+        ids
     }
 }

@@ -6,6 +6,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::log::message::Channel;
 use crate::model::fixture::node;
 
 fn id(place: usize) -> NodeId {
@@ -92,13 +93,16 @@ impl Net {
                     self.places[place].unsynced.push_back(effect)
                 }
                 CausalEffect::Accepted(id) => assert!(self.places[place].accepted.insert(id)),
-                CausalEffect::Send(Whom::Node(to), report) => {
+                CausalEffect::Send(Recipients::Node(to), report) => {
                     let to = (0..self.places.len())
                         .find(|other| id(*other) == to)
                         .expect("one of them");
                     self.parcels.push((place, to, report));
                 }
-                CausalEffect::Send(Whom::Learners | Whom::Rumor | Whom::AFew, report) => {
+                CausalEffect::Send(
+                    Recipients::Learners | Recipients::Rumor | Recipients::RandomPeers,
+                    report,
+                ) => {
                     let to = self.rng.random_range(0..self.places.len());
                     self.parcels.push((place, to, report));
                 }
@@ -429,12 +433,12 @@ fn only_what_is_on_disk_is_said_to_be_kept() {
     );
     reports(&mut machine, 1, &mut out);
     assert!(
-        machine.pending().count() == 2 && machine.kept().next().is_none(),
+        machine.pending().count() == 2 && machine.durable_pending_ids().next().is_none(),
         "they are on their way to the disk"
     );
     (0..2).for_each(|_| machine.on_persisted(&mut out));
     assert_eq!(
-        machine.kept().next(),
+        machine.durable_pending_ids().next(),
         None,
         "a majority has both, so they were delivered"
     );
@@ -450,14 +454,14 @@ fn only_what_is_on_disk_is_said_to_be_kept() {
         .expect("there is room");
     // The two deliveries reach the disk before it.
     (0..2).for_each(|_| machine.on_persisted(&mut out));
-    assert_eq!(machine.kept().next(), None);
+    assert_eq!(machine.durable_pending_ids().next(), None);
     machine.on_persisted(&mut out);
-    assert_eq!(machine.kept().collect::<Vec<_>>(), [own]);
+    assert_eq!(machine.durable_pending_ids().collect::<Vec<_>>(), [own]);
 }
 
 /// A machine in an epoch of the voters 0, 1 and 2 that has stored a message of `sender`, the
 /// message's name, and what the machine has sent since.
-fn stored(me: usize, sender: usize) -> (Causal, MessageId, Vec<(Whom, CausalReport)>) {
+fn stored(me: usize, sender: usize) -> (Causal, MessageId, Vec<(Recipients, CausalReport)>) {
     let epoch = Epoch {
         number: 1,
         voters: [0, 1, 2].map(id).into(),
@@ -493,11 +497,11 @@ fn stored(me: usize, sender: usize) -> (Causal, MessageId, Vec<(Whom, CausalRepo
     (machine, name, reports_in(out))
 }
 
-fn reports_in(out: Vec<CausalEffect>) -> Vec<(Whom, CausalReport)> {
+fn reports_in(out: Vec<CausalEffect>) -> Vec<(Recipients, CausalReport)> {
     out.into_iter()
         .filter_map(|effect| {
-            if let CausalEffect::Send(whom, report) = effect {
-                Some((whom, report))
+            if let CausalEffect::Send(recipients, report) = effect {
+                Some((recipients, report))
             } else {
                 None
             }
@@ -514,18 +518,21 @@ fn a_voters_word_goes_to_those_who_do_not_vote_too_and_to_the_sender() {
         ..CausalReport::default()
     };
     assert!(
-        reports.contains(&(Whom::Node(id(7)), word)),
+        reports.contains(&(Recipients::Node(id(7)), word)),
         "it waits for a majority's word"
     );
     assert!(
         reports
             .iter()
-            .any(|(whom, report)| *whom == Whom::Learners && report.messages.len() == 1),
+            .any(|(recipients, report)| *recipients == Recipients::Learners
+                && report.messages.len() == 1),
         "who may not have heard of it gets it with that"
     );
     let (_, _, reports) = stored(7, 1);
     assert!(
-        reports.iter().all(|(whom, _)| *whom == Whom::Rumor),
+        reports
+            .iter()
+            .all(|(recipients, _)| *recipients == Recipients::Rumor),
         "a learner has no word to give: {reports:?}"
     );
 }
@@ -537,7 +544,7 @@ fn what_was_withheld_is_told_as_soon_as_the_silence_ends() {
         voters: (0..3).map(id).collect(),
     };
     let mut machine = Causal::new(id(0), epoch, CausalMemory::default(), Instant(0));
-    machine.fall_silent();
+    machine.withhold_own_messages();
     let now = Instant(1);
     let mut out = Vec::new();
     let name = machine
@@ -561,11 +568,12 @@ fn what_was_withheld_is_told_as_soon_as_the_silence_ends() {
         vec![],
         "nor to one who knows the name"
     );
-    machine.speak(now, &mut out);
+    machine.release_own_messages(now, &mut out);
     let reports = reports_in(out);
     for voter in [id(1), id(2)] {
-        let whole = |(whom, report): &(Whom, CausalReport)| {
-            *whom == Whom::Node(voter) && report.messages.iter().any(|message| message.id == name)
+        let whole = |(recipients, report): &(Recipients, CausalReport)| {
+            *recipients == Recipients::Node(voter)
+                && report.messages.iter().any(|message| message.id == name)
         };
         assert!(reports.iter().any(whole), "{reports:?}");
     }
@@ -622,21 +630,21 @@ fn only_what_was_told_a_while_ago_is_told_again() {
         "it is on its way"
     );
     let reports = again(Instant(0) + RETRANSMISSION);
-    let to = |whom: Whom| {
+    let to = |recipients: Recipients| {
         reports
             .iter()
-            .filter(|(to, _)| *to == whom)
+            .filter(|(to, _)| *to == recipients)
             .map(|(_, report)| report.clone())
             .next()
     };
     for voter in [1, 2] {
         assert_eq!(
-            to(Whom::Node(id(voter))).map(|report| report.messages.len()),
+            to(Recipients::Node(id(voter))).map(|report| report.messages.len()),
             Some(1)
         );
     }
     assert_eq!(
-        to(Whom::AFew).map(|report| report.holds),
+        to(Recipients::RandomPeers).map(|report| report.holds),
         Some(vec![name]),
         "perhaps they reach who is not reached from here"
     );
@@ -727,11 +735,14 @@ fn messages_that_wait_for_one_that_never_comes_take_nobodys_place() {
         &mut out,
     );
     assert!(
-        machine.known(theirs.id).is_some(),
+        machine.pending_message(theirs.id).is_some(),
         "and another node's, however many there are of this one's clients"
     );
-    machine.on_deadline(Instant(0) + NAME_KEPT, &mut out);
-    assert_eq!(machine.names, 0, "names without messages are forgotten");
+    machine.on_deadline(Instant(0) + PLACEHOLDER_TTL, &mut out);
+    assert_eq!(
+        machine.placeholders, 0,
+        "names without messages are forgotten"
+    );
     machine.check();
 }
 
@@ -783,7 +794,7 @@ fn however_many_senders_there_are_the_next_message_can_name_what_comes_before_it
         .expect("there is room");
     machine.check();
     let own = machine
-        .known(MessageId {
+        .pending_message(MessageId {
             sender: id(0),
             channel: Channel::Causal,
             sequence: 1,
@@ -817,7 +828,7 @@ fn what_waits_for_nothing_but_its_majority_is_taken_by_a_node_that_is_full() {
             },
             &mut out,
         );
-        machine.known(message.id).is_some()
+        machine.pending_message(message.id).is_some()
     };
     let great = Body::of(vec![b'x'; crate::log::message::MAX_BODY]);
     let of_one = |sequence| {

@@ -1,6 +1,5 @@
 //! Tracks the messages that other nodes have forwarded here to be ordered by Paxos. If this node is
-//! the leader (the leader), it appends them to the log. Otherwise it relays them to the
-//! leader.
+//! the leader, it appends them to the log. Otherwise it relays them to the leader.
 //!
 //! 1. A node forwards a message repeatedly until the message is ordered. If no repetition arrives
 //!    for `FORWARD_TTL`, the message has been ordered elsewhere or cannot be ordered, and this node
@@ -17,105 +16,116 @@ use crate::log::message::{Message, MessageId};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
-/// A message is forgotten if no node hands it over for this long. A node that wants it ordered
-/// hands it over every [`ELECTION_TIMEOUT`].
+/// A message is dropped if no node forwards it for this long. A node that wants it ordered forwards
+/// it every [`ELECTION_TIMEOUT`].
 const FORWARD_TTL: Duration = Duration::from_secs(5);
-/// No further message is taken when those that wait have this many bytes.
+/// Further messages are refused while the forwarded ones have this many bytes.
 const MAX_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Clone, Copy)]
-struct GuestMessage {
-    /// When it was last handed over here.
-    came: Instant,
-    /// When its sender last handed it over itself.
-    brought: Option<Instant>,
+struct ForwardedMessage {
+    /// When any node last forwarded the message here.
+    received_at: Instant,
+    /// When its sender last did so; `None` if that has not happened within [`FORWARD_TTL`].
+    received_from_sender_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
-    all: BTreeMap<MessageId, GuestMessage>,
+    messages: BTreeMap<MessageId, ForwardedMessage>,
+    /// The total [`Message::length`] of these messages.
     bytes: usize,
-    /// When to look for messages that are no longer handed over.
-    look_at: Option<Instant>,
+    /// When to look for messages that are no longer being forwarded.
+    expire_at: Option<Instant>,
 }
 
 impl Forwarded {
-    pub(super) fn has(&self, id: MessageId) -> bool {
-        self.all.contains_key(&id)
+    pub(super) fn contains(&self, id: MessageId) -> bool {
+        self.messages.contains_key(&id)
     }
 
-    /// That node hands a message over. Returns whether there is room for it.
-    pub(super) fn on_came(&mut self, from: NodeId, message: &Message, now: Instant) -> bool {
-        if !self.has(message.id) {
-            if self.all.len() >= MAX_WAITING || self.bytes >= MAX_BYTES {
+    /// Records that the peer `from` has forwarded a message. Returns `false`, and records nothing,
+    /// if the message is new and there is no room for it.
+    pub(super) fn admit(&mut self, from: NodeId, message: &Message, now: Instant) -> bool {
+        if !self.contains(message.id) {
+            if self.messages.len() >= MAX_WAITING || self.bytes >= MAX_BYTES {
                 return false;
             }
             self.bytes += message.length();
-            self.look_at.get_or_insert(now + FORWARD_TTL);
+            self.expire_at.get_or_insert(now + FORWARD_TTL);
         }
-        let guest = self.all.entry(message.id).or_insert(GuestMessage {
-            came: now,
-            brought: None,
+
+        let entry = self.messages.entry(message.id).or_insert(ForwardedMessage {
+            received_at: now,
+            received_from_sender_at: None,
         });
-        guest.came = now;
+        entry.received_at = now;
         if from == message.id.sender {
-            guest.brought = Some(now);
+            entry.received_from_sender_at = Some(now);
         }
         true
     }
 
-    /// Whether to pass a waiting message on: this node stores it itself, or its sender handed it
-    /// over.
-    pub(super) fn goes_on(&self, id: MessageId) -> bool {
-        self.all
-            .get(&id)
-            .is_none_or(|guest| guest.brought.is_some())
-    }
-
-    /// The messages that are no longer handed over.
-    pub(super) fn gone(&mut self, now: Instant) -> Vec<MessageId> {
-        if self.look_at.is_none_or(|at| at > now) {
-            return vec![];
+    /// Returns whether this node may send a waiting message on to the leader. A forwarded message
+    /// is relayed only if it came directly from its sender, so that it cannot circulate forever.
+    pub(super) fn may_relay(&self, id: MessageId) -> bool {
+        match self.messages.get(&id) {
+            Some(forwarded) => forwarded.received_from_sender_at.is_some(),
+            // This node stores the message itself.
+            None => true,
         }
-        self.look_at = Some(now + ELECTION_TIMEOUT);
-        let is_stale = |at: Instant| now.since(at) >= FORWARD_TTL;
-        self.all
-            .values_mut()
-            .for_each(|guest| guest.brought = guest.brought.filter(|at| !is_stale(*at)));
-        self.all
-            .iter()
-            .filter(|(_, guest)| is_stale(guest.came))
-            .map(|(id, _)| *id)
-            .collect()
     }
 
-    /// That message no longer waits, or this node stores it itself.
+    /// Returns the messages that no node has forwarded within [`FORWARD_TTL`], if a check is due.
+    /// The caller must remove them.
+    pub(super) fn poll_expired(&mut self, now: Instant) -> Vec<MessageId> {
+        let is_due = self.expire_at.is_some_and(|at| at <= now);
+        if !is_due {
+            return Vec::new();
+        }
+        self.expire_at = Some(now + ELECTION_TIMEOUT);
+
+        let is_stale = |at: Instant| now.since(at) >= FORWARD_TTL;
+        let mut expired = Vec::new();
+        for (id, forwarded) in &mut self.messages {
+            if forwarded.received_from_sender_at.is_some_and(is_stale) {
+                forwarded.received_from_sender_at = None;
+            }
+            if is_stale(forwarded.received_at) {
+                expired.push(*id);
+            }
+        }
+        expired
+    }
+
+    /// Stops tracking a message, because it no longer waits or because this node now stores it
+    /// itself.
     pub(super) fn remove(&mut self, message: &Message) {
-        if self.all.remove(&message.id).is_some() {
+        if self.messages.remove(&message.id).is_some() {
             self.bytes -= message.length();
         }
-        if self.all.is_empty() {
-            self.look_at = None;
+        if self.messages.is_empty() {
+            self.expire_at = None;
         }
     }
 
-    /// When to call [`Self::gone`].
+    /// Returns when to call [`Self::poll_expired`].
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.look_at
+        self.expire_at
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants.
     pub(super) fn check(&self, waiting: &BTreeMap<MessageId, Message>) {
         assert!(
-            self.all.len() <= MAX_WAITING,
+            self.messages.len() <= MAX_WAITING,
             "the number of forwarded messages must not exceed MAX_WAITING"
         );
         assert!(
-            self.all.keys().all(|id| waiting.contains_key(id)),
+            self.messages.keys().all(|id| waiting.contains_key(id)),
             "every forwarded message must be in the waiting list"
         );
         assert!(
-            self.bytes == 0 || !self.all.is_empty(),
+            self.bytes == 0 || !self.messages.is_empty(),
             "the byte total must be 0 when no forwarded message is waiting"
         );
     }

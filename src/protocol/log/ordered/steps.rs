@@ -11,7 +11,8 @@ use crate::log::message::Message;
 use crate::log::outcome::Outcomes;
 use crate::model::ids::NodeId;
 
-/// The leader that proposes, and the round of its attempt. A greater ballot takes over.
+/// A Paxos proposal number. Ballots are ordered by round and then by node, and a higher ballot
+/// takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
     /// One more than any round that the leader had heard of.
@@ -35,20 +36,20 @@ pub enum Entry {
 /// What one slot decides.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Batch {
-    /// The entries in their order. They are shared because many places hold a batch and pass it on
-    /// at once.
+    /// The entries in their order. They are shared, so a batch is cheap to clone.
     pub entries: Arc<Vec<Entry>>,
 }
 
 impl Batch {
-    /// A batch of these entries.
+    /// Creates a batch from `entries`.
     pub fn of(entries: Vec<Entry>) -> Self {
         Self {
             entries: Arc::new(entries),
         }
     }
 
-    /// The epoch that begins after this batch, if one does.
+    /// Returns the epoch that begins after this batch, if its last entry is a valid successor of
+    /// the current `epoch`.
     pub fn next_epoch(&self, epoch: &Epoch) -> Option<Epoch> {
         match self.entries.last() {
             Some(Entry::Epoch(next)) if epoch.may_become(next) => Some(next.clone()),
@@ -56,7 +57,7 @@ impl Batch {
         }
     }
 
-    /// Its messages, in their order.
+    /// Returns the batch's messages, in their order.
     pub fn messages(&self) -> impl Iterator<Item = &Message> {
         self.entries.iter().filter_map(|entry| match entry {
             Entry::Message(message) => Some(message),
@@ -64,7 +65,14 @@ impl Batch {
         })
     }
 
-    /// Its outcomes, if it is a slot of ordered writes.
+    /// Returns whether every entry is a message.
+    pub(crate) fn has_only_messages(&self) -> bool {
+        self.entries
+            .iter()
+            .all(|entry| matches!(entry, Entry::Message(_)))
+    }
+
+    /// Returns the batch's outcomes, if it is a slot of ordered writes.
     pub fn outcomes(&self) -> Option<&Outcomes> {
         if let [Entry::Outcomes(outcomes)] = &self.entries[..] {
             Some(outcomes)
@@ -73,32 +81,35 @@ impl Batch {
         }
     }
 
-    /// The nodes whose clients sent its messages or writes.
+    /// Returns the nodes whose clients sent the batch's messages or writes, with repetitions.
     pub fn senders(&self) -> impl Iterator<Item = NodeId> {
-        let outcomes = self
-            .outcomes()
-            .into_iter()
-            .flat_map(|outcomes| &outcomes.list);
+        let outcomes = match self.outcomes() {
+            Some(outcomes) => outcomes.list.as_slice(),
+            None => &[],
+        };
+        let requesters = outcomes.iter().map(|outcome| outcome.requester);
         self.messages()
             .map(|message| message.id.sender)
-            .chain(outcomes.map(|outcome| outcome.requester))
+            .chain(requesters)
     }
 
-    /// How many bytes its messages or outcomes take in a call to another node; see
-    /// [`Message::length`].
+    /// Returns an upper bound of the bytes that the batch's messages or outcomes take in a call;
+    /// see [`Message::length`].
     pub fn length(&self) -> usize {
-        self.outcomes().map_or_else(
-            || self.messages().map(Message::length).sum(),
-            Outcomes::weight,
-        )
+        match self.outcomes() {
+            Some(outcomes) => outcomes.weight(),
+            None => self.messages().map(Message::length).sum(),
+        }
     }
 }
 
-/// Whether an ordered message is the next one of its sender. If so, `last` moves on to it. Every
-/// node skips a message that is already in the order or that comes too early. No honest leader
-/// puts a message into a batch too early.
-pub fn advance_if_next(last: &mut BTreeMap<NodeId, u64>, message: &Message) -> bool {
-    let last = last.entry(message.id.sender).or_default();
+/// Returns whether an ordered message is the next one of its sender, and if so records its sequence
+/// number in `last_by_sender`.
+///
+/// Every node skips a message for which this returns `false`. Such a message is a duplicate, or a
+/// dishonest leader has proposed it too early.
+pub fn advance_if_next(last_by_sender: &mut BTreeMap<NodeId, u64>, message: &Message) -> bool {
+    let last = last_by_sender.entry(message.id.sender).or_default();
     let is_next = message.follows(*last);
     if is_next {
         *last = message.id.sequence;
@@ -115,7 +126,7 @@ pub struct Accepted {
     pub batch: Batch,
 }
 
-/// What a leader says to a voter.
+/// A leader's request to a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
@@ -123,7 +134,7 @@ pub enum Step {
     Start {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The first slot that the leader does not know decided.
+        /// The first slot that the leader does not know to be decided.
         slot: u64,
     },
     /// Accept this batch.
@@ -151,7 +162,19 @@ pub enum Step {
     },
 }
 
-/// What a voter answers.
+impl Step {
+    /// Returns the ballot to which the step belongs.
+    pub(super) fn ballot(&self) -> Ballot {
+        match self {
+            Self::Start { ballot, .. }
+            | Self::Update { ballot, .. }
+            | Self::Commit { ballot, .. }
+            | Self::Rollback { ballot } => *ballot,
+        }
+    }
+}
+
+/// A voter's answer to a [`Step`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Vote {
@@ -182,7 +205,7 @@ pub enum Vote {
         /// The last slot known decided.
         decided: u64,
     },
-    /// This voter has to catch up first: it is behind, or it is silent after a start.
+    /// This voter has to catch up first: it is behind, or it is still fenced after its startup.
     Behind,
     /// The answer to Commit and Rollback.
     Taken,

@@ -165,9 +165,9 @@ impl Net {
                 self.parcels
                     .extend(asked.map(|to| Parcel::Vote { from, to, vote }));
             }
-            OrderedEffect::Behind(whom, slot) => self.parcels.push(Parcel::Log {
+            OrderedEffect::Behind(peer, slot) => self.parcels.push(Parcel::Log {
                 to: from,
-                from: self.place_of(whom),
+                from: self.place_of(peer),
                 slot,
             }),
             OrderedEffect::Reached(..) => {}
@@ -248,7 +248,7 @@ impl Net {
             Parcel::Messages { from, to, messages } => self.with(to, |machine, out| {
                 messages
                     .into_iter()
-                    .for_each(|message| _ = machine.on_guest(id(from), message, now));
+                    .for_each(|message| _ = machine.on_forwarded(id(from), message, now));
                 machine.proceed(now, &any_frontier, out);
             }),
             Parcel::Log { to, from, slot } => {
@@ -666,9 +666,9 @@ fn what_nobody_hands_over_any_more_takes_no_place_for_long() {
         machine.on_deadline(Instant(0) + now, &mut rng, &mut vec![]);
         messages
             .into_iter()
-            .for_each(|message| _ = machine.on_guest(node(from), message, Instant(0) + now));
+            .for_each(|message| _ = machine.on_forwarded(node(from), message, Instant(0) + now));
         machine.check();
-        machine.known(last).is_some()
+        machine.waiting_message(last).is_some()
     };
     assert!((0..8).all(|page| hand(7, 2 + 1024 * page, Duration::ZERO)));
     assert!(!hand(8, 2, Duration::from_secs(4)), "there is no place");
@@ -699,7 +699,7 @@ fn a_message_that_cannot_be_ordered_ends_where_its_sender_does() {
             Step::Commit { ballot, slot: 1 },
             &mut out,
         );
-        machine.on_guest(id(from), lost.clone(), at(1));
+        machine.on_forwarded(id(from), lost.clone(), at(1));
         out.clear();
         machine.on_deadline(at(1), rng, &mut out);
         (
@@ -742,8 +742,8 @@ fn under_one_name_the_message_counts_that_its_sender_brings() {
         (7, &said, &said),
         (2, &reported, &said),
     ] {
-        assert!(machine.on_guest(id(from), message.clone(), Instant(0)));
+        assert!(machine.on_forwarded(id(from), message.clone(), Instant(0)));
         machine.check();
-        assert_eq!(machine.known(message.id), Some(kept));
+        assert_eq!(machine.waiting_message(message.id), Some(kept));
     }
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Accepted, AfterOrdered, Ballot, Batch, LogChange, Ordered, OrderedEffect, PARTICIPATION, Step,
-    TAKEOVER_SLOTS, Vote,
+    Accepted, AfterOrdered, Ballot, BallotSlot, Batch, LogChange, Ordered, OrderedEffect,
+    PARTICIPATION_TIMEOUT, Step, TAKEOVER_SLOTS, Vote,
 };
 use crate::calls::PeerCall;
 use crate::log::transaction::Signal;
@@ -14,7 +14,7 @@ use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 
 impl Ordered {
-    /// Handles a leader's step.
+    /// Handles a leader's step (a Paxos request), and answers `call` with a vote.
     ///
     /// A voter's answers depend only on ballot numbers, never on its other activities, such as
     /// catching up.
@@ -26,12 +26,9 @@ impl Ordered {
         step: Step,
         out: &mut Vec<OrderedEffect>,
     ) {
-        let (Step::Start { ballot, .. }
-        | Step::Update { ballot, .. }
-        | Step::Commit { ballot, .. }
-        | Step::Rollback { ballot }) = step;
+        let ballot = step.ballot();
         if ballot.node != from {
-            // A node may speak only for its own ballots.
+            // A node may send steps only for its own ballots.
             return self.refuse(call, out);
         }
         match step {
@@ -43,6 +40,7 @@ impl Ordered {
                 ..
             } => {
                 if commit {
+                    // The Update carries the Commit of the previous slot.
                     self.on_commit(now, ballot, slot.saturating_sub(1), out);
                 }
                 self.on_update(now, call, ballot, slot, batch, out);
@@ -54,14 +52,16 @@ impl Ordered {
             Step::Rollback { .. } => {
                 if self.followed == Some(ballot) {
                     self.transaction.on_signal(Signal::RollbackReceived, now);
-                    (self.followed, self.participates_until) = (None, None);
+                    self.followed = None;
+                    self.participates_until = None;
                 }
                 out.push(OrderedEffect::Answer(call, Vote::Taken));
             }
         }
     }
 
-    /// What this voter has accepted for that slot and later ones, and does not know to be decided.
+    /// Returns the batches that this voter has accepted for `slot` and later slots, and does not
+    /// know to be decided.
     pub(super) fn accepted_from(&self, slot: u64) -> BTreeMap<u64, Accepted> {
         let from = if is_planted(Bug::AcceptedForgotten) {
             u64::MAX
@@ -74,27 +74,33 @@ impl Ordered {
             .collect()
     }
 
+    /// Shows in the status that this node takes part in another node's transaction.
     fn participate(&mut self, signal: Signal, now: Instant) {
         self.transaction.on_signal(signal, now);
-        self.participates_until = Some(now + PARTICIPATION);
+        self.participates_until = Some(now + PARTICIPATION_TIMEOUT);
     }
 
-    /// Refuses, and names the ballot that this node promised. The answer waits until that promise
-    /// is on disk, so that no other node hears of a ballot that this node might forget.
-    pub(super) fn refuse(&mut self, call: PeerCall, out: &mut Vec<OrderedEffect>) {
-        let vote = Vote::Refused {
-            promised: self.promised.unwrap_or(Ballot {
-                round: 0,
-                node: self.me,
-            }),
+    /// Refuses a step, and reports the ballot that this node has promised.
+    ///
+    /// The answer waits for the disk writes in flight, which may include that promise. So no other
+    /// node hears of a ballot that this node might forget.
+    fn refuse(&mut self, call: PeerCall, out: &mut Vec<OrderedEffect>) {
+        let lowest_ballot = Ballot {
+            round: 0,
+            node: self.me,
         };
-        match self.disk.back_mut() {
-            Some(then) => then.push(AfterOrdered::Answer(call, vote)),
+        let vote = Vote::Refused {
+            promised: self.promised.unwrap_or(lowest_ballot),
+        };
+        match self.persists.back_mut() {
+            Some(after_last_write) => after_last_write.push(AfterOrdered::Answer(call, vote)),
             None => out.push(OrderedEffect::Answer(call, vote)),
         }
     }
 
-    pub(super) fn on_start(
+    /// Handles Start (Paxos prepare): promises `ballot` unless a higher one is promised. The answer
+    /// is sent when the promise is on disk, and lists the batches accepted from `slot` on.
+    fn on_start(
         &mut self,
         now: Instant,
         call: PeerCall,
@@ -120,7 +126,10 @@ impl Ordered {
         );
     }
 
-    pub(super) fn on_update(
+    /// Handles Update (Paxos accept): accepts `batch` for `slot`, unless a higher ballot is
+    /// promised or the slot is already decided or too far ahead. An acceptance is answered when it
+    /// is on disk.
+    fn on_update(
         &mut self,
         now: Instant,
         call: PeerCall,
@@ -133,23 +142,21 @@ impl Ordered {
             return self.refuse(call, out);
         }
         self.follow(now, ballot, out);
-        if slot <= self.decided {
-            out.push(OrderedEffect::Answer(
-                call,
-                Vote::Ahead {
-                    decided: self.decided,
-                },
-            ));
+
+        let decided = self.decided;
+        if slot <= decided {
+            out.push(OrderedEffect::Answer(call, Vote::Ahead { decided }));
             return;
         }
-        if slot > self.decided + 1 {
+        if slot > decided + 1 {
             // A node that proposes for a slot knows all slots before it.
             out.push(OrderedEffect::Behind(ballot.node, slot - 1));
         }
-        if slot > self.decided + self.window {
+        if slot > decided + self.window {
             out.push(OrderedEffect::Answer(call, Vote::Behind));
             return;
         }
+
         self.participate(Signal::UpdateReceived, now);
         let accepted = Accepted { ballot, batch };
         self.promised = Some(ballot);
@@ -159,59 +166,69 @@ impl Ordered {
             AfterOrdered::Answer(call, Vote::Received { ballot, slot }),
             out,
         );
+        // The slot's Commit may have overtaken this Update.
         self.decide_committed(now, out);
     }
 
-    /// The batch that this ballot proposed for the slot is decided, and so is everything before it.
+    /// Handles Commit: the batch that `ballot` proposed for `slot` is decided, and so are all
+    /// earlier slots. Slots whose batches this node lacks are fetched from the leader.
     fn on_commit(&mut self, now: Instant, ballot: Ballot, slot: u64, out: &mut Vec<OrderedEffect>) {
-        if Some(ballot) >= self.seen {
+        if self.highest_ballot.is_none_or(|highest| ballot >= highest) {
             self.follow(now, ballot, out);
         }
-        self.committed = self.committed.max(Some((ballot, slot)));
+        self.committed = self.committed.max(Some(BallotSlot { ballot, slot }));
         self.decide_committed(now, out);
         if slot > self.decided {
             out.push(OrderedEffect::Behind(ballot.node, slot));
         }
     }
 
-    /// Decides accepted batches that are known to be committed. An Update may arrive after its
-    /// Commit. A ballot proposes only one batch for a slot, and it commits a slot only after it
-    /// decided all earlier slots or found them decided.
+    /// Decides the accepted batches that are known to be committed.
+    ///
+    /// Then takes over as leader if the recent slots held only this node's messages or writes.
+    /// Slots that were fetched during catch-up do not count for that.
     pub(super) fn decide_committed(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
-        while let Some((ballot, _)) = self.committed.filter(|(_, last)| *last > self.decided)
-            && let Some(accepted) = self.accepted.get(&(self.decided + 1))
-            && (accepted.ballot == ballot || is_planted(Bug::CommitOfAnyBatch))
-        {
-            let batch = accepted.batch.clone();
-            // A voter becomes the leader when it is the only one with messages or writes. Old
-            // slots that it fetches to catch up do not count.
-            self.own_slots += u32::from(
-                batch.senders().next().is_some() && (self.has_writes || batch.outcomes().is_none()),
-            );
-            self.decide(now, self.decided + 1, batch, out);
+        while let Some(batch) = self.next_committed_batch() {
+            let has_clients = batch.senders().next().is_some();
+            let could_have_proposed = self.has_writes || batch.outcomes().is_none();
+            if has_clients && could_have_proposed {
+                // `learn_decision` resets the count if any of the clients is another node's.
+                self.own_slots += 1;
+            }
+            self.learn_decision(now, self.decided + 1, batch, out);
         }
-        if self.own_slots >= TAKEOVER_SLOTS && self.leader.is_none() && self.may_start() {
-            self.start(now, out);
+
+        if self.own_slots >= TAKEOVER_SLOTS && self.leader.is_none() && self.may_start_ballot() {
+            self.start_ballot(now, out);
         }
     }
 
-    /// Another node leads with a ballot at least as great as any confirmed here.
-    pub(super) fn follow(&mut self, now: Instant, ballot: Ballot, out: &mut Vec<OrderedEffect>) {
-        if self
-            .leader
-            .as_ref()
-            .is_some_and(|leader| leader.ballot < ballot)
-        {
-            self.roll_back(now, out);
-        }
-        self.seen = self.seen.max(Some(ballot));
+    /// Returns the batch that this node has accepted for the next slot, if a Commit covers it.
+    ///
+    /// A Commit covers the batches of its own ballot up to its slot: a ballot proposes only one
+    /// batch for a slot, and commits a slot only when all earlier slots are decided.
+    fn next_committed_batch(&self) -> Option<Batch> {
+        let next_slot = self.decided + 1;
+        let commit = self.committed?;
+        let accepted = self.accepted.get(&next_slot)?;
+        let is_same_ballot = accepted.ballot == commit.ballot || is_planted(Bug::CommitOfAnyBatch);
+        (is_same_ballot && next_slot <= commit.slot).then(|| accepted.batch.clone())
+    }
+
+    /// Follows the leader of `ballot`, which is at least as high as any ballot promised here, and
+    /// restarts the election timer.
+    fn follow(&mut self, now: Instant, ballot: Ballot, out: &mut Vec<OrderedEffect>) {
+        self.yield_to(now, ballot, out);
+        self.highest_ballot = self.highest_ballot.max(Some(ballot));
+        // Within a transaction, the time since the leader's previous step shows how slow it is.
         if self.participates_until.is_some() {
-            self.step = self.step.max(now.since(self.heard));
+            self.longest_step = self.longest_step.max(now.since(self.last_heard));
         }
         if self.followed != Some(ballot) {
             self.followed = Some(ballot);
-            self.hand_over_anew(now);
+            self.hand_over_again(now);
         }
-        (self.heard, self.ballot_at) = (now, None);
+        self.last_heard = now;
+        self.election_at = None;
     }
 }

@@ -24,144 +24,135 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Effect, Replica, Then, World};
+use super::{AfterPersist, Effect, Replica, World};
 use crate::log::causal::Causal;
 use crate::log::conflict::Conflict;
 use crate::log::disk::{Last, LogChange, Owner, Remembered};
 use crate::log::message::{Body, Channel, Message, MessageId};
 use crate::log::ordered;
-use crate::log::rpc::{LogAnswer, LogCall, Part, Traces};
+use crate::log::rpc::{Field, LogAnswer, LogCall, Traces};
 use crate::model::ids::NodeId;
 use crate::model::time::WallTime;
 
-/// The ids under which messages are a node's own. If the disk does not know the node's key, this is
-/// the first run under that key, and the stored messages were sent under the key before it.
+/// Returns the node ids under which messages are this node's own: `me`, and the ids of earlier keys
+/// under which it has sent messages that are still undelivered.
 pub(super) fn owner(me: NodeId, remembered: &Remembered) -> Owner {
-    let Some(last) = remembered.owner.clone().filter(|owner| owner.node != me) else {
-        return remembered.owner.clone().unwrap_or(Owner {
-            node: me,
-            before: BTreeMap::new(),
-        });
+    let mut before: BTreeMap<NodeId, Last> = BTreeMap::new();
+    let Some(stored) = &remembered.owner else {
+        return Owner { node: me, before };
     };
-    let kept: Vec<MessageId> = remembered
-        .kept
-        .iter()
-        .map(|message| message.id)
-        .filter(|id| last.said(*id) && !remembered.withheld.contains(id))
-        .collect();
-    let of = |sender: NodeId, channel: Channel| {
-        let numbers = kept
-            .iter()
-            .filter(move |id| id.sender == sender && id.channel == channel)
-            .map(|id| id.sequence);
-        numbers.max().unwrap_or(0)
-    };
-    let senders: BTreeSet<NodeId> = kept.iter().map(|id| id.sender).collect();
-    let last = |sender| {
-        (
-            sender,
-            Last {
-                causal: of(sender, Channel::Causal),
-                ordered: of(sender, Channel::Ordered),
-            },
-        )
-    };
-    Owner {
-        node: me,
-        before: senders.into_iter().map(last).collect(),
-    }
-}
-
-/// What a node withholds.
-#[derive(Debug)]
-pub(super) struct Speech {
-    silent: bool,
-    /// Whether the release of the withheld messages is on its way to the disk.
-    releasing: bool,
-    /// Names of the withheld messages.
-    withheld: BTreeSet<MessageId>,
-    /// The ordered ones of them that are durable; at most [`ordered::MAX_WAITING`].
-    ordered: Vec<Message>,
-    /// Messages that were withheld under an earlier key and need a new name.
-    again: VecDeque<Message>,
-    /// The earlier name of the message that is getting a new one.
-    renamed: Option<MessageId>,
-}
-
-impl Speech {
-    /// What a node withholds after a start, and the stored messages that go to the channels.
-    pub(super) fn new(me: NodeId, remembered: &Remembered) -> (Self, Vec<Message>) {
-        let (withheld, published): (Vec<Message>, Vec<Message>) = remembered
-            .kept
-            .iter()
-            .cloned()
-            .partition(|message| remembered.withheld.contains(&message.id));
-        // Another message may have been delivered under the name of a withheld one. Then the name
-        // belongs to the delivered message.
-        let delivered = |id: MessageId| match id.channel {
-            Channel::Causal => remembered
-                .causal
-                .iter()
-                .any(|last| last.id.sender == id.sender && id.sequence <= last.id.sequence),
-            Channel::Ordered => remembered
-                .ordered
-                .get(&id.sender)
-                .is_some_and(|last| id.sequence <= *last),
-        };
-        let (own, again): (Vec<Message>, Vec<Message>) = withheld
-            .into_iter()
-            .partition(|message| message.id.sender == me && !delivered(message.id));
-        let again = again.into();
-        let (ordered, causal): (Vec<Message>, Vec<Message>) = own
-            .into_iter()
-            .partition(|message| message.id.channel == Channel::Ordered);
-        let withheld = ordered
-            .iter()
-            .chain(&causal)
-            .map(|message| message.id)
-            .collect();
-        (
-            Self {
-                silent: true,
-                releasing: false,
-                withheld,
-                ordered,
-                again,
-                renamed: None,
-            },
-            published.into_iter().chain(causal).collect(),
-        )
+    if stored.node == me {
+        return stored.clone();
     }
 
-    /// The number of the last withheld ordered message.
-    pub(super) fn last_ordered(&self) -> Option<u64> {
-        self.ordered.iter().map(|message| message.id.sequence).max()
-    }
-
-    /// The messages that are in no channel.
-    pub(super) fn messages(&self) -> impl Iterator<Item = &Message> {
-        self.ordered.iter().chain(&self.again)
-    }
-
-    /// An ordered message of this node is durable. Returns it, unless it is withheld.
-    pub(super) fn unless_withheld(&mut self, message: Message) -> Option<Message> {
-        if !self.withheld.contains(&message.id) {
-            return Some(message);
+    // This is the first run under a new key. Record the last message that was sent under each
+    // earlier key. A withheld message was never sent, and gets a new id instead.
+    for message in &remembered.kept {
+        let id = message.id;
+        if stored.has_sent(id) && !remembered.withheld.contains(&id) {
+            let last = before.entry(id.sender).or_default();
+            match id.channel {
+                Channel::Causal => last.causal = last.causal.max(id.sequence),
+                Channel::Ordered => last.ordered = last.ordered.max(id.sequence),
+            }
         }
-        self.ordered.push(message);
-        None
+    }
+    Owner { node: me, before }
+}
+
+/// Returns whether the disk shows that a message with this id has been delivered.
+fn is_delivered_on_disk(remembered: &Remembered, id: MessageId) -> bool {
+    match id.channel {
+        Channel::Causal => remembered
+            .causal
+            .iter()
+            .any(|last| last.id.sender == id.sender && id.sequence <= last.id.sequence),
+        Channel::Ordered => remembered
+            .ordered
+            .get(&id.sender)
+            .is_some_and(|last| id.sequence <= *last),
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FenceState {
+    /// The node has not caught up with a quorum yet.
+    Fenced,
+    /// The node has caught up, and the release of its withheld messages is being written to disk.
+    Releasing,
+    Lifted,
+}
+
+/// The state of the startup fence, and the messages that it withholds.
+#[derive(Debug)]
+pub(super) struct Fence {
+    state: FenceState,
+    /// The ids of the withheld messages of this node's present key.
+    withheld: BTreeSet<MessageId>,
+    /// Those of them that are ordered and durable; at most [`ordered::MAX_WAITING`]. The causal
+    /// channel holds the causal ones.
+    ordered: Vec<Message>,
+    /// Withheld messages that need a new id, because theirs is of an earlier key or has been used
+    /// by another message.
+    to_resubmit: VecDeque<Message>,
+    /// The old id of the message that is being resubmitted.
+    resubmitting: Option<MessageId>,
+}
+
+impl Fence {
+    /// Creates the fence of a node that has just started. Also returns those of the undelivered
+    /// messages on disk that go to the channels; the fence keeps the others.
+    pub(super) fn new(me: NodeId, remembered: &Remembered) -> (Self, Vec<Message>) {
+        let mut fence = Self {
+            state: FenceState::Fenced,
+            withheld: BTreeSet::new(),
+            ordered: Vec::new(),
+            to_resubmit: VecDeque::new(),
+            resubmitting: None,
+        };
+        let mut for_channels = Vec::new();
+        let mut withheld_causal = Vec::new();
+        for message in remembered.kept.iter().cloned() {
+            let id = message.id;
+            if !remembered.withheld.contains(&id) {
+                for_channels.push(message);
+            } else if id.sender != me || is_delivered_on_disk(remembered, id) {
+                // The id belongs to an earlier key, or to a message that has been delivered.
+                fence.to_resubmit.push_back(message);
+            } else {
+                fence.withheld.insert(id);
+                match id.channel {
+                    Channel::Ordered => fence.ordered.push(message),
+                    // The causal channel withholds this node's messages itself.
+                    Channel::Causal => withheld_causal.push(message),
+                }
+            }
+        }
+        for_channels.extend(withheld_causal);
+        (fence, for_channels)
+    }
+
+    /// Returns the withheld ordered messages of this node's present key.
+    pub(super) fn withheld_ordered(&self) -> &[Message] {
+        &self.ordered
+    }
+
+    /// Returns the withheld messages that are in neither channel.
+    pub(super) fn messages(&self) -> impl Iterator<Item = &Message> {
+        self.ordered.iter().chain(&self.to_resubmit)
     }
 }
 
 impl Replica {
-    /// Whether this node withholds its votes and its own messages.
+    /// Returns whether the startup fence is in place, so that this node withholds its votes and its
+    /// own messages.
     pub fn is_silent(&self) -> bool {
-        self.speech.silent
+        self.fence.state != FenceState::Lifted
     }
 
-    /// Makes a message of what a client sent. Returns its name, or `None` while too many messages
-    /// are pending.
-    pub(super) fn say(
+    /// Creates a message of this node in `channel`, and starts writing it to disk. Returns its id,
+    /// or `None` while too many messages are pending.
+    pub(super) fn submit(
         &mut self,
         world: &mut World<'_>,
         channel: Channel,
@@ -170,258 +161,312 @@ impl Replica {
         sent: WallTime,
         out: &mut Vec<Effect>,
     ) -> Option<MessageId> {
+        let now = world.now.instant;
         match channel {
             Channel::Causal => {
                 let mut effects = Vec::new();
-                let id = self.causal.on_local(
-                    media_type,
-                    body,
-                    sent,
-                    world.now.instant,
-                    &mut effects,
-                )?;
-                self.withhold(id);
+                let id = self
+                    .causal
+                    .on_local(media_type, body, sent, now, &mut effects)?;
+                self.withhold_if_fenced(id);
                 self.route_causal(world, effects, None, out);
                 Some(id)
             }
             Channel::Ordered => {
-                // This includes messages that are withheld or on their way to the disk.
-                if self.names.last().saturating_sub(self.ordered.own())
-                    >= ordered::MAX_WAITING as u64
-                {
-                    return None;
-                }
-                let (id, before) = self.names.next();
-                self.withhold(id);
-                let mut frontier = self.causal.frontier_of_ordered();
-                frontier.newest.extend(before);
-                let message = Message {
-                    id,
-                    frontier,
-                    media_type,
-                    body,
-                    sent,
-                };
+                let message = self.new_ordered_message(media_type, body, sent)?;
+                let id = message.id;
+                self.withhold_if_fenced(id);
                 if self.may_send_early(id) {
-                    self.ordered.on_message(message.clone(), world.now.instant);
+                    self.ordered.on_message(message.clone(), now);
                 }
-                let changes = self.keep(message.clone());
-                self.persist(changes, Then::OwnOrdered(message), out);
+                let changes = self.changes_to_store(message.clone());
+                self.persist(changes, AfterPersist::OwnOrdered(message), out);
                 Some(id)
             }
         }
     }
 
-    /// Whether an ordered message may be sent before it is durable. It may not if it has another
-    /// name on disk, or if it names a message that the disk may forget or regards as withheld.
-    fn may_send_early(&self, id: MessageId) -> bool {
-        !self.speech.silent
-            && self.speech.renamed.is_none()
-            && self.names.may_send(id)
-            && self.causal.has_kept_own()
+    /// Creates this node's next ordered message, or returns `None` if too many are waiting.
+    fn new_ordered_message(
+        &mut self,
+        media_type: String,
+        body: Body,
+        sent: WallTime,
+    ) -> Option<Message> {
+        // This includes messages that are withheld or being written to disk.
+        let waiting = self
+            .numbering
+            .last()
+            .saturating_sub(self.ordered.last_ordered(self.me));
+        if waiting >= ordered::MAX_WAITING as u64 {
+            return None;
+        }
+
+        let (id, last_before_gap) = self.numbering.next();
+        let mut frontier = self.causal.frontier_of_ordered();
+        if let Some(last_before_gap) = last_before_gap {
+            frontier.newest.insert(last_before_gap);
+        }
+        Some(Message {
+            id,
+            frontier,
+            media_type,
+            body,
+            sent,
+        })
     }
 
-    fn withhold(&mut self, id: MessageId) {
-        if self.speech.silent && !self.speech.releasing {
-            self.speech.withheld.insert(id);
+    /// Handles an ordered message of this node that has become durable: passes it to the ordered
+    /// channel unless it is withheld, and reports it as accepted.
+    pub(super) fn on_own_ordered_stored(
+        &mut self,
+        world: &World<'_>,
+        message: Message,
+        out: &mut Vec<Effect>,
+    ) {
+        let id = message.id;
+        self.numbering.on_durable(id);
+        if self.fence.withheld.contains(&id) {
+            self.fence.ordered.push(message);
+        } else {
+            // If the message was sent early, the channel has it already, and this does no harm.
+            self.ordered.on_message(message, world.now.instant);
+        }
+        self.report_accepted(id, out);
+    }
+
+    /// Returns whether an ordered message may be sent before it is durable.
+    ///
+    /// It may not while this node is fenced, while the disk still has the message under an old id,
+    /// when a crash could make this node reuse its id, or when it depends on a causal message that
+    /// a crash could lose.
+    fn may_send_early(&self, id: MessageId) -> bool {
+        !self.is_silent()
+            && self.fence.resubmitting.is_none()
+            && self.numbering.may_send(id)
+            && self.causal.are_own_messages_durable()
+    }
+
+    fn withhold_if_fenced(&mut self, id: MessageId) {
+        if self.fence.state == FenceState::Fenced {
+            self.fence.withheld.insert(id);
         }
     }
 
-    /// The changes that store a message.
-    pub(super) fn keep(&mut self, message: Message) -> Vec<LogChange> {
-        let withheld = self
-            .speech
-            .withheld
-            .contains(&message.id)
-            .then_some(LogChange::Withhold(message.id));
-        let renamed = self.speech.renamed.take().map(LogChange::Forget);
-        std::iter::once(LogChange::Keep(message))
-            .chain(withheld)
-            .chain(renamed)
-            .collect()
+    /// Returns the changes that store an undelivered message. If the message is being resubmitted,
+    /// the same write deletes it under its old id.
+    pub(super) fn changes_to_store(&mut self, message: Message) -> Vec<LogChange> {
+        let id = message.id;
+        let mut changes = vec![LogChange::Keep(message)];
+        if self.fence.withheld.contains(&id) {
+            changes.push(LogChange::Withhold(id));
+        }
+        if let Some(old_id) = self.fence.resubmitting.take() {
+            changes.push(LogChange::Forget(old_id));
+        }
+        changes
     }
 
-    /// Gives new names to the messages that were withheld under an earlier key, as soon as this
-    /// node knows what others delivered under their old names. If others delivered the same
-    /// message, the node sent it after the backup was made, and it needs no new name.
-    pub(super) fn say_again(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
+    /// Gives new ids to the withheld messages that cannot keep their old ones. This waits until the
+    /// node has caught up, and so knows what others have delivered under the old ids.
+    pub(super) fn resubmit_withheld(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         while self.is_synchronised()
-            && let Some(message) = self.speech.again.pop_front()
+            && let Some(message) = self.fence.to_resubmit.pop_front()
         {
-            let Message {
-                id,
-                media_type,
-                body,
-                sent,
-                ..
-            } = message.clone();
-            if self.is_delivered(id) {
-                let (Ok(Some(_)), Ok(Some(delivered))) =
-                    (world.store.place(id), world.store.message(id))
-                else {
-                    // The delivery is on its way to the disk. If the disk cannot be read, the next
-                    // write fails too and stops the core.
-                    return self.speech.again.push_front(message);
-                };
-                if delivered == message {
-                    self.persist(vec![LogChange::Forget(id)], Then::Forgotten, out);
-                    continue;
-                }
-            }
-            self.speech.renamed = Some(id);
-            if self
-                .say(world, id.channel, media_type, body, sent, out)
-                .is_none()
-            {
-                self.speech.renamed = None;
-                self.speech.again.push_front(message);
+            if !self.try_resubmit(world, &message, out) {
+                self.fence.to_resubmit.push_front(message);
                 return;
             }
         }
     }
 
-    /// Ends the silence when this node knows everything that a majority knows. It sends the
-    /// withheld messages as soon as their release is on disk.
-    pub(super) fn end_silence(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
-        if !self.speech.silent || self.speech.releasing || !self.is_synchronised() {
-            return;
+    /// Submits a withheld message under a new id, or deletes it if it has been delivered under its
+    /// old id. Returns `false` if neither is possible yet.
+    fn try_resubmit(
+        &mut self,
+        world: &mut World<'_>,
+        message: &Message,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let old_id = message.id;
+        if self.is_delivered(old_id) {
+            let place = world.store.place(old_id);
+            let stored = world.store.message(old_id);
+            let (Ok(Some(_)), Ok(Some(delivered))) = (place, stored) else {
+                // The delivery is still being written. If the disk cannot be read, the next write
+                // fails too and stops the core.
+                return false;
+            };
+            if delivered == *message {
+                // The disk is from a backup, and the node sent this message after the backup was
+                // made.
+                self.persist(vec![LogChange::Forget(old_id)], AfterPersist::Nothing, out);
+                return true;
+            }
         }
-        if self.speech.withheld.is_empty() {
-            return self.speak(world, out);
+
+        self.fence.resubmitting = Some(old_id);
+        let media_type = message.media_type.clone();
+        let body = message.body.clone();
+        let new_id = self.submit(world, old_id.channel, media_type, body, message.sent, out);
+        if new_id.is_none() {
+            self.fence.resubmitting = None;
         }
-        // Another message was delivered under the name of a withheld one. Compare the two first,
-        // because the release gives the name to the delivered one.
-        if self
-            .speech
-            .again
-            .front()
-            .is_some_and(|message| self.is_delivered(message.id))
-        {
-            return;
-        }
-        self.speech.releasing = true;
-        // Messages that were withheld under an earlier key and have no new name yet stay withheld.
-        let again = self
-            .speech
-            .again
-            .iter()
-            .map(|message| LogChange::Withhold(message.id));
-        let changes = std::iter::once(LogChange::Release).chain(again).collect();
-        self.persist(changes, Then::Released, out);
+        new_id.is_some()
     }
 
-    /// Sends what was withheld, and votes from now on.
-    pub(super) fn speak(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
-        (self.speech.silent, self.speech.releasing) = (false, false);
-        self.speech.withheld.clear();
+    /// Lifts the startup fence if this node has caught up with a quorum. If messages are withheld,
+    /// their release is written to disk first, and the fence is lifted when that write completes.
+    pub(super) fn try_lift_fence(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
+        if self.fence.state != FenceState::Fenced || !self.is_synchronised() {
+            return;
+        }
+        if self.fence.withheld.is_empty() {
+            return self.lift_fence(world, out);
+        }
+        // The release deletes a withheld message if a message with the same id has been delivered.
+        // So the two must be compared first.
+        if let Some(message) = self.fence.to_resubmit.front()
+            && self.is_delivered(message.id)
+        {
+            return;
+        }
+
+        self.fence.state = FenceState::Releasing;
+        let mut changes = vec![LogChange::Release];
+        // The messages that still need a new id stay withheld.
+        for message in &self.fence.to_resubmit {
+            changes.push(LogChange::Withhold(message.id));
+        }
+        self.persist(changes, AfterPersist::Released, out);
+    }
+
+    /// Lifts the startup fence: sends the withheld messages, and lets this node vote and lead.
+    pub(super) fn lift_fence(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
+        self.fence.state = FenceState::Lifted;
+        self.fence.withheld.clear();
         self.update_candidacy(world, out);
-        for message in std::mem::take(&mut self.speech.ordered) {
+
+        for message in std::mem::take(&mut self.fence.ordered) {
             self.ordered.on_message(message, world.now.instant);
         }
-        self.with_causal(world, out, Causal::speak);
-        if self
-            .founding
-            .is_some_and(|founding| founding.founder == self.me)
-        {
+        self.with_causal(world, out, Causal::release_own_messages);
+
+        // The founder of a new log starts the first ballot without waiting for a timeout.
+        let is_founder = self.founding.is_some_and(|log| log.founder == self.me);
+        if is_founder {
             self.with_ordered(world, out, |ordered, now, _, out| ordered.begin(now, out));
         }
     }
 
-    /// What this node has seen of another one that has just started.
+    /// Returns the last messages and votes that this node has seen from `node`. After a restart,
+    /// that node checks whether its disk remembers them.
     pub(super) fn traces(&self, node: NodeId) -> Traces {
         let (ballot, slot) = self.ordered.votes_of(node);
         Traces {
-            causal: self.causal.last_of(node),
-            ordered: self.ordered.last_of(node),
+            causal: self.causal.last_sequence_of(node),
+            ordered: self.ordered.last_sequence_of(node),
             ballot,
             slot,
         }
     }
 
-    /// Checks whether a call shows that others have seen something of this node that it does not
-    /// remember.
+    /// Returns a conflict if `call` mentions a message, ballot or vote of this node that this node
+    /// does not remember.
     pub fn contradicted_by_call(&self, call: &LogCall) -> Option<Conflict> {
-        let ours = !self.joining
-            && self
-                .founding
-                .is_some_and(|founding| founding.id == call.log);
-        if ours {
-            call.ask
-                .each(&mut |part| self.denial(part).map_or(Ok(()), Err))
-                .err()
-        } else {
-            None
+        if self.current_log()?.id != call.log {
+            return None;
         }
+        call.ask
+            .visit_fields(&mut |field| self.check_remembered(field))
+            .err()
     }
 
-    /// Checks whether an answer to a call about this node's log shows that others have seen
-    /// something of this node that it does not remember.
+    /// Returns a conflict if `answer` mentions a message, ballot or vote of this node that this
+    /// node does not remember. The answer must be to a call about this node's log.
     pub fn contradicted_by_answer(&self, answer: &LogAnswer) -> Option<Conflict> {
         if self.joining {
-            None
-        } else {
-            answer
-                .each(&mut |part| self.denial(part).map_or(Ok(()), Err))
-                .err()
+            return None;
+        }
+        answer
+            .visit_fields(&mut |field| self.check_remembered(field))
+            .err()
+    }
+
+    /// Checks that this node remembers whatever a field from a peer attributes to it.
+    fn check_remembered(&self, field: Field<'_>) -> Result<(), Conflict> {
+        match field {
+            Field::Message(_, message) => self.check_message(message),
+            Field::CausalId(id) => self.check_id(id),
+            Field::Ballot(ballot) => {
+                if ballot.node == self.me && !self.ordered.has_promised(ballot) {
+                    return Err(Conflict::UnknownVote(ballot));
+                }
+                Ok(())
+            }
+            Field::Traces(traces) => self.check_traces(traces),
+            Field::Outcome { .. } | Field::Floor(_) | Field::Number(_) | Field::List { .. } => {
+                Ok(())
+            }
         }
     }
 
-    fn denial(&self, part: Part<'_>) -> Option<Conflict> {
-        match part {
-            Part::Message(_, message) => {
-                let is_another = self
-                    .undelivered_own(message.id)
-                    .is_some_and(|ours| ours != message);
-                let mut names = message.frontier.newest.iter().chain([&message.id]);
-                is_another
-                    .then_some(Conflict::UnknownMessage(message.id))
-                    .or_else(|| names.find_map(|id| self.denial_of_name(*id)))
-            }
-            Part::Name(id) => self.denial_of_name(id),
-            Part::Ballot(ballot) => {
-                let unknown = ballot.node == self.me && !self.ordered.has_voted(Some(ballot), 0);
-                unknown.then_some(Conflict::UnknownVote(ballot))
-            }
-            Part::Traces(Traces {
-                causal,
-                ordered,
-                ballot,
-                slot,
-            }) => {
-                let last = [(Channel::Causal, *causal), (Channel::Ordered, *ordered)]
-                    .into_iter()
-                    .filter(|(_, sequence)| *sequence > 0);
-                let mut names = last.map(|(channel, sequence)| MessageId {
-                    sender: self.me,
-                    channel,
-                    sequence,
-                });
-                let vote = ballot.filter(|_| !self.ordered.has_voted(*ballot, *slot));
-                names
-                    .find_map(|id| self.denial_of_name(id))
-                    .or(vote.map(Conflict::UnknownVote))
-            }
-            Part::Outcome(..) | Part::Floor(_) | Part::Number(_) | Part::List(..) => None,
+    /// Checks a message from a peer against this node's memory. If it has an id of this node, it
+    /// must equal the pending message with that id. And this node must have sent every message of
+    /// its own that is mentioned.
+    fn check_message(&self, message: &Message) -> Result<(), Conflict> {
+        if let Some(ours) = self.own_pending_message(message.id)
+            && ours != message
+        {
+            return Err(Conflict::UnknownMessage(message.id));
+        }
+        for dependency in &message.frontier.newest {
+            self.check_id(*dependency)?;
+        }
+        self.check_id(message.id)
+    }
+
+    /// Checks that this node remembers the last messages and the last vote that a peer has seen
+    /// from it.
+    fn check_traces(&self, traces: &Traces) -> Result<(), Conflict> {
+        if traces.causal > 0 {
+            self.check_id(MessageId::causal(self.me, traces.causal))?;
+        }
+        if traces.ordered > 0 {
+            self.check_id(MessageId::ordered(self.me, traces.ordered))?;
+        }
+        if let Some(ballot) = traces.ballot
+            && !self.ordered.has_voted(ballot, traces.slot)
+        {
+            return Err(Conflict::UnknownVote(ballot));
+        }
+        Ok(())
+    }
+
+    /// Returns this node's own message with this id, if a channel holds it undelivered.
+    fn own_pending_message(&self, id: MessageId) -> Option<&Message> {
+        if id.sender != self.me {
+            return None;
+        }
+        match id.channel {
+            Channel::Causal => self.causal.pending_message(id),
+            Channel::Ordered => self.ordered.waiting_message(id),
         }
     }
 
-    /// This node's own message of that name, if a channel holds it undelivered.
-    fn undelivered_own(&self, id: MessageId) -> Option<&Message> {
-        let held = if id.channel == Channel::Causal {
-            self.causal.known(id)
-        } else {
-            self.ordered.known(id)
+    /// Checks a message id that a peer knows. It is a conflict if the id is this node's, but this
+    /// node has not assigned it yet or still withholds its message.
+    fn check_id(&self, id: MessageId) -> Result<(), Conflict> {
+        if id.sender != self.me {
+            return Ok(());
+        }
+        let last_assigned = match id.channel {
+            Channel::Causal => self.causal.last_sent(),
+            Channel::Ordered => self.numbering.last(),
         };
-        held.filter(|message| message.id.sender == self.me)
-    }
-
-    fn denial_of_name(&self, id: MessageId) -> Option<Conflict> {
-        let last = match id.channel {
-            Channel::Causal => self.causal.sent(),
-            Channel::Ordered => self.names.last(),
-        };
-        let unknown =
-            id.sender == self.me && (id.sequence > last || self.speech.withheld.contains(&id));
-        unknown.then_some(Conflict::UnknownMessage(id))
+        if id.sequence > last_assigned || self.fence.withheld.contains(&id) {
+            return Err(Conflict::UnknownMessage(id));
+        }
+        Ok(())
     }
 }

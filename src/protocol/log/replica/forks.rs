@@ -23,38 +23,64 @@ use crate::log::ordered::{Ballot, Batch};
 use crate::log::rpc::Ask;
 use crate::model::ids::NodeId;
 
-/// Most nodes whose forks are remembered. A guess: one is enough to alarm an operator.
+/// The maximum number of peers whose forks are tracked. A guess: one is enough to alarm an
+/// operator.
 const MAX_FORKS: usize = 16;
 
-/// The end of this node's chain, and where the chains of others differ.
+/// The end of this node's hash chain, and where the chains of peers differ from it.
 #[derive(Debug)]
 pub(super) struct Forks {
     /// The link of the last decided slot.
     pub(super) last: Link,
-    /// The links of the slots whose decisions are on their way to the disk.
+    /// The links of the slots whose decisions are being written to disk.
     unwritten: BTreeMap<u64, Link>,
-    /// At most [`MAX_FORKS`].
-    found: BTreeMap<NodeId, Bisection>,
+    /// The running or finished search for each peer whose chain differs; at most [`MAX_FORKS`].
+    searches: BTreeMap<NodeId, Bisection>,
 }
 
-/// The first slot that differs is after `alike`, and not after `differs`.
+/// A binary search for the first slot in which a peer's log differs.
 #[derive(Debug, Clone, Copy)]
 struct Bisection {
-    alike: u64,
-    differs: u64,
+    /// The highest slot at which the two chains are known to be equal.
+    last_equal: u64,
+    /// The lowest slot at which they are known to differ.
+    differing: u64,
+    /// When the search is finished: the ballot under which this node accepted the differing slot.
     ballot: Option<Ballot>,
 }
 
 impl Bisection {
-    /// How many slots are in question; at least 1.
+    /// Returns how many slots may still be the first that differs; at least 1.
     fn span(self) -> u64 {
-        self.differs - self.alike
+        self.differing - self.last_equal
     }
 
+    fn is_finished(self) -> bool {
+        self.span() == 1
+    }
+
+    /// Narrows the search by the result of comparing the links at `slot`. Returns `None` if that
+    /// result contradicts the earlier ones.
+    fn narrowed(mut self, slot: u64, are_links_equal: bool) -> Option<Self> {
+        if are_links_equal {
+            if slot >= self.differing {
+                return None;
+            }
+            self.last_equal = self.last_equal.max(slot);
+        } else {
+            if slot <= self.last_equal {
+                return None;
+            }
+            self.differing = self.differing.min(slot);
+        }
+        Some(self)
+    }
+
+    /// Returns the report for the operator, which has a slot only when the search is finished.
     fn fork(self, node: NodeId) -> Fork {
         Fork {
             node,
-            slot: (self.span() == 1).then_some(self.differs),
+            slot: self.is_finished().then_some(self.differing),
             ballot: self.ballot,
         }
     }
@@ -65,42 +91,45 @@ impl Forks {
         Self {
             last,
             unwritten: BTreeMap::new(),
-            found: BTreeMap::new(),
+            searches: BTreeMap::new(),
         }
     }
 
-    /// The next slot is decided.
+    /// Extends the chain by the next decided slot.
     pub(super) fn on_decided(&mut self, batch: &Batch) {
-        self.last = self.last.then(batch);
+        self.last = self.last.followed_by(batch);
         self.unwritten.insert(self.last.slot, self.last);
     }
 
-    /// The slots up to that one are passed over.
+    /// Extends the chain over the skipped slots up to `slot`. They held outcomes, so the hash stays
+    /// the same.
     pub(super) fn on_skipped(&mut self, slot: u64) {
         self.last.slot = slot;
         self.unwritten.insert(slot, self.last);
     }
 
-    /// The decision of that slot is durable.
+    /// Notes that the link of `slot` can now be read from the disk.
     pub(super) fn on_durable(&mut self, slot: u64) {
         self.unwritten.remove(&slot);
     }
 
-    /// That node has the same slots as this one.
+    /// Forgets the fork with `node`, whose slots equal this node's.
     pub(super) fn on_equal(&mut self, node: NodeId) {
-        self.found.remove(&node);
+        self.searches.remove(&node);
     }
 
-    /// This node's link of a slot, if the slot is decided here.
+    /// Returns this node's link of `slot`, if the slot is decided here and has not been deleted.
     pub(super) fn link(&self, slot: u64, store: &dyn LogStore) -> Option<Link> {
+        if let Some(link) = self.unwritten.get(&slot) {
+            return Some(*link);
+        }
         // If the disk cannot be read, the next write fails too and stops the core.
-        self.unwritten
-            .get(&slot)
-            .copied()
-            .or_else(|| store.link(slot).ok().flatten())
+        store.link(slot).ok().flatten()
     }
 
-    /// Compares a link of another node with this node's, and reports what is new.
+    /// Compares a peer's link with this node's link of the same slot, and starts, narrows or ends
+    /// the search for a fork. Reports the fork when it is first noticed, and when its slot is
+    /// found.
     pub(super) fn compare(
         &mut self,
         world: &World<'_>,
@@ -111,50 +140,49 @@ impl Forks {
         let Some(ours) = self.link(theirs.slot, world.store) else {
             return;
         };
-        self.found.retain(|node, _| world.network.is_live(*node));
-        let slot = theirs.slot;
-        let before = self.found.get(&from).copied();
-        let has_place = self.found.len() < MAX_FORKS && world.network.has_met(from);
-        let mut after = match (before, ours == theirs) {
-            (None, false) if has_place => Bisection {
-                alike: 0,
-                differs: slot,
+        self.searches.retain(|node, _| world.network.is_live(*node));
+
+        let previous = self.searches.get(&from).copied();
+        let may_start = self.searches.len() < MAX_FORKS && world.network.has_met(from);
+        let search = match previous {
+            Some(search) => search.narrowed(theirs.slot, ours == theirs),
+            None if ours != theirs && may_start => Some(Bisection {
+                last_equal: 0,
+                differing: theirs.slot,
                 ballot: None,
-            },
-            (Some(known), false) if slot > known.alike => Bisection {
-                differs: known.differs.min(slot),
-                ..known
-            },
-            (Some(known), true) if slot < known.differs => Bisection {
-                alike: known.alike.max(slot),
-                ..known
-            },
-            // The two are alike, or the other node contradicts what it said before.
-            _ => return self.on_equal(from),
+            }),
+            None => None,
         };
-        if after.span() == 1 && after.ballot.is_none() {
-            after.ballot = world.store.ballot(after.differs).ok().flatten();
+        let Some(mut search) = search else {
+            // The logs are equal, or the peer has contradicted itself.
+            self.searches.remove(&from);
+            return;
+        };
+
+        if search.is_finished() && search.ballot.is_none() {
+            search.ballot = world.store.ballot(search.differing).ok().flatten();
         }
-        self.found.insert(from, after);
-        if before.map(|before| before.fork(from)) != Some(after.fork(from)) {
-            out.push(Effect::Forked(after.fork(from)));
+        self.searches.insert(from, search);
+        let fork = search.fork(from);
+        if previous.is_none_or(|previous| previous.fork(from) != fork) {
+            out.push(Effect::Forked(fork));
         }
     }
 }
 
 impl Replica {
-    /// The live nodes that have another batch in a slot than this one.
+    /// Returns the forks with live peers: those that have a different batch in a decided slot.
     pub fn forks(&self, network: &dyn Network) -> Vec<Fork> {
         self.forks
-            .found
+            .searches
             .iter()
             .filter(|(node, _)| network.is_live(**node))
-            .map(|(node, found)| found.fork(*node))
+            .map(|(node, search)| search.fork(*node))
             .collect()
     }
 
-    /// A node said how far it is, with that link. If the two differ, this node shows it its own
-    /// link.
+    /// Checks the link that came with a peer's position in the log. If it shows a fork whose slot
+    /// was not yet known, this node sends its own link, so that the peer notices the fork too.
     pub(super) fn on_first_link(
         &mut self,
         world: &World<'_>,
@@ -162,54 +190,50 @@ impl Replica {
         theirs: Link,
         out: &mut Vec<Effect>,
     ) {
-        let was_found = self
+        let was_finished = self
             .forks
-            .found
+            .searches
             .get(&from)
-            .is_some_and(|found| found.span() == 1);
+            .is_some_and(|search| search.is_finished());
         self.forks.compare(world, from, theirs, out);
-        if let Some(found) = self.forks.found.get(&from).filter(|_| !was_found) {
-            self.show_link(world, from, found.differs, found.span(), out);
+        if !was_finished && let Some(search) = self.forks.searches.get(&from) {
+            self.send_link(world, from, search.differing, search.span(), out);
         }
     }
 
-    /// A node answered a link with its own. The search goes on if at most `span` slots are left in
-    /// question, so a node that lies cannot keep it going.
+    /// Continues the binary search for a fork with a peer's answer. The search goes on only if the
+    /// answer has narrowed it to at most `max_span` slots, so a lying peer cannot keep it going.
     pub(super) fn on_next_link(
         &mut self,
         world: &World<'_>,
         from: NodeId,
         theirs: Link,
-        span: u64,
+        max_span: u64,
         out: &mut Vec<Effect>,
     ) {
         self.forks.compare(world, from, theirs, out);
-        if let Some(found) = self
-            .forks
-            .found
-            .get(&from)
-            .filter(|found| (2..=span).contains(&found.span()))
-        {
-            self.show_link(
-                world,
-                from,
-                found.alike + found.span() / 2,
-                found.span().div_ceil(2),
-                out,
-            );
+        let Some(search) = self.forks.searches.get(&from) else {
+            return;
+        };
+        let span = search.span();
+        if span > 1 && span <= max_span {
+            let middle = search.last_equal + span / 2;
+            self.send_link(world, from, middle, span.div_ceil(2), out);
         }
     }
 
-    fn show_link(
+    /// Sends this node's link of `slot` to a peer, which answers with its own. That answer must
+    /// narrow the search for a fork to at most `max_span` slots.
+    fn send_link(
         &self,
         world: &World<'_>,
         to: NodeId,
         slot: u64,
-        span: u64,
+        max_span: u64,
         out: &mut Vec<Effect>,
     ) {
         if let Some(link) = self.forks.link(slot, world.store) {
-            self.ask(to, Ask::Link(link), LogPurpose::Link(span), out);
+            self.ask(to, Ask::Link(link), LogPurpose::Link(max_span), out);
         }
     }
 }

@@ -3,74 +3,70 @@
 
 use std::collections::BTreeMap;
 
-use super::routing::notified_directly;
-use super::{Effect, FAN_OUT, LogPurpose, Network, Replica, Then, World};
+use super::routing::direct_recipients;
+use super::{AfterPersist, Effect, FAN_OUT, LogPurpose, Network, Replica, World};
 use crate::calls::PeerCall;
 use crate::log::causal::{CausalReport, REPORT_BUDGET};
+use crate::log::fetcher::SessionId;
 use crate::log::message::MessageId;
-use crate::log::ordered::{Step, Vote};
-use crate::log::rpc::{Ask, LogAnswer, LogCall, News, Piece};
-use crate::log::sending;
-use crate::log::transaction::{Line, Signal};
+use crate::log::ordered::{Batch, Step, Vote};
+use crate::log::page_server;
+use crate::log::rpc::{Ask, Holdings, LogAnswer, LogCall, News, PageItem, Update, UpdateMe};
+use crate::log::transaction::{Role, Signal};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
-/// When this node has this many senders and pending messages together, it takes no causal messages
-/// of new senders that it has not met. All senders are in what nodes compare, and their newest
-/// messages are in the next frontier. Invented senders must not fill either.
-const MOST_STRANGERS: usize = 512;
+/// When this node has this many senders and pending messages together, it accepts no causal
+/// messages of new, unverified senders.
+const MAX_UNVERIFIED_SENDERS: usize = 512;
 /// A learner may become a voter if it is at most this many slots behind. Under steady writes it
 /// never has them all.
-const MOST_LAG: u64 = 1024;
+const MAX_CANDIDATE_LAG: u64 = 1024;
 
 impl Replica {
-    /// Whether this node takes messages of that sender, whichever node sends them.
-    fn lift_fence(&self, sender: NodeId, network: &dyn Network) -> bool {
-        let delivered = self.causal.delivered();
-        let known = delivered.contains_key(&sender) || network.has_met(sender);
-        known || delivered.len() + self.causal.pending().count() < MOST_STRANGERS
+    /// Returns whether this node accepts causal messages of `sender`, whichever peer relays them.
+    ///
+    /// Every sender makes the comparison of logs and the next frontier larger, so the number of
+    /// senders that a peer can invent is limited.
+    fn accepts_sender(&self, sender: NodeId, network: &dyn Network) -> bool {
+        let senders = self.causal.delivered();
+        if senders.contains_key(&sender) || network.has_met(sender) {
+            return true;
+        }
+        senders.len() + self.causal.pending().count() < MAX_UNVERIFIED_SENDERS
     }
 
-    /// Handles a call about a log from another node.
+    /// Handles a peer's call about the log. The answer is an [`Effect::Answer`], which may come
+    /// after a disk write.
     pub fn on_call(
         &mut self,
         world: &mut World<'_>,
         from: NodeId,
         call: PeerCall,
-        said: LogCall,
+        request: LogCall,
         out: &mut Vec<Effect>,
     ) -> Result<(), StoreError> {
-        let ours = self
-            .founding
-            .is_some_and(|founding| founding.id == said.log || is_planted(Bug::LogsMerged));
-        if self.joining || !ours {
+        let is_our_log = self
+            .current_log()
+            .is_some_and(|log| log.id == request.log || is_planted(Bug::LogsMerged));
+        if !is_our_log {
             out.push(Effect::Answer(call, LogAnswer::Elsewhere(self.head())));
             return Ok(());
         }
-        let answer = match said.ask {
-            Ask::News(news) => {
-                // News that waited before this call goes in a call of its own, and the other node
-                // reacts in the answer to that. If the news went in the answer to this call, the
-                // reaction would cost another call.
-                let waiting = self.send_queue.take(from);
-                self.on_news(world, from, news, out);
-                let answer = CausalReport {
-                    epoch: self.causal.epoch().number,
-                    ..self.send_queue.take(from)
-                };
-                self.send_report(from, waiting);
-                Some(LogAnswer::Report(answer))
-            }
+
+        // `None` means that the answer is sent elsewhere, usually after a disk write.
+        let answer = match request.ask {
+            Ask::News(news) => Some(self.answer_news(world, from, news, out)),
             Ask::Step(Step::Start { slot, .. } | Step::Update { slot, .. })
-                if self.abstains() || self.is_swamped() =>
+                if self.abstains() || self.is_disk_overloaded() =>
             {
+                // A fenced node is catching up anyway.
                 if slot > self.ordered.decided() + 1 && !self.is_silent() {
-                    self.asking.on_ahead(from);
+                    self.fetcher.on_ahead(from);
                 }
                 Some(LogAnswer::Vote(Vote::Behind))
             }
-            Ask::Seal(_) if self.is_silent() => Some(LogAnswer::Busy),
             Ask::Step(step) => {
                 self.with_ordered(world, out, |ordered, now, _, out| {
                     ordered.on_step(now, from, call, step, out)
@@ -78,64 +74,105 @@ impl Replica {
                 None
             }
             Ask::HandOver(messages) => {
-                messages.into_iter().for_each(|message| {
-                    _ = self.ordered.on_guest(from, message, world.now.instant)
-                });
+                // A message for which there is no room is dropped. The peer will forward it again.
+                for message in messages {
+                    self.ordered.on_forwarded(from, message, world.now.instant);
+                }
                 Some(LogAnswer::Taken(self.ordered.leader()))
             }
-            Ask::Versions(theirs) => Some(LogAnswer::Versions(self.beyond(world, from, &theirs))),
+            Ask::Versions(theirs) => Some(LogAnswer::Versions(
+                self.answer_versions(world, from, &theirs),
+            )),
             Ask::Link(theirs) => {
                 self.forks.compare(world, from, theirs, out);
                 Some(LogAnswer::Link(self.forks.link(theirs.slot, world.store)))
             }
-            Ask::UpdateMe(request) => Some(
-                if self.sending.admit(
-                    world.network.account(from),
-                    world.network.has_met(from),
-                    world.now.instant,
-                ) {
-                    self.ordered
-                        .transaction
-                        .on_signal(Signal::UpdateMeRequestReceived, world.now.instant);
-                    let update = sending::page(&request, world.store)?;
-                    self.sending
-                        .on_sent(world.network.account(from), update.next.is_none());
-                    self.ordered
-                        .transaction
-                        .on_signal(Signal::UpdateByRequestSent, world.now.instant);
-                    LogAnswer::Update(update)
-                } else {
-                    LogAnswer::Busy
-                },
-            ),
-            Ask::Promote(slot) => {
-                if slot + MOST_LAG >= self.ordered.decided()
-                    && self.causal.epoch().voters.contains(&self.me)
-                {
-                    self.reconfiguration.on_candidate(
-                        from,
-                        world.network.is_hidden(from),
-                        world.now.instant,
-                    );
-                    self.seek_at = world.now.instant;
-                }
-                Some(LogAnswer::Taken(
-                    self.ordered.leader().filter(|node| *node != self.me),
-                ))
-            }
+            Ask::UpdateMe(request) => Some(self.answer_page_request(world, from, &request)?),
+            Ask::Promote(slot) => Some(self.answer_promotion_request(world, from, slot)),
+            Ask::Seal(_) if self.is_silent() => Some(LogAnswer::Busy),
             Ask::Seal(_) => {
-                let holdings = self.holdings();
-                self.persist(vec![], Then::Holdings(Some(call), holdings), out);
+                // The empty write delays the answer until everything that it lists is durable.
+                let after = AfterPersist::Holdings(Some(call), self.holdings());
+                self.persist(vec![], after, out);
                 None
             }
         };
-        out.extend(answer.map(|answer| Effect::Answer(call, answer)));
+        if let Some(answer) = answer {
+            out.push(Effect::Answer(call, answer));
+        }
         self.advance(world, out);
         Ok(())
     }
 
-    /// A call was answered, or failed. After [`Effect::Joined`] the caller must not report the
-    /// answers to earlier calls: they are about another log.
+    /// Applies a peer's news, and returns this node's reaction to it as the answer.
+    fn answer_news(
+        &mut self,
+        world: &mut World<'_>,
+        from: NodeId,
+        news: News,
+        out: &mut Vec<Effect>,
+    ) -> LogAnswer {
+        // What was queued for the peer earlier is kept out of the answer. In a call of its own, the
+        // peer can react in its answer; otherwise the reaction would cost another call.
+        let queued_earlier = self.send_queue.take_report(from);
+        self.on_news(world, from, news, out);
+        let mut reaction = self.send_queue.take_report(from);
+        reaction.epoch = self.causal.epoch().number;
+        self.send_report(from, queued_earlier);
+        LogAnswer::Report(reaction)
+    }
+
+    /// Returns the page of the log that a peer asks for, or `Busy` if too many peers are being
+    /// served.
+    fn answer_page_request(
+        &mut self,
+        world: &World<'_>,
+        from: NodeId,
+        request: &UpdateMe,
+    ) -> Result<LogAnswer, StoreError> {
+        let now = world.now.instant;
+        let account = world.network.account(from);
+        let is_verified = world.network.has_met(from);
+        if !self.page_server.admit(account, is_verified, now) {
+            return Ok(LogAnswer::Busy);
+        }
+
+        self.ordered
+            .transaction
+            .on_signal(Signal::UpdateMeRequestReceived, now);
+        let page = page_server::page(request, world.store)?;
+        if page.next.is_none() {
+            self.page_server.release(account);
+        }
+        self.ordered
+            .transaction
+            .on_signal(Signal::UpdateByRequestSent, now);
+        Ok(LogAnswer::Update(page))
+    }
+
+    /// Makes a learner a candidate for a vote, if this node is a voter and the learner has nearly
+    /// caught up. The answer names the leader if that is another node, so that the learner can ask
+    /// it next.
+    fn answer_promotion_request(
+        &mut self,
+        world: &World<'_>,
+        learner: NodeId,
+        learners_last_slot: u64,
+    ) -> LogAnswer {
+        let now = world.now.instant;
+        let has_caught_up = learners_last_slot + MAX_CANDIDATE_LAG >= self.ordered.decided();
+        if has_caught_up && self.is_voter() {
+            let is_hidden = world.network.is_hidden(learner);
+            self.reconfiguration.on_candidate(learner, is_hidden, now);
+            self.reconfigure_at = now;
+        }
+        LogAnswer::Taken(self.ordered.leader().filter(|leader| *leader != self.me))
+    }
+
+    /// Handles the answer to one of this node's calls; `None` if the call failed.
+    ///
+    /// After [`Effect::Joined`] the caller must not report the answers to earlier calls: they are
+    /// about another log.
     pub fn on_answer(
         &mut self,
         world: &mut World<'_>,
@@ -150,19 +187,14 @@ impl Replica {
         if let Some(LogAnswer::Elsewhere(Some(head))) = answer {
             self.on_head(world, from, head, out);
         }
+
+        let now = world.now.instant;
         match (purpose, answer) {
             (LogPurpose::News, answer) => {
                 self.send_queue.on_ended(from);
                 if let Some(LogAnswer::Report(report)) = answer {
-                    self.on_news(
-                        world,
-                        from,
-                        News {
-                            report,
-                            slots: BTreeMap::new(),
-                        },
-                        out,
-                    );
+                    let slots = BTreeMap::new();
+                    self.on_news(world, from, News { report, slots }, out);
                 }
             }
             (LogPurpose::Step, Some(LogAnswer::Vote(vote) | LogAnswer::VoteAtReserve(vote))) => {
@@ -174,145 +206,172 @@ impl Replica {
                 if let Some(link) = known.link {
                     self.on_first_link(world, from, link, out);
                 }
-                self.asking.on_versions(session, from, Some(known));
+                self.fetcher.on_versions(session, from, Some(known));
             }
-            (LogPurpose::Versions(session), _) => self.asking.on_versions(session, from, None),
-            (LogPurpose::Page(session), Some(LogAnswer::Update(update))) => {
-                let news = update
-                    .pieces
-                    .into_iter()
-                    .map(|piece| self.on_piece(world, piece, out))
-                    .filter(|moved| *moved)
-                    .count();
-                self.ordered
-                    .transaction
-                    .on_signal(Signal::UpdateByRequestReceived, world.now.instant);
-                self.asking.on_page(session, from, update.next, news > 0);
+            (LogPurpose::Versions(session), _) => self.fetcher.on_versions(session, from, None),
+            (LogPurpose::Page(session), Some(LogAnswer::Update(page))) => {
+                self.on_page(world, from, session, page, out)
             }
             (LogPurpose::Page(session), _) => {
-                self.ordered
-                    .transaction
-                    .on_timeout(Line::Asker, world.now.instant);
-                self.asking.on_page_failed(session, from);
+                self.ordered.transaction.on_timeout(Role::Asker, now);
+                self.fetcher.on_page_failed(session, from);
             }
-            (LogPurpose::Promote, Some(LogAnswer::Taken(leader))) => self.usher = leader,
-            (LogPurpose::Promote, _) => self.usher = None,
+            (LogPurpose::Promote, Some(LogAnswer::Taken(leader))) => self.leader_hint = leader,
+            (LogPurpose::Promote, _) => self.leader_hint = None,
             (LogPurpose::Holdings(epoch), Some(LogAnswer::Holdings(holdings)))
                 if epoch == self.causal.epoch().number =>
             {
-                let ahead = holdings.slot > self.ordered.decided() || holdings.epoch > epoch;
-                if ahead {
-                    self.asking.on_ahead(from);
-                }
-                let epoch = self.causal.epoch().clone();
-                self.reconfiguration.on_holdings(&epoch, from, holdings);
-                self.reconfigure(world, out);
+                self.on_holdings(world, from, holdings, out)
             }
             (LogPurpose::HandOver, answer) => {
-                // A node that is busy, perhaps because its disk is full, is no better than one that
-                // is gone.
-                self.ordered.on_handed_over(
-                    world.now.instant,
-                    from,
-                    answer.is_some_and(|answer| answer != LogAnswer::Busy),
-                );
+                // A node that is busy, perhaps because its disk is full, counts as not answering.
+                let was_answered = !matches!(answer, None | Some(LogAnswer::Busy));
+                self.ordered.on_handed_over(now, from, was_answered);
             }
-            (LogPurpose::Link(span), Some(LogAnswer::Link(Some(link)))) => {
-                self.on_next_link(world, from, link, span, out)
+            (LogPurpose::Link(max_span), Some(LogAnswer::Link(Some(link)))) => {
+                self.on_next_link(world, from, link, max_span, out)
             }
             (LogPurpose::Step | LogPurpose::Holdings(_) | LogPurpose::Link(_), _) => {}
         }
         self.advance(world, out);
     }
 
-    pub(super) fn on_news(
+    /// Handles a voter's answer to a request to seal the current epoch.
+    fn on_holdings(
         &mut self,
         world: &mut World<'_>,
         from: NodeId,
-        news: News,
+        holdings: Holdings,
         out: &mut Vec<Effect>,
     ) {
+        let epoch = self.causal.epoch();
+        if holdings.slot > self.ordered.decided() || holdings.epoch > epoch.number {
+            self.fetcher.on_ahead(from);
+        }
+        self.reconfiguration.on_holdings(epoch, from, holdings);
+        self.reconfigure(world, out);
+    }
+
+    /// Applies the decided slots and the report about causal messages that a peer has sent.
+    fn on_news(&mut self, world: &mut World<'_>, from: NodeId, news: News, out: &mut Vec<Effect>) {
         let News { mut report, slots } = news;
         report
             .messages
-            .retain(|message| self.lift_fence(message.id.sender, world.network));
+            .retain(|message| self.accepts_sender(message.id.sender, world.network));
         for (slot, batch) in slots {
-            if slot > self.ordered.decided() + 1 || self.is_swamped() {
-                self.asking.on_ahead(from);
-            } else if slot > self.ordered.decided() {
-                // This slot is new here, so this node passes it on once.
-                let peers = if notified_directly(world, &batch).is_some() {
-                    vec![]
-                } else {
-                    world.network.few(FAN_OUT, world.rng)
-                };
-                for peer in peers.into_iter().filter(|peer| *peer != from) {
-                    self.send_queue.decided(peer, slot, &batch);
-                }
-                self.on_piece(world, Piece::Slot(slot, batch), out);
-            }
+            self.on_rumored_slot(world, from, slot, batch, out);
         }
+
         if report.epoch > self.causal.epoch().number {
-            self.asking.on_ahead(from);
+            self.fetcher.on_ahead(from);
         }
-        self.give_delivered(world, from, &report.lacks);
+        self.send_delivered(world, from, &report.lacks);
         let mut effects = Vec::new();
         self.causal
             .on_report(world.now.instant, from, report, &mut effects);
         self.route_causal(world, effects, Some(from), out);
     }
 
-    /// Sends another node the messages that it lacks and this node has delivered. The channel no
-    /// longer has them.
-    fn give_delivered(&mut self, world: &World<'_>, to: NodeId, lacks: &[MessageId]) {
-        let mut given = CausalReport {
-            epoch: self.causal.epoch().number,
-            ..CausalReport::default()
-        };
+    /// Handles a decided slot that a peer has pushed to this node. Applies it if it is the next
+    /// slot, and schedules a catch-up if it cannot be applied yet.
+    fn on_rumored_slot(
+        &mut self,
+        world: &mut World<'_>,
+        from: NodeId,
+        slot: u64,
+        batch: Batch,
+        out: &mut Vec<Effect>,
+    ) {
+        let next_slot = self.ordered.decided() + 1;
+        if slot > next_slot || self.is_disk_overloaded() {
+            self.fetcher.on_ahead(from);
+            return;
+        }
+        if slot < next_slot {
+            return;
+        }
+
+        // The slot is new here, so this node forwards it once, unless the leader notifies
+        // everybody.
+        if direct_recipients(world, &batch).is_none() {
+            for peer in world.network.few(FAN_OUT, world.rng) {
+                if peer != from {
+                    self.send_queue.push_slot(peer, slot, &batch);
+                }
+            }
+        }
+        self.apply_page_item(world, PageItem::Slot(slot, batch), out);
+    }
+
+    /// Sends a peer those of the `requested` messages that this node has already delivered. They
+    /// are read from the disk, because the causal channel no longer has them.
+    fn send_delivered(&mut self, world: &World<'_>, to: NodeId, requested: &[MessageId]) {
+        let mut report = CausalReport::empty(self.causal.epoch().number);
         let mut bytes = 0;
-        for id in lacks.iter().filter(|id| self.causal.is_delivered(**id)) {
+        for id in requested.iter().filter(|id| self.causal.is_delivered(**id)) {
             // If the disk cannot be read, the next write fails too and stops the core.
             let Ok(Some(message)) = world.store.message(*id) else {
                 continue;
             };
             bytes += message.length();
-            if bytes > REPORT_BUDGET && !given.messages.is_empty() {
+            if bytes > REPORT_BUDGET && !report.messages.is_empty() {
                 break;
             }
-            given.messages.push(message);
-            given.delivered.push(*id);
+            report.messages.push(message);
+            report.delivered.push(*id);
         }
-        self.send_report(to, given);
+        self.send_report(to, report);
     }
 
-    /// Takes a piece of another node's log. Returns whether it brought anything new.
-    pub(super) fn on_piece(
+    /// Applies a page of a peer's log, and tells the catch-up session whether it contained anything
+    /// new.
+    fn on_page(
         &mut self,
         world: &mut World<'_>,
-        piece: Piece,
+        from: NodeId,
+        session: SessionId,
+        page: Update,
+        out: &mut Vec<Effect>,
+    ) {
+        let mut made_progress = false;
+        for item in page.items {
+            made_progress |= self.apply_page_item(world, item, out);
+        }
+        self.ordered
+            .transaction
+            .on_signal(Signal::UpdateByRequestReceived, world.now.instant);
+        self.fetcher
+            .on_page(session, from, page.next, made_progress);
+    }
+
+    /// Applies one item of a peer's log. Returns whether it was new to this node.
+    fn apply_page_item(
+        &mut self,
+        world: &mut World<'_>,
+        item: PageItem,
         out: &mut Vec<Effect>,
     ) -> bool {
-        match piece {
-            // A source sends everything that comes before a message first, including the slots.
-            Piece::Message(message) if message.frontier.slot > self.ordered.decided() => false,
-            Piece::Message(message) => {
+        let last_decided = self.ordered.decided();
+        match item {
+            // An honest source sends the slots that a message depends on before the message.
+            PageItem::Message(message) if message.frontier.slot > last_decided => false,
+            PageItem::Message(message) => {
                 self.with_causal(world, out, |causal, _, out| causal.on_fetched(message, out))
             }
-            Piece::Slot(slot, batch) => {
-                let before = self.ordered.decided();
+            PageItem::Slot(slot, batch) => {
                 self.with_ordered(world, out, |ordered, now, _, out| {
                     ordered.on_decided(now, slot, batch, out)
                 });
-                self.ordered.decided() > before
+                self.ordered.decided() > last_decided
             }
-            Piece::Hole { first, last } => {
-                let is_next = (first..=last).contains(&(self.ordered.decided() + 1));
-                if is_next {
+            PageItem::Hole { first, last } => {
+                let covers_next_slot = (first..=last).contains(&(last_decided + 1));
+                if covers_next_slot {
                     self.with_ordered(world, out, |ordered, now, _, out| {
                         ordered.skip(now, last, out)
                     });
                 }
-                is_next
+                covers_next_slot
             }
         }
     }

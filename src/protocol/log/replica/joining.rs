@@ -15,65 +15,119 @@
 //! 4. If the creating node has already reached two other nodes, all three are voters from the
 //!    start. Losing the creating node then loses no delivered message, and the other two can
 //!    continue without it.
-//! 5. If the creating node had records, the log does not tell them. Every other node then catches
-//!    up on the records before it judges a write or passes a barrier.
+//! 5. If the creating node had records, the log does not contain them. Every other node then
+//!    catches up on the records before it judges a write or passes a barrier.
 
 use std::collections::BTreeMap;
 
 use rand::RngExt;
 use uuid::Uuid;
 
-use super::{Effect, FAN_OUT, Replica, Then, World};
+use super::{AfterPersist, Effect, FAN_OUT, Replica, World};
 use crate::log::disk::{Founding, LogChange, Owner};
+use crate::log::epoch::Epoch;
 use crate::log::message::{Channel, Frontier, Message, MessageId};
 use crate::log::rpc::Head;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 
-fn new_id(world: &mut World<'_>) -> Uuid {
+/// The maximum number of nodes that vote in a new log besides its founder.
+const MAX_CO_FOUNDERS: usize = 2;
+
+/// How this node reacts to a peer that belongs to another log.
+struct LogComparison {
+    /// Whether this node should switch to the peer's log.
+    should_switch: bool,
+    /// Whether the peer's log takes precedence, so that this node stops ordering writes if it
+    /// stays.
+    is_outranked: bool,
+}
+
+fn new_log_id(world: &mut World<'_>) -> Uuid {
     uuid::Builder::from_random_bytes(world.rng.random()).into_uuid()
 }
 
+/// Returns a copy of `message` for a new log, in which sequence numbers start again at 1.
+/// `last_ids` tracks the last id that has been assigned for each sender and channel.
+///
+/// A message of an earlier key keeps its sender. So if another node with that key moves the same
+/// message, it gets the same id and is recognised as a duplicate.
+fn renumber(message: &Message, last_ids: &mut BTreeMap<(NodeId, Channel), MessageId>) -> Message {
+    let MessageId {
+        sender, channel, ..
+    } = message.id;
+    let last_sequence = last_ids.get(&(sender, channel)).map_or(0, |id| id.sequence);
+    let id = MessageId {
+        sender,
+        channel,
+        sequence: last_sequence + 1,
+    };
+    last_ids.insert((sender, channel), id);
+
+    // The old dependencies are in the old log. Causal messages are moved first, and each ordered
+    // message depends on all those of its sender.
+    let mut frontier = Frontier::default();
+    if channel == Channel::Ordered
+        && let Some(last_causal) = last_ids.get(&(sender, Channel::Causal))
+    {
+        frontier.newest.insert(*last_causal);
+    }
+    Message {
+        id,
+        frontier,
+        ..message.clone()
+    }
+}
+
 impl Replica {
-    /// Founds a log, unless this node belongs to one. Returns false if it waits until then to meet
-    /// more nodes that can vote from the beginning. `is_empty` says whether this node has no
-    /// records.
+    /// Returns how many other nodes should vote in a new log from the beginning.
+    fn wanted_co_founders(&self) -> usize {
+        (self.reconfiguration.max_voters() - 1).min(MAX_CO_FOUNDERS)
+    }
+
+    /// Creates a new log, unless this node already belongs to one.
+    ///
+    /// Up to two verified peers become voters from the beginning. Until `wait_until`, this function
+    /// does nothing and returns `false` if it knows too few of them.
     pub fn found(
         &mut self,
         world: &mut World<'_>,
-        until: Instant,
-        is_empty: bool,
+        wait_until: Instant,
+        has_no_records: bool,
         out: &mut Vec<Effect>,
     ) -> bool {
         if self.founding.is_some() || self.joining {
             return true;
         }
-        let mut met = world
-            .network
-            .few(FAN_OUT, world.rng)
+        let wanted = self.wanted_co_founders();
+        let random_peers = world.network.few(FAN_OUT, world.rng);
+        let co_founders: Vec<NodeId> = random_peers
             .into_iter()
-            .filter(|node| world.network.has_met(*node));
-        let wanted = self.reconfiguration.count().min(3) - 1;
-        let others = [0, 1].map(|place| if place < wanted { met.next() } else { None });
-        if others.iter().flatten().count() < wanted && world.now.instant < until {
+            .filter(|node| world.network.has_met(*node))
+            .take(wanted)
+            .collect();
+        if co_founders.len() < wanted && world.now.instant < wait_until {
             return false;
         }
-        self.join(
-            Founding {
-                id: new_id(world),
-                founder: self.me,
-                others,
-                descent: None,
-                began_empty: is_empty,
-            },
-            out,
-        );
+
+        let founding = Founding {
+            id: new_log_id(world),
+            founder: self.me,
+            others: [co_founders.first().copied(), co_founders.get(1).copied()],
+            descent: None,
+            began_empty: has_no_records,
+        };
+        self.join(founding, out);
         true
     }
 
-    /// Leaves this node's log, whose majority is lost, and founds another one with the first of
-    /// these `voters`. With a `descent`, the nodes of the old log follow.
+    /// Leaves this node's log, whose majority is lost, and creates a new one. Up to two of the
+    /// given `voters` vote in it besides this node.
+    ///
+    /// With a `descent` ([`Founding::descent`]), the new log is a later timeline of the old one,
+    /// and the other nodes switch to it by themselves.
     pub fn found_again(
         &mut self,
         world: &mut World<'_>,
@@ -81,145 +135,158 @@ impl Replica {
         voters: &[NodeId],
         out: &mut Vec<Effect>,
     ) {
-        let others = [0, 1].map(|place| {
-            voters
-                .get(place)
-                .copied()
-                .filter(|_| place + 1 < self.reconfiguration.count())
-        });
-        self.adopt(
-            Founding {
-                id: new_id(world),
-                founder: self.me,
-                others,
-                descent,
-                began_empty: false,
-            },
-            out,
-        );
+        let mut co_founders = voters.iter().copied().take(self.wanted_co_founders());
+        let founding = Founding {
+            id: new_log_id(world),
+            founder: self.me,
+            others: [co_founders.next(), co_founders.next()],
+            descent,
+            began_empty: false,
+        };
+        self.adopt(founding, out);
     }
 
-    /// An operator tells this node to leave its log for that one.
+    /// Switches to the log `founding` on an operator's command. Does nothing if this node already
+    /// belongs to that log, or is in the middle of a switch.
     pub fn adopt(&mut self, founding: Founding, out: &mut Vec<Effect>) {
         if self.founding != Some(founding) && !self.joining {
             self.join(founding, out);
         }
     }
 
+    /// Starts writing the switch to the log `founding` to disk. [`Self::finish_join`] follows when
+    /// the write is durable.
+    ///
+    /// Messages that were delivered in the old log stay there. This node's undelivered messages
+    /// move to the new log, where they are withheld at first.
     pub(super) fn join(&mut self, founding: Founding, out: &mut Vec<Effect>) {
         self.joining = true;
-        // Messages that were delivered in the old log keep their numbers there. The others are sent
-        // again in the new one, numbered from 1. A message of an earlier key gets the name that
-        // this key would have given it. If a node with that key did give it this name, the message
-        // is recognised.
-        let mut next: BTreeMap<(NodeId, Channel), u64> = BTreeMap::new();
-        let own: Vec<Message> = self.own().cloned().collect();
-        let mut changes = vec![LogChange::Join(founding)];
-        let mut renamed = BTreeMap::new();
-        changes.push(LogChange::Own(Owner {
+        let owner = Owner {
             node: self.me,
             before: BTreeMap::new(),
-        }));
-        changes.extend(
-            (!founding.began_empty && founding.founder != self.me).then_some(LogChange::Lack(0)),
-        );
-        for message in own {
-            let sequence = next
-                .entry((message.id.sender, message.id.channel))
-                .or_default();
-            *sequence += 1;
-            let id = MessageId {
-                sequence: *sequence,
-                ..message.id
-            };
-            renamed.insert(message.id, id);
-            // Causal messages come first in the list, so the ordered ones follow all of them.
-            let causal = next
-                .get(&(id.sender, Channel::Causal))
-                .filter(|_| id.channel == Channel::Ordered);
-            let before = causal.map(|last| MessageId {
-                channel: Channel::Causal,
-                sequence: *last,
-                ..id
-            });
-            let frontier = Frontier {
-                slot: 0,
-                newest: before.into_iter().collect(),
-            };
-            changes.push(LogChange::Keep(Message {
-                id,
-                frontier,
-                ..message
-            }));
-            changes.push(LogChange::Withhold(id));
+        };
+        let mut changes = vec![LogChange::Join(founding), LogChange::Own(owner)];
+        // The founder's earlier records are not in the log, so the other nodes have to fetch them.
+        if !founding.began_empty && founding.founder != self.me {
+            changes.push(LogChange::Lack(0));
         }
-        self.persist(changes, Then::Join(founding, renamed), out);
+
+        let mut last_ids = BTreeMap::new();
+        let mut new_ids = BTreeMap::new();
+        for message in self.own_undelivered() {
+            let moved = renumber(message, &mut last_ids);
+            let new_id = moved.id;
+            new_ids.insert(message.id, new_id);
+            changes.push(LogChange::Keep(moved));
+            changes.push(LogChange::Withhold(new_id));
+        }
+        self.persist(changes, AfterPersist::Join(founding, new_ids), out);
     }
 
-    /// This node's own undelivered messages, including those of earlier keys and those on their way
-    /// to the disk.
-    pub(super) fn own(&self) -> impl Iterator<Item = &Message> {
-        let stored = self.disk.iter().filter_map(|then| {
-            if let Then::OwnOrdered(message) = then {
-                Some(message)
-            } else {
-                None
-            }
-        });
-        let unpublished = stored.filter(|message| !self.is_published(message.id));
-        self.in_channels()
-            .filter(|message| self.owner.said(message.id))
-            .chain(self.speech.messages())
-            .chain(unpublished)
+    /// Rebuilds the replica from the disk, after the switch to the log `founding` has become
+    /// durable. `new_ids` maps the old ids of this node's undelivered messages to their new ones.
+    pub(super) fn finish_join(
+        &mut self,
+        world: &World<'_>,
+        founding: Founding,
+        new_ids: BTreeMap<MessageId, MessageId>,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), StoreError> {
+        let max_voters = self.reconfiguration.max_voters();
+        let mut rebuilt = Self::new(self.me, max_voters, world.store, world.now.instant)?;
+        rebuilt.fitness = self.fitness;
+        rebuilt.numbering.cancel_gap();
+        *self = rebuilt.with(self.wants_vote, self.tail.retention);
+
+        let accepted: Vec<Effect> = new_ids.values().copied().map(Effect::Accepted).collect();
+        out.push(Effect::Renamed(new_ids));
+        out.extend(accepted);
+        out.push(Effect::Joined(founding));
+        Ok(())
     }
 
-    /// A trusted node has told this one which log it belongs to.
+    /// Returns this node's own undelivered messages, including those of earlier keys, those that
+    /// are withheld, and those that are being written to disk.
+    fn own_undelivered(&self) -> impl Iterator<Item = &Message> {
+        let in_channels = self
+            .messages_in_channels()
+            .filter(|message| self.owner.has_sent(message.id));
+        // A message that was sent before it was durable is in its channel already.
+        let in_flight = self
+            .own_ordered_in_flight()
+            .filter(|message| !self.is_published(message.id));
+        in_channels.chain(self.fence.messages()).chain(in_flight)
+    }
+
+    /// Handles a trusted peer's summary of its log. If that is another log, this node either
+    /// switches to it or reports that the two stay apart.
     pub(super) fn on_head(
         &mut self,
         world: &World<'_>,
         from: NodeId,
-        head: Head,
+        theirs: Head,
         out: &mut Vec<Effect>,
     ) {
         if self.joining {
             return;
         }
+        // A node without a log joins the first one that it meets.
         let Some(ours) = self.head() else {
-            return self.join(head.founding, out);
+            return self.join(theirs.founding, out);
         };
-        if ours.founding == head.founding {
+        if ours.founding == theirs.founding {
             return;
         }
-        let (follows, is_outranked) = if head.founding.succeeds(&ours.founding) {
-            let is_fenced = !is_planted(Bug::TimelineUnfenced);
-            (is_fenced, is_fenced)
-        } else if ours.founding.succeeds(&head.founding) || head.yields_to(&ours) {
-            self.gone_over.remove(&from);
-            (false, false)
-        } else {
-            let yields = ours.yields_to(&head) && !head.unsure;
-            (
-                self.is_abandoned_with(from, ours.founding) || yields,
-                head.outranks(&ours),
-            )
-        };
-        // If this node has left the other log before, it has used its numbers there, and others may
-        // have delivered the messages that have them.
-        if follows && !self.has_left(head.founding.id) {
-            return self.join(head.founding, out);
+
+        let comparison = self.compare_logs(from, &ours, &theirs);
+        // A node never rejoins a log: it would reuse the ids of messages that it has sent there.
+        if comparison.should_switch && !self.has_left(theirs.founding.id) {
+            return self.join(theirs.founding, out);
         }
-        if is_outranked {
+        if comparison.is_outranked {
             self.progress.on_rival(from, world.now.instant);
         }
-        out.push(Effect::Apart(from, head.founding));
+        out.push(Effect::Apart(from, theirs.founding));
     }
 
-    /// Notes that `node` belongs to another log. Returns whether too few of the first voters are
-    /// left to go on, and this node knows of no message of theirs.
-    fn is_abandoned_with(&mut self, node: NodeId, ours: Founding) -> bool {
-        let epoch = ours.epoch();
-        self.gone_over
-            .extend(epoch.voters.contains(&node).then_some(node));
-        self.ordered.epoch().number == 1 && self.is_mute() && epoch.is_majority(&self.gone_over)
+    /// Decides which of two different logs prevails, and tracks which of this log's first voters
+    /// have left it.
+    fn compare_logs(&mut self, peer: NodeId, ours: &Head, theirs: &Head) -> LogComparison {
+        // A recovery has replaced this node's log.
+        if theirs.founding.succeeds(&ours.founding) {
+            let is_replaced = !is_planted(Bug::TimelineUnfenced);
+            return LogComparison {
+                should_switch: is_replaced,
+                is_outranked: is_replaced,
+            };
+        }
+
+        // The peer will switch to this node's log.
+        if ours.founding.succeeds(&theirs.founding) || theirs.yields_to(ours) {
+            self.departed_voters.remove(&peer);
+            return LogComparison {
+                should_switch: false,
+                is_outranked: false,
+            };
+        }
+
+        let first_epoch = ours.founding.epoch();
+        if first_epoch.voters.contains(&peer) {
+            self.departed_voters.insert(peer);
+        }
+        // A peer that is unsure may yet find that its own log has to yield.
+        let should_yield = ours.yields_to(theirs) && !theirs.unsure;
+        LogComparison {
+            should_switch: should_yield || self.is_abandoned(&first_epoch),
+            is_outranked: theirs.outranks(ours),
+        }
+    }
+
+    /// Returns whether a majority of the first voters has left this log, while it is still in its
+    /// first epoch and holds no message here.
+    fn is_abandoned(&self, first_epoch: &Epoch) -> bool {
+        self.ordered.epoch().number == 1
+            && self.has_no_messages()
+            && first_epoch.is_majority(&self.departed_voters)
     }
 }

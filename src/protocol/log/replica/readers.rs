@@ -12,92 +12,119 @@
 //!    sequence, and its dependencies are delivered. At most [`MAX_WAITING`] messages are queued for
 //!    all nodes of one guest together.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::Replica;
 use crate::log::causal::CausalReport;
-use crate::log::message::Message;
+use crate::log::message::{Message, MessageId};
 use crate::log::rpc::{Ask, Known, LogAnswer, News};
 use crate::model::horizon::MODEST;
 use crate::model::ids::NodeId;
 
-/// Most messages of one guest that wait here. Its nodes hand further ones over again a second
-/// later.
+/// The maximum number of messages of one guest that wait here. Its nodes forward further ones again
+/// a second later.
 const MAX_WAITING: usize = 64;
 
 impl Replica {
-    /// The harmless part of a reader's call; `None` if it has none. `is_its` says whether a node
-    /// has the reader's owner.
-    pub(crate) fn call_of_reader(&self, ask: Ask, is_its: impl Fn(NodeId) -> bool) -> Option<Ask> {
+    /// Reduces a call from a reader (an untrusted node) to its harmless part, or returns `None` if
+    /// it has none. `is_same_guest` returns whether a node has the same owner as the reader.
+    pub(crate) fn call_of_reader(
+        &self,
+        ask: Ask,
+        is_same_guest: impl Fn(NodeId) -> bool,
+    ) -> Option<Ask> {
         match ask {
             Ask::UpdateMe(_) | Ask::Link(_) => Some(ask),
-            Ask::Versions(known) => Some(Ask::Versions(self.no_farther(known))),
+            Ask::Versions(known) => Some(Ask::Versions(self.capped_at_own_position(known))),
             Ask::News(news) => Some(Ask::News(News {
-                report: self.only_lacks(news.report),
+                report: self.only_requests(news.report),
                 ..News::default()
             })),
-            Ask::HandOver(messages) => Some(Ask::HandOver(self.orderable(messages, is_its))),
+            Ask::HandOver(messages) => Some(Ask::HandOver(
+                self.orderable_messages(messages, is_same_guest),
+            )),
             Ask::Step(_) | Ask::Promote(_) | Ask::Seal(_) => None,
         }
     }
 
-    /// The harmless part of a reader's answer.
+    /// Reduces an answer from a reader (an untrusted node) to its harmless part, or returns `None`
+    /// if it has none.
     pub(crate) fn answer_of_reader(&self, answer: LogAnswer) -> Option<LogAnswer> {
         let LogAnswer::Report(report) = answer else {
             return None;
         };
-        Some(LogAnswer::Report(self.only_lacks(report)))
+        Some(LogAnswer::Report(self.only_requests(report)))
     }
 
-    fn only_lacks(&self, report: CausalReport) -> CausalReport {
+    /// Strips a reader's report of everything but its requests for messages.
+    fn only_requests(&self, report: CausalReport) -> CausalReport {
         CausalReport {
-            epoch: self.epoch().number,
             lacks: report.lacks,
-            ..CausalReport::default()
+            ..CausalReport::empty(self.epoch().number)
         }
     }
 
-    /// How far a reader is, without what would make this node ask it for more.
-    fn no_farther(&self, known: Known) -> Known {
-        let ours = self.causal.delivered();
-        let senders = known
-            .senders
-            .iter()
-            .filter_map(|(sender, last)| Some((*sender, *last.min(ours.get(sender)?))))
-            .collect();
-        Known {
-            slot: known.slot.min(self.decided()),
-            senders,
-            ..known
-        }
-    }
-
-    fn orderable(&self, messages: Vec<Message>, is_its: impl Fn(NodeId) -> bool) -> Vec<Message> {
-        let waiting: Vec<&Message> = self
-            .ordered
-            .waiting()
-            .filter(|message| is_its(message.id.sender))
-            .collect();
-        let mut taken = Vec::new();
-        let mut room = MAX_WAITING.saturating_sub(waiting.len());
-        for message in messages {
-            let sender = message.id.sender;
-            let is_new = self.ordered.known(message.id).is_none();
-            let before = waiting
-                .iter()
-                .copied()
-                .chain(&taken)
-                .filter(|other| other.id.sender == sender && other.id < message.id);
-            let last = before
-                .map(|other| other.id.sequence)
-                .max()
-                .unwrap_or(self.ordered.last_ordered(sender));
-            let is_next = message.follows(last)
-                && message.id.sequence <= MODEST
-                && self.causal.has(&message.frontier);
-            if is_its(sender) && is_next && (room > 0 || !is_new) {
-                room -= usize::from(is_new);
-                taken.push(message);
+    /// Caps a reader's position in the log at this node's own, so that this node never tries to
+    /// catch up from the reader.
+    fn capped_at_own_position(&self, theirs: Known) -> Known {
+        let mut senders = BTreeMap::new();
+        for (sender, their_last) in &theirs.senders {
+            if let Some(our_last) = self.causal.delivered().get(sender) {
+                senders.insert(*sender, *their_last.min(our_last));
             }
         }
-        taken
+        Known {
+            slot: theirs.slot.min(self.decided()),
+            senders,
+            ..theirs
+        }
+    }
+
+    /// Returns those of a reader's forwarded `messages` that may be queued: they come from the same
+    /// guest, can be ordered at once, and fit into that guest's share of the queue.
+    fn orderable_messages(
+        &self,
+        messages: Vec<Message>,
+        is_same_guest: impl Fn(NodeId) -> bool,
+    ) -> Vec<Message> {
+        // The guest's messages that are queued already, or will be.
+        let mut queued_ids: BTreeSet<MessageId> = self
+            .ordered
+            .waiting()
+            .map(|message| message.id)
+            .filter(|id| is_same_guest(id.sender))
+            .collect();
+        let mut room = MAX_WAITING.saturating_sub(queued_ids.len());
+
+        let mut accepted = Vec::new();
+        for message in messages {
+            if !is_same_guest(message.id.sender) || !self.is_orderable(&message, &queued_ids) {
+                continue;
+            }
+            // A repetition of a waiting message needs no room.
+            if self.ordered.waiting_message(message.id).is_none() {
+                if room == 0 {
+                    continue;
+                }
+                room -= 1;
+            }
+            queued_ids.insert(message.id);
+            accepted.push(message);
+        }
+        accepted
+    }
+
+    /// Returns whether nothing prevents ordering a reader's message: it follows its sender's
+    /// previous message, which is queued or ordered, its sequence number is plausible, and its
+    /// dependencies are delivered.
+    fn is_orderable(&self, message: &Message, queued_ids: &BTreeSet<MessageId>) -> bool {
+        let sender = message.id.sender;
+        let previous_sequence = match queued_ids.range(..message.id).next_back() {
+            Some(previous) if previous.sender == sender => previous.sequence,
+            Some(_) | None => self.ordered.last_ordered(sender),
+        };
+        message.follows(previous_sequence)
+            && message.id.sequence <= MODEST
+            && self.causal.has_delivered(&message.frontier)
     }
 }

@@ -3,9 +3,11 @@
 
 use rand::RngExt;
 
-use super::{Effect, LogPurpose, Network, Replica, Then, World};
+use super::{AfterPersist, Effect, LogPurpose, Network, Replica, World};
 use crate::log::epoch::Epoch;
-use crate::log::reconfiguration::{ASKING, LOOKING, MIN_VOTERS, SEEKING};
+use crate::log::reconfiguration::{
+    MIN_VOTERS, PROMOTION_INTERVAL, SEAL_INTERVAL, VACANCY_CHECK_INTERVAL,
+};
 use crate::log::rpc::{Ask, Holdings};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
@@ -17,265 +19,313 @@ pub(super) enum Fitness {
     Fit,
     /// No member has called it yet. It keeps its vote, but does not ask for one.
     Unproven,
-    /// Some members can call it in no way, so it gives up its vote.
+    /// Some members cannot call it at all, so it gives up its vote.
     Unreachable,
     /// It has begun to give up its vote, because it is about to stop.
     Stopping,
 }
 
+/// Returns how many voters of `epoch` are in `zone`.
+fn votes_in_zone(epoch: &Epoch, zone: &str, network: &dyn Network) -> usize {
+    epoch
+        .voters
+        .iter()
+        .filter(|voter| network.zone(**voter) == Some(zone))
+        .count()
+}
+
+/// Returns whether `node` is expected to go on voting: it is this node (`me`), or it is alive and
+/// no operator has removed it.
+fn is_staying(node: NodeId, me: NodeId, network: &dyn Network) -> bool {
+    node == me || (network.is_live(node) && network.vacated_after(node).is_none())
+}
+
 impl Replica {
-    /// Tells the replica whether other members are known to call this node, or known to be unable
-    /// to.
+    /// Returns whether this node votes in the current epoch.
+    pub(super) fn is_voter(&self) -> bool {
+        self.causal.epoch().voters.contains(&self.me)
+    }
+
+    /// Returns the voters of `epoch`, other than this node, that seem alive.
+    fn live_other_voters(&self, epoch: &Epoch, network: &dyn Network) -> Vec<NodeId> {
+        let mut voters = epoch.others(self.me);
+        voters.retain(|voter| network.is_live(*voter));
+        voters
+    }
+
+    /// Updates whether this node is fit to vote. `is_called` means that other members are known to
+    /// reach it, and `is_unreachable` that some are known to be unable to.
     pub fn on_reachability(&mut self, is_called: bool, is_unreachable: bool, now: Instant) {
-        let fitness = match (is_called, is_unreachable) {
-            _ if self.fitness == Fitness::Stopping => return,
-            (true, _) => Fitness::Fit,
-            (false, false) => Fitness::Unproven,
-            (false, true) => Fitness::Unreachable,
+        if self.fitness == Fitness::Stopping {
+            return;
+        }
+        let fitness = if is_called {
+            Fitness::Fit
+        } else if is_unreachable {
+            Fitness::Unreachable
+        } else {
+            Fitness::Unproven
         };
-        if std::mem::replace(&mut self.fitness, fitness) != fitness {
-            self.seek_at = self.seek_at.min(now);
+        if self.fitness != fitness {
+            self.fitness = fitness;
+            self.reconfigure_at = self.reconfigure_at.min(now);
         }
     }
 
-    /// Whether this voter should give up its vote. Hidden voters do so one at a time, while enough
-    /// others are alive.
-    fn resigns(&self, epoch: &Epoch, network: &dyn Network) -> bool {
-        let live_others = || {
-            epoch
-                .voters
-                .iter()
-                .copied()
-                .filter(|voter| *voter != self.me)
-                .filter(|voter| network.is_live(*voter))
-        };
-        let is_first_hidden = || {
-            network.is_hidden(self.me)
-                && live_others().all(|voter| voter > self.me || !network.is_hidden(voter))
-        };
-        // A founder takes its first voters without asking them.
-        !self.wants_vote
-            || self.fitness == Fitness::Unreachable
-            || is_first_hidden() && live_others().count() >= MIN_VOTERS
+    /// Returns whether this voter should give up its vote.
+    fn should_resign(&self, epoch: &Epoch, network: &dyn Network) -> bool {
+        // A node can have a vote that it does not want: a founder takes its first voters without
+        // asking them.
+        if !self.wants_vote || self.fitness == Fitness::Unreachable {
+            return true;
+        }
+        if !network.is_hidden(self.me) {
+            return false;
+        }
+
+        // Voters behind a relay resign one at a time, the lowest id first, while enough others are
+        // alive.
+        let others = self.live_other_voters(epoch, network);
+        let must_wait = others
+            .iter()
+            .any(|voter| *voter < self.me && network.is_hidden(*voter));
+        !must_wait && others.len() >= MIN_VOTERS
     }
 
-    /// What this node's disk has, or will have when the writes under way are done.
+    /// Returns what this node's disk will hold when the writes in flight have completed.
     pub(super) fn holdings(&self) -> Holdings {
-        let epoch = self.causal.epoch().number;
-        let slot = self.ordered.decided();
         Holdings {
-            epoch,
-            slot,
+            epoch: self.causal.epoch().number,
+            slot: self.ordered.decided(),
             delivered: self.causal.delivered().clone(),
-            kept: self.causal.kept().collect(),
+            kept: self.causal.durable_pending_ids().collect(),
         }
     }
 
-    /// Whether a majority of that epoch's voters is not known to be dead.
+    /// Returns whether a majority of the voters of `epoch` seems alive.
     pub(super) fn sees_majority_of(&self, epoch: &Epoch, network: &dyn Network) -> bool {
-        2 * epoch
+        let live_voters = epoch
             .voters
             .iter()
             .filter(|voter| **voter == self.me || network.is_live(**voter))
-            .count()
-            > epoch.voters.len()
+            .count();
+        2 * live_voters > epoch.voters.len()
     }
 
-    /// Whether the voters are about to change, because one of the `retired` nodes still votes, or
-    /// because they need this node to survive the loss of one. A node whose log is behind cannot
-    /// know, and says yes.
+    /// Returns whether the voters are about to change, because one of the `retired` nodes still
+    /// votes, or because they need this node to survive the loss of one voter.
     pub fn awaits_new_voters(
         &self,
         mut retired: impl Iterator<Item = NodeId>,
         network: &dyn Network,
     ) -> bool {
+        // A node whose log may be behind cannot know, and assumes so.
+        if !self.is_synchronised() {
+            return true;
+        }
         let epoch = self.causal.epoch();
-        let is_needed = self.wants_vote
-            && !epoch.voters.contains(&self.me)
-            && self.reconfiguration.has_vacancy(epoch, true);
-        let will_change = is_needed || retired.any(|node| epoch.voters.contains(&node));
-        !self.is_synchronised() || will_change && self.sees_majority_of(epoch, network)
+        let is_needed =
+            self.wants_vote && !self.is_voter() && self.reconfiguration.has_too_few_voters(epoch);
+        let should_change = is_needed || retired.any(|node| epoch.voters.contains(&node));
+        // Without a live majority, the voters cannot change.
+        should_change && self.sees_majority_of(epoch, network)
     }
 
-    /// Called when this node is about to stop. If the number of voters is even, it gives up its
-    /// vote: any majority without it is also a majority of the others alone, and of two voters the
-    /// other one can go on. If the number is odd, it keeps its vote: without it, the others would
-    /// need as many votes as before, and could not count on this node when it comes back.
+    /// Begins to give up this node's vote before a shutdown, if the number of voters is even.
+    ///
+    /// With an even number, any majority without this node is also a majority of the others alone,
+    /// and of two voters the other one can go on. With an odd number, the others would need as many
+    /// votes as before, and could not count on this node when it comes back.
     pub fn retire(&mut self, world: &World<'_>) {
         let epoch = self.causal.epoch();
         let is_even = epoch.voters.len().is_multiple_of(2);
-        if epoch.voters.contains(&self.me)
-            && is_even
-            && self.sees_majority_of(epoch, world.network)
-            && !self.is_silent()
-        {
-            (self.retires, self.fitness, self.seek_at) =
-                (Some(epoch.number), Fitness::Stopping, world.now.instant);
+        let can_reconfigure = !self.is_silent() && self.sees_majority_of(epoch, world.network);
+        if self.is_voter() && is_even && can_reconfigure {
+            self.resigns_in_epoch = Some(epoch.number);
+            self.fitness = Fitness::Stopping;
+            self.reconfigure_at = world.now.instant;
         }
     }
 
-    /// Whether this node has not given up its vote yet, or the others may not know it: the epoch
-    /// without this node is not sealed.
+    /// Returns whether this node has begun to give up its vote and has not finished.
     pub fn is_retiring(&self) -> bool {
-        let epoch = self.causal.epoch();
-        let is_next = |last: u64| {
-            epoch.number == last + 1
-                && !epoch.voters.contains(&self.me)
-                && !self.reconfiguration.is_sealed(epoch)
+        let Some(last_epoch) = self.resigns_in_epoch else {
+            return false;
         };
-        self.retires
-            .is_some_and(|last| epoch.number == last || is_next(last))
-    }
-
-    /// Whether this node is a learner that has caught up and may ask to become a voter.
-    pub(super) fn seeks(&self) -> bool {
         let epoch = self.causal.epoch();
-        self.wants_vote
-            && self.fitness == Fitness::Fit
-            && !self.is_retiring()
-            && self.is_synchronised()
-            && self.is_complete()
-            && !epoch.voters.contains(&self.me)
-            && !epoch.voters.is_empty()
+        if epoch.number == last_epoch {
+            return true;
+        }
+        // The others may not know of the resignation until the epoch without this node is sealed.
+        let has_just_resigned = epoch.number == last_epoch + 1 && !self.is_voter();
+        has_just_resigned && !self.reconfiguration.is_sealed(epoch)
     }
 
+    /// Returns whether this node is a learner that has caught up and may ask to become a voter.
+    pub(super) fn may_seek_vote(&self) -> bool {
+        let is_willing = self.wants_vote && self.fitness == Fitness::Fit && !self.is_retiring();
+        let has_caught_up = self.is_synchronised() && self.is_complete();
+        let is_learner = !self.is_voter() && !self.causal.epoch().voters.is_empty();
+        is_willing && has_caught_up && is_learner
+    }
+
+    /// Asks a live voter to promote this learner, if a vote may be available, and schedules the
+    /// next attempt.
     fn ask_for_vote(&mut self, world: &mut World<'_>, epoch: &Epoch, out: &mut Vec<Effect>) {
         let network = world.network;
-        let votes_of = |zone: &str| {
-            epoch
-                .voters
-                .iter()
-                .filter(|voter| network.zone(**voter) == Some(zone))
-                .count()
-        };
-        let is_free = self
+        let has_vacancy = self
             .reconfiguration
             .has_vacancy(epoch, network.is_hidden(self.me));
+
         // If there is no vacancy, one opens in a minute at the earliest. A zone that has a vote may
         // never get another.
-        let is_likely = is_free
-            && network
-                .zone(self.me)
-                .is_none_or(|zone| votes_of(zone) == 0 || epoch.voters.len() < MIN_VOTERS);
-        self.seek_at = world.now.instant + if is_likely { SEEKING } else { LOOKING };
-        let live: Vec<NodeId> = epoch
-            .voters
-            .iter()
-            .copied()
-            .filter(|voter| network.is_live(*voter))
-            .collect();
-        let mut zones = epoch.voters.iter().filter_map(|voter| network.zone(*voter));
-        let may_balance = zones.any(|zone| {
-            2 * votes_of(zone) >= epoch.voters.len() && network.zone(self.me) != Some(zone)
-        });
-        // Otherwise asking is pointless. In a large network very many learners would ask for a
-        // vote.
-        let may_be_free = is_free || live.len() < epoch.voters.len() || may_balance;
-        let any =
-            (may_be_free && !live.is_empty()).then(|| live[world.rng.random_range(0..live.len())]);
-        if let Some(voter) = any.and(
-            self.usher
-                .take()
-                .filter(|usher| live.contains(usher))
-                .or(any),
-        ) {
-            self.ask(
-                voter,
-                Ask::Promote(self.ordered.decided()),
-                LogPurpose::Promote,
-                out,
-            );
+        let zone_has_vote = network
+            .zone(self.me)
+            .is_some_and(|zone| votes_in_zone(epoch, zone, network) > 0);
+        let is_likely = has_vacancy && (!zone_has_vote || epoch.voters.len() < MIN_VOTERS);
+        let interval = if is_likely {
+            PROMOTION_INTERVAL
+        } else {
+            VACANCY_CHECK_INTERVAL
+        };
+        self.reconfigure_at = world.now.instant + interval;
+
+        // Do not ask in vain: in a large network, very many learners would do so.
+        let leader_hint = self.leader_hint.take();
+        let live_voters = self.live_other_voters(epoch, network);
+        let is_voter_down = live_voters.len() < epoch.voters.len();
+        let may_get_vote = has_vacancy || is_voter_down || self.could_balance_zones(epoch, network);
+        if !may_get_vote || live_voters.is_empty() {
+            return;
         }
+
+        let random_voter = live_voters[world.rng.random_range(0..live_voters.len())];
+        let voter = match leader_hint {
+            Some(leader) if live_voters.contains(&leader) => leader,
+            Some(_) | None => random_voter,
+        };
+        let request = Ask::Promote(self.ordered.decided());
+        self.ask(voter, request, LogPurpose::Promote, out);
     }
 
-    /// A learner asks to become a voter. A voter arranges the next epoch.
+    /// Returns whether a zone other than this node's has at least half of the votes.
+    fn could_balance_zones(&self, epoch: &Epoch, network: &dyn Network) -> bool {
+        let own_zone = network.zone(self.me);
+        epoch
+            .voters
+            .iter()
+            .filter_map(|voter| network.zone(*voter))
+            .filter(|zone| own_zone != Some(*zone))
+            .any(|zone| 2 * votes_in_zone(epoch, zone, network) >= epoch.voters.len())
+    }
+
+    /// Does this node's part in changing the set of voters. A learner asks to become a voter, and a
+    /// voter prepares the next epoch if one is needed.
     pub(super) fn reconfigure(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         let now = world.now.instant;
         let epoch = self.causal.epoch().clone();
-        if self.seeks() && self.seek_at <= now {
+        if self.may_seek_vote() && self.reconfigure_at <= now {
             self.ask_for_vote(world, &epoch, out);
         }
-        if epoch.voters.contains(&self.me)
-            && epoch.voters.len() > 1
-            && self.resigns(&epoch, world.network)
-        {
-            self.retires = Some(epoch.number);
+        if self.is_voter() && epoch.voters.len() > 1 && self.should_resign(&epoch, world.network) {
+            self.resigns_in_epoch = Some(epoch.number);
         }
-        let retires = self.is_retiring();
-        if !epoch.voters.contains(&self.me) && !retires {
+        if !self.is_voter() && !self.is_retiring() {
             return;
         }
-        let vacated_after = |node| {
-            world
-                .network
-                .vacated_after(node)
-                .filter(|_| node != self.me)
-        };
-        // One that is about to be expelled still votes, but has no vote to keep.
-        let stays =
-            |node| node == self.me || world.network.is_live(node) && vacated_after(node).is_none();
-        self.reconfiguration
-            .observe(&epoch, stays, vacated_after, now);
-        if self.seek_at <= now {
-            self.seek_at = now
-                + if retires || self.reconfiguration.is_wanted() {
-                    ASKING
-                } else {
-                    LOOKING
-                };
+
+        self.observe_voters(world, &epoch);
+        if !self.is_silent() {
+            self.prepare_next_epoch(world, &epoch, out);
         }
-        if self.is_silent() {
-            return;
+    }
+
+    /// Updates which voters are down, and schedules the next check. Checks are frequent while a
+    /// change may be needed.
+    fn observe_voters(&mut self, world: &World<'_>, epoch: &Epoch) {
+        let now = world.now.instant;
+        let me = self.me;
+        // A voter that an operator has removed counts as down, even if it still runs. This node
+        // itself always counts as staying.
+        self.reconfiguration.observe(
+            epoch,
+            |node| is_staying(node, me, world.network),
+            |node| world.network.vacated_after(node),
+            now,
+        );
+
+        if self.reconfigure_at <= now {
+            let may_change = self.is_retiring() || self.reconfiguration.is_change_possible();
+            let interval = if may_change {
+                SEAL_INTERVAL
+            } else {
+                VACANCY_CHECK_INTERVAL
+            };
+            self.reconfigure_at = now + interval;
         }
-        let wanted = || {
-            self.reconfiguration.wanted_in_zones(
-                &epoch,
-                self.me,
-                |node| world.network.zone(node),
-                now,
-            )
-        };
-        let next = if retires {
-            Some(epoch.without(self.me))
+    }
+
+    /// Returns the epoch that should follow `epoch`, or `None` if the voters should stay as they
+    /// are.
+    fn desired_epoch(&self, world: &World<'_>, epoch: &Epoch) -> Option<Epoch> {
+        let next = if self.is_retiring() {
+            epoch.without(self.me)
         } else {
-            wanted()
+            let zone_of = |node| world.network.zone(node);
+            self.reconfiguration
+                .next_epoch_by_zones(epoch, self.me, zone_of, world.now.instant)?
         };
         // A voter that resigns while another one is down would leave the rest without a majority.
-        let Some(next) = next.filter(|next| self.sees_majority_of(next, world.network)) else {
-            return self.ordered.propose_epoch(None);
+        self.sees_majority_of(&next, world.network).then_some(next)
+    }
+
+    /// Works towards the next epoch, if one is needed: first seals the current `epoch`, and then
+    /// proposes the next one.
+    fn prepare_next_epoch(&mut self, world: &World<'_>, epoch: &Epoch, out: &mut Vec<Effect>) {
+        let Some(next) = self.desired_epoch(world, epoch) else {
+            self.ordered.propose_epoch(None);
+            return;
         };
-        // The last ballot may be that of a node which has resigned with it.
-        if !retires
-            && self
-                .ordered
-                .leader()
-                .is_some_and(|node| node != self.me && epoch.voters.contains(&node) && stays(node))
-        {
+        // Changes are left to a working leader, except this node's own resignation.
+        if !self.is_retiring() && self.has_other_leader(epoch, world.network) {
             return;
         }
-        // It takes seconds to notice that a voter is down, so those that will remain must have
-        // answered.
-        let loses_live_voter = epoch
-            .voters
-            .difference(&next.voters)
-            .any(|voter| stays(*voter));
-        let is_sealed = if loses_live_voter {
-            self.reconfiguration.is_sealed_for(&epoch, &next)
+
+        // It takes seconds to notice that a voter is down. So before a live voter is removed, a
+        // majority of those that remain must have answered.
+        let mut leaving_voters = epoch.voters.difference(&next.voters);
+        let is_sealed = if leaving_voters.any(|voter| is_staying(*voter, self.me, world.network)) {
+            self.reconfiguration.is_sealed_for(epoch, &next)
         } else {
-            self.reconfiguration.is_sealed(&epoch)
+            self.reconfiguration.is_sealed(epoch)
         };
+
         if is_sealed || is_planted(Bug::UnsealedEpoch) {
             self.ordered.propose_epoch(Some(next));
-        } else if self.reconfiguration.asks(&epoch, now) {
-            self.persist(vec![], Then::Holdings(None, self.holdings()), out);
-            for voter in epoch.others(self.me) {
-                self.ask(
-                    voter,
-                    Ask::Seal(epoch.number),
-                    LogPurpose::Holdings(epoch.number),
-                    out,
-                );
-            }
+        } else if self
+            .reconfiguration
+            .poll_seal_request(epoch, world.now.instant)
+        {
+            self.request_holdings(epoch, out);
+        }
+    }
+
+    /// Returns whether this node follows another node that can still lead. The last ballot may be
+    /// that of a node which has since failed or lost its vote.
+    fn has_other_leader(&self, epoch: &Epoch, network: &dyn Network) -> bool {
+        let Some(leader) = self.ordered.leader() else {
+            return false;
+        };
+        leader != self.me && epoch.voters.contains(&leader) && is_staying(leader, self.me, network)
+    }
+
+    /// Asks all voters, including this node, what their disks hold, in order to seal `epoch`.
+    fn request_holdings(&mut self, epoch: &Epoch, out: &mut Vec<Effect>) {
+        // The empty write delays this node's own answer until everything that it lists is durable.
+        self.persist(vec![], AfterPersist::Holdings(None, self.holdings()), out);
+        for voter in epoch.others(self.me) {
+            let purpose = LogPurpose::Holdings(epoch.number);
+            self.ask(voter, Ask::Seal(epoch.number), purpose, out);
         }
     }
 }

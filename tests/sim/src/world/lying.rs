@@ -105,7 +105,7 @@ impl World {
             Answer::Holds(holds) => holds.holds = !holds.holds,
             Answer::Log(answer) => match &mut **answer {
                 LogAnswer::Versions(Known { slot, .. }) => *slot += self.rng.random_range(1..1000),
-                LogAnswer::Update(update) => update.pieces.truncate(update.pieces.len() / 2),
+                LogAnswer::Update(update) => update.items.truncate(update.items.len() / 2),
                 announced @ LogAnswer::Report(_) => *announced = LogAnswer::Busy,
                 LogAnswer::Vote(_)
                 | LogAnswer::VoteAtReserve(_)

@@ -7,7 +7,7 @@ use crate::log::conflict::Conflict;
 use crate::log::epoch::MAX_VOTERS;
 use crate::log::memory::MemoryLog;
 use crate::log::ordered::{Ballot, Batch, Step, Vote};
-use crate::log::rpc::{Known, Part};
+use crate::log::rpc::{Field, Known};
 
 #[test]
 fn what_was_told_and_is_forgotten_by_a_crash_is_delivered_under_its_name_and_no_other_message_is() {
@@ -169,8 +169,8 @@ fn mentions_first(parcel: &Parcel) -> bool {
     let Parcel::Call { from: 0, call, .. } = parcel else {
         return false;
     };
-    let seen = call.ask.each(&mut |part| {
-        if matches!(part, Part::Message(_, message) if message.id.sender == id(0)) {
+    let seen = call.ask.visit_fields(&mut |field| {
+        if matches!(field, Field::Message(_, message) if message.id.sender == id(0)) {
             Err(())
         } else {
             Ok(())
@@ -248,7 +248,7 @@ fn what_a_disk_that_was_put_back_forgot_is_shown_by_the_answers_of_others() {
         let answer = |net: &mut Net, place: usize| {
             let known = net
                 .with(place, |replica, world, _| {
-                    replica.beyond(world, id(2), &Default::default())
+                    replica.answer_versions(world, id(2), &Default::default())
                 })
                 .expect("it runs");
             begun

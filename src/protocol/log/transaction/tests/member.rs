@@ -173,11 +173,11 @@ impl Member {
 #[test]
 fn an_update_asked_for_is_stored_and_delivered_when_it_comes() {
     let (mut member, page) = Member::waiting();
-    let piece = crate::log::rpc::Piece::Slot(1, batch(OTHER, 1));
+    let item = crate::log::rpc::PageItem::Slot(1, batch(OTHER, 1));
     let did = member.is_answered(
         page,
         Some(LogAnswer::Update(Update {
-            pieces: vec![piece],
+            items: vec![item],
             next: None,
         })),
     );
@@ -282,7 +282,7 @@ fn a_state_is_as_old_as_its_first_moment_however_often_a_signal_comes_in_it() {
         assert_eq!(transaction.since, Instant(since), "{signal:?}");
     }
     transaction.on_signal(Signal::StartTransactionReceived, Instant(9));
-    transaction.on_timeout(Line::Participant, Instant(10));
+    transaction.on_timeout(Role::Participant, Instant(10));
     assert_eq!(
         (transaction.state(), transaction.since),
         (State::Connected, Instant(10))
@@ -300,11 +300,11 @@ fn what_stands_in_a_batch_too_early_is_delivered_in_its_place() {
     // Delivery follows the same rule as the decision, and so does a node that starts again.
     let (mut member, page) = Member::waiting();
     let slots = [2, 1, 2, 1, 3].map(|sequence| batch(OTHER, sequence));
-    let pieces = (1..)
+    let items = (1..)
         .zip(slots)
-        .map(|(slot, batch)| crate::log::rpc::Piece::Slot(slot, batch))
+        .map(|(slot, batch)| crate::log::rpc::PageItem::Slot(slot, batch))
         .collect();
-    let did = member.is_answered(page, Some(LogAnswer::Update(Update { pieces, next: None })));
+    let did = member.is_answered(page, Some(LogAnswer::Update(Update { items, next: None })));
     let delivered = did.iter().filter_map(|effect| {
         if let replica::Effect::Delivered(place) = effect {
             Some(place.id.sequence)

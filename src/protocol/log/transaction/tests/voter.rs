@@ -14,7 +14,7 @@ use crate::log::message::tests::message;
 use crate::log::message::{Body, Channel, Frontier, MAX_BODY, Message};
 use crate::log::ordered::{
     Ballot, Batch, ELECTION_TIMEOUT, Entry, MAX_ELECTION_TIMEOUT, Ordered, OrderedEffect,
-    PARTICIPATION, Step, TAKEOVER_SLOTS, Vote,
+    PARTICIPATION_TIMEOUT, Step, TAKEOVER_SLOTS, Vote,
 };
 use crate::model::fixture::node;
 use crate::model::ids::NodeId;
@@ -766,7 +766,7 @@ fn a_participant_whose_leader_is_silent_is_connected_again_and_still_bound() {
         voter.waits();
         assert_eq!(
             (voter.state(), voter.now.since(Instant(0))),
-            (State::Connected, PARTICIPATION)
+            (State::Connected, PARTICIPATION_TIMEOUT)
         );
         assert_eq!(
             voter.machine.deadline().is_some(),
@@ -813,7 +813,7 @@ fn a_confirmed_ballot_without_anything_to_propose_waits_for_nothing() {
 fn an_own_message_is_taken_however_many_of_others_wait() {
     let mut voter = Voter::new();
     for sequence in 1..=crate::log::ordered::MAX_WAITING as u64 {
-        assert!(voter.machine.on_guest(
+        assert!(voter.machine.on_forwarded(
             node(THIRD),
             message(THIRD, Channel::Ordered, sequence, &[]),
             Instant(0)
@@ -821,11 +821,11 @@ fn an_own_message_is_taken_however_many_of_others_wait() {
     }
     let [others, own] = [OTHER, ME].map(|sender| message(sender, Channel::Ordered, 1, &[]));
     assert!(
-        !voter.machine.on_guest(node(OTHER), others, Instant(0)),
+        !voter.machine.on_forwarded(node(OTHER), others, Instant(0)),
         "another's is left to who hands it over"
     );
     voter.machine.on_message(own.clone(), Instant(0));
-    assert!(voter.machine.known(own.id).is_some());
+    assert!(voter.machine.waiting_message(own.id).is_some());
     voter.machine.check();
 }
 
@@ -836,13 +836,13 @@ fn what_stands_in_a_batch_too_early_waits_on() {
     assert!(
         voter
             .machine
-            .on_guest(node(OTHER), early.clone(), Instant(0))
+            .on_forwarded(node(OTHER), early.clone(), Instant(0))
     );
     voter
         .machine
         .on_decided(Instant(0), 1, batch(OTHER, 2), &mut vec![]);
     assert!(
-        !voter.machine.is_ordered(early.id) && voter.machine.known(early.id).is_some(),
+        !voter.machine.is_ordered(early.id) && voter.machine.waiting_message(early.id).is_some(),
         "its place is behind the first"
     );
     voter
@@ -851,5 +851,7 @@ fn what_stands_in_a_batch_too_early_waits_on() {
     voter
         .machine
         .on_decided(Instant(0), 3, batch(OTHER, 2), &mut vec![]);
-    assert!(voter.machine.is_ordered(early.id) && voter.machine.known(early.id).is_none());
+    assert!(
+        voter.machine.is_ordered(early.id) && voter.machine.waiting_message(early.id).is_none()
+    );
 }

@@ -15,82 +15,79 @@
 //! disk, after it has also sent 11 and 12. It restarts with number 267, which depends on 10.
 //! Messages 11 and 12 are either ordered after 10 and before 267, or never ordered.
 
-use crate::log::message::{Channel, MessageId};
+use crate::log::message::MessageId;
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
-/// Most messages that others may know before the disk has them. A guess: what a few hundred clients
-/// send in the time of a write.
+/// The maximum number of messages that peers may know before this node's disk has them. A guess:
+/// what a few hundred clients send in the time of a write.
 pub(super) const MAX_AHEAD_OF_DISK: u64 = 256;
 
+/// The sequence numbers of this node's ordered messages.
 #[derive(Debug)]
-pub(super) struct MessageNames {
+pub(super) struct Numbering {
     me: NodeId,
-    /// The number of the last message.
+    /// The highest sequence number that was assigned or skipped.
     last: u64,
-    /// The last message before the skipped numbers, until another message names it.
-    before: Option<MessageId>,
-    /// The number of the last message that became durable in this run.
-    durable: Option<u64>,
+    /// The last message before the skipped numbers, until a new message depends on it.
+    last_before_gap: Option<MessageId>,
+    /// The sequence number of the last message that became durable since startup.
+    last_durable: Option<u64>,
 }
 
-impl MessageNames {
-    /// For a node that starts and remembers messages up to number `last`; 0 if it never sent any.
-    pub(super) fn new(me: NodeId, last: u64) -> Self {
-        let mut names = Self {
+impl Numbering {
+    /// Resumes the numbering at startup. `last_on_disk` is the highest sequence number that the
+    /// disk remembers, or 0 if this node has never sent an ordered message.
+    pub(super) fn new(me: NodeId, last_on_disk: u64) -> Self {
+        let mut numbering = Self {
             me,
-            last,
-            before: None,
-            durable: None,
+            last: last_on_disk,
+            last_before_gap: None,
+            last_durable: None,
         };
-        if last > 0 && !is_planted(Bug::NameGivenTwice) {
-            names.before = Some(names.of(last));
-            names.last += MAX_AHEAD_OF_DISK;
+        // Peers may know messages that were lost in a crash, so their numbers are skipped.
+        if last_on_disk > 0 && !is_planted(Bug::NameGivenTwice) {
+            numbering.last_before_gap = Some(MessageId::ordered(me, last_on_disk));
+            numbering.last += MAX_AHEAD_OF_DISK;
         }
-        names
+        numbering
     }
 
-    /// Takes the gap back: others know of nothing that this node does not remember, as in a log
-    /// that it has just joined.
-    pub(super) fn leave_none_out(&mut self) {
-        if let Some(before) = self.before.take() {
-            self.last = before.sequence;
-        }
-    }
-
-    fn of(&self, sequence: u64) -> MessageId {
-        MessageId {
-            sender: self.me,
-            channel: Channel::Ordered,
-            sequence,
+    /// Undoes the skipping of numbers. This is safe in a log that this node has just joined,
+    /// because no peer there knows any of its messages.
+    pub(super) fn cancel_gap(&mut self) {
+        if let Some(last_before_gap) = self.last_before_gap.take() {
+            self.last = last_before_gap.sequence;
         }
     }
 
-    /// The greatest number that was given or skipped.
+    /// Returns the highest sequence number that was assigned or skipped.
     pub(super) fn last(&self) -> u64 {
         self.last
     }
 
-    /// The next message's name, and the message that its frontier has to name because of a gap.
+    /// Assigns the next id. After a gap, also returns the last id before the gap, which the new
+    /// message must list in its frontier.
     pub(super) fn next(&mut self) -> (MessageId, Option<MessageId>) {
         self.last += 1;
-        (self.of(self.last), self.before.take())
+        let id = MessageId::ordered(self.me, self.last);
+        (id, self.last_before_gap.take())
     }
 
-    /// A message under this node's key is in the order, perhaps from another node that had the same
-    /// key.
+    /// Notes that a message under this node's key has been ordered. It may come from another node
+    /// that had the same key.
     pub(super) fn on_ordered(&mut self, sequence: u64) {
         self.last = self.last.max(sequence);
     }
 
-    /// A message is durable.
+    /// Notes that a message of this node has become durable.
     pub(super) fn on_durable(&mut self, id: MessageId) {
-        self.durable = self.durable.max(Some(id.sequence));
+        self.last_durable = self.last_durable.max(Some(id.sequence));
     }
 
-    /// Whether a message may be sent before it is durable.
+    /// Returns whether a message may be sent before it is durable.
     pub(super) fn may_send(&self, id: MessageId) -> bool {
-        self.durable
+        self.last_durable
             .is_some_and(|durable| id.sequence <= durable + MAX_AHEAD_OF_DISK)
     }
 }
@@ -102,7 +99,7 @@ mod tests {
 
     #[test]
     fn no_name_that_others_may_know_is_given_again() {
-        let mut names = MessageNames::new(node(1), 0);
+        let mut names = Numbering::new(node(1), 0);
         let (first, before) = names.next();
         assert_eq!(
             (first.sequence, before, names.may_send(first)),
@@ -120,7 +117,7 @@ mod tests {
         assert_eq!(published, (2..=1 + MAX_AHEAD_OF_DISK).collect::<Vec<_>>());
         // Whichever of them the disk has.
         for remembered in [1, 2, 1 + MAX_AHEAD_OF_DISK] {
-            let mut again = MessageNames::new(node(1), remembered);
+            let mut again = Numbering::new(node(1), remembered);
             let (next, before) = again.next();
             assert!(published.iter().all(|published| *published < next.sequence));
             assert_eq!(before.map(|before| before.sequence), Some(remembered));
@@ -134,6 +131,6 @@ mod tests {
 
     #[test]
     fn who_never_said_anything_begins_with_one() {
-        assert_eq!(MessageNames::new(node(1), 0).next().0.sequence, 1);
+        assert_eq!(Numbering::new(node(1), 0).next().0.sequence, 1);
     }
 }
