@@ -21,11 +21,11 @@ use crate::model::time::Instant;
 
 /// Time between two tries, whichever members they go to.
 const TRY_INTERVAL: Duration = Duration::from_secs(1);
-/// One try in so many goes to the member that has waited longest. A guess.
+/// One try in this many goes to the member that has waited longest. A guess.
 const OLDEST_EVERY: u64 = 4;
 
 #[derive(Debug)]
-struct Away {
+struct AbsentMember {
     last_heard: Option<Instant>,
     retry: Retry,
 }
@@ -33,70 +33,68 @@ struct Away {
 /// Which members to try again, and when.
 #[derive(Debug, Default)]
 pub(super) struct Absent {
-    away: BTreeMap<NodeId, Away>,
-    next: Instant,
+    members: BTreeMap<NodeId, AbsentMember>,
+    /// No member is tried before this time.
+    next_try: Instant,
+    /// The number of tries so far.
     tries: u64,
 }
 
 impl Absent {
     pub(super) fn len(&self) -> usize {
-        self.away.len()
+        self.members.len()
     }
 
     pub(super) fn contains(&self, id: NodeId) -> bool {
-        self.away.contains_key(&id)
+        self.members.contains_key(&id)
     }
 
-    /// From now on `id` is tried, first at `at`.
-    pub(super) fn enter(&mut self, id: NodeId, last_heard: Option<Instant>, at: Instant) {
-        self.away.insert(
-            id,
-            Away {
-                last_heard,
-                retry: Retry::starting(at),
-            },
-        );
+    /// Adds a member, or resets its backoff. The member is not tried before `first_try`.
+    pub(super) fn enter(&mut self, id: NodeId, last_heard: Option<Instant>, first_try: Instant) {
+        let retry = Retry::starting(first_try);
+        self.members.insert(id, AbsentMember { last_heard, retry });
     }
 
     pub(super) fn remove(&mut self, id: NodeId) {
-        self.away.remove(&id);
+        self.members.remove(&id);
     }
 
-    /// The member to try now, if it is time for a try. `is_alone` says that this node has no live
-    /// peer.
+    /// Picks the member to try now, if a try is due, and extends that member's backoff. A node
+    /// without a live peer (`is_alone`) ignores the members' backoffs.
     pub(super) fn due(
         &mut self,
         now: Instant,
         is_alone: bool,
         rng: &mut ChaCha8Rng,
     ) -> Option<NodeId> {
-        if now < self.next {
+        if now < self.next_try {
             return None;
         }
-        self.next = now + TRY_INTERVAL;
+        self.next_try = now + TRY_INTERVAL;
+
         let ready = self
-            .away
+            .members
             .iter_mut()
-            .filter(|(_, away)| is_alone || away.retry.at <= now);
-        let chosen = if self.tries.is_multiple_of(OLDEST_EVERY) {
-            ready.min_by_key(|(_, away)| away.retry.at)
+            .filter(|(_, member)| is_alone || member.retry.at <= now);
+        // The member that was heard last usually goes first, but must not starve the others.
+        let (id, member) = if self.tries.is_multiple_of(OLDEST_EVERY) {
+            ready.min_by_key(|(_, member)| member.retry.at)?
         } else {
-            ready.max_by_key(|(_, away)| away.last_heard)
+            ready.max_by_key(|(_, member)| member.last_heard)?
         };
-        let (id, away) = chosen?;
-        away.retry.back_off(now, rng);
+        member.retry.back_off(now, rng);
         self.tries += 1;
         Some(*id)
     }
 
-    /// When to look again for a member whose pause is over.
+    /// Returns the time of the next try, or `None` if no member is absent.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        (!self.away.is_empty()).then_some(self.next)
+        (!self.members.is_empty()).then_some(self.next_try)
     }
 }
 
 impl Membership {
-    /// A dead member, or one that left, whose turn has come.
+    /// Picks a member that is dead or has left, if it is time to try one again.
     pub fn due_dead(&mut self, now: Instant, rng: &mut ChaCha8Rng) -> Option<NodeId> {
         self.absent.due(now, self.live_count() == 0, rng)
     }

@@ -21,12 +21,14 @@ use rand::rngs::ChaCha8Rng;
 use super::live::Live;
 use crate::model::ids::NodeId;
 
+/// Which members are verified.
 #[derive(Debug, Default)]
 pub(super) struct Acquaintance {
-    /// The live members among those met.
+    /// The verified members that are live.
     met: Live,
-    /// The live members among the strangers.
+    /// The unverified members that are live.
     unmet: Live,
+    /// All unverified members, live or not.
     strangers: BTreeSet<NodeId>,
 }
 
@@ -35,12 +37,12 @@ impl Acquaintance {
         !self.strangers.contains(&id)
     }
 
-    /// The live members among those met.
+    /// Returns the verified members that are live.
     pub(super) fn met(&self) -> &Live {
         &self.met
     }
 
-    /// A member is new or has moved.
+    /// Marks a member as unverified, because it is new or has a new address.
     pub(super) fn on_stranger(&mut self, id: NodeId) {
         if self.strangers.insert(id) && self.met.contains(id) {
             self.met.remove(id);
@@ -48,7 +50,8 @@ impl Acquaintance {
         }
     }
 
-    /// A member answered; returns whether it was a stranger until now.
+    /// Marks a member as verified, because it has answered a call. Returns whether it was
+    /// unverified until now.
     pub(super) fn on_met(&mut self, id: NodeId) -> bool {
         let was_stranger = self.strangers.remove(&id);
         if self.unmet.contains(id) {
@@ -58,58 +61,61 @@ impl Acquaintance {
         was_stranger
     }
 
-    /// A member is believed live, or not.
-    pub(super) fn on_state(&mut self, id: NodeId, live: bool) {
+    /// Records whether a member is live. Only live members are picked as peers.
+    pub(super) fn on_state(&mut self, id: NodeId, is_live: bool) {
         let list = if self.has_met(id) {
             &mut self.met
         } else {
             &mut self.unmet
         };
-        if live {
-            list.insert(id)
+        if is_live {
+            list.insert(id);
         } else {
-            list.remove(id)
+            list.remove(id);
         }
     }
 
-    /// A member is no longer in the list.
+    /// Removes a member that has been evicted from the member list.
     pub(super) fn remove(&mut self, id: NodeId) {
         self.on_state(id, false);
         self.strangers.remove(&id);
     }
 
-    /// The member to exchange with next.
+    /// Picks a random live member for the next exchange. If there are both verified and unverified
+    /// members, each kind is picked half of the time.
     pub(super) fn next(&self, rng: &mut ChaCha8Rng) -> Option<NodeId> {
-        let lists = if rng.random() {
-            [&self.met, &self.unmet]
+        let (preferred, fallback) = if rng.random() {
+            (&self.met, &self.unmet)
         } else {
-            [&self.unmet, &self.met]
+            (&self.unmet, &self.met)
         };
-        lists
-            .into_iter()
-            .find_map(|list| list.draw(1, &[], rng).pop())
+        preferred.draw_one(rng).or_else(|| fallback.draw_one(rng))
     }
 
-    /// Up to `count` different live members in random order, none of `except`.
+    /// Picks up to `count` different live members at random, none of which is in `except`.
+    ///
+    /// Verified members come first. If they are too few, one unverified member is added. Only if
+    /// there is no verified member at all are more unverified ones picked.
     pub(super) fn draw(
         &self,
         count: usize,
         except: &[NodeId],
         rng: &mut ChaCha8Rng,
     ) -> Vec<NodeId> {
-        let mut drawn = self.met.draw(count, except, rng);
-        let strangers = if drawn.is_empty() {
-            count
+        let mut picked = self.met.draw(count, except, rng);
+        let missing = count - picked.len();
+        let unverified = if picked.is_empty() {
+            missing
         } else {
-            1.min(count - drawn.len())
+            missing.min(1)
         };
-        drawn.extend(self.unmet.draw(strangers, except, rng));
-        drawn
+        picked.extend(self.unmet.draw(unverified, except, rng));
+        picked
     }
 
-    /// The stranger that makes way for that newcomer. It is as good as a random one, because ids
-    /// are hashes.
-    pub(super) fn makes_way(&self, newcomer: NodeId) -> Option<NodeId> {
+    /// Picks the unverified member to evict for `newcomer`: the one with the next greater id,
+    /// wrapping around. That is as good as a random choice, because ids are hashes.
+    pub(super) fn stranger_to_evict(&self, newcomer: NodeId) -> Option<NodeId> {
         let next = self
             .strangers
             .range((Bound::Excluded(newcomer), Bound::Unbounded))
@@ -117,7 +123,7 @@ impl Acquaintance {
         next.or_else(|| self.strangers.first()).copied()
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants. `live` is the number of live members.
     pub(super) fn check(&self, live: usize) {
         self.met.check();
         self.unmet.check();
@@ -192,12 +198,12 @@ mod tests {
         let mut acquaintance = knowing(2, 2);
         for _ in 0..2 {
             let gone = acquaintance
-                .makes_way(node(9))
+                .stranger_to_evict(node(9))
                 .expect("there are strangers");
             assert!(!acquaintance.has_met(gone));
             acquaintance.remove(gone);
         }
-        assert_eq!(acquaintance.makes_way(node(9)), None);
+        assert_eq!(acquaintance.stranger_to_evict(node(9)), None);
         acquaintance.check(2);
     }
 }

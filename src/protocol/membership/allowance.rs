@@ -22,56 +22,57 @@ pub(crate) const SIGNATURE: Duration = Duration::from_micros(250);
 pub(crate) const CLAIM: Duration = Duration::from_millis(5);
 /// The price of making this node refute its death, which every member then has to learn.
 pub(crate) const REFUTATION: Duration = Duration::from_secs(1);
-/// See the module.
+/// The debt at which this node stops requesting records from a guest.
 pub(crate) const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
-/// See the module.
+/// The debt at which this node refuses a guest's requests.
 pub(crate) const REFUSAL_THRESHOLD: Duration = Duration::from_secs(2);
 
-/// The price of answering a request.
+/// Returns the price of answering a request.
 pub(crate) fn of_request(request: &Request) -> Duration {
-    let scans = [
-        Kind::Keeps,
-        Kind::Handoff,
-        Kind::Garbage,
-        Kind::Sketches,
-        Kind::Items,
-        Kind::Snapshot,
-    ]
-    .contains(&request.kind())
-        || matches!(request, Request::Log(call) if matches!(call.ask, Ask::UpdateMe(_)));
-    // A callback costs a handshake.
-    if scans || request.kind() == Kind::Callback {
+    let scans_store = matches!(
+        request.kind(),
+        Kind::Keeps | Kind::Handoff | Kind::Garbage | Kind::Sketches | Kind::Items | Kind::Snapshot
+    );
+    let scans_log = matches!(request, Request::Log(call) if matches!(call.ask, Ask::UpdateMe(_)));
+    let needs_handshake = request.kind() == Kind::Callback;
+    if scans_store || scans_log || needs_handshake {
         Duration::from_millis(20)
     } else {
         Duration::from_micros(200)
     }
 }
 
-/// The price of reading copies that a guest wants to leave: a second for 256 MiB, but so little
-/// that it is still heard.
+/// Returns the price of reading the copies that a guest wants to hand off: about a second for 256
+/// MiB. The price is capped, so that one large handoff does not get the guest's requests refused.
 pub(crate) fn of_reading(bytes: u64) -> Duration {
-    Duration::from_micros(bytes >> 8).min(PAUSE_THRESHOLD)
+    Duration::from_micros(bytes / 256).min(PAUSE_THRESHOLD)
 }
 
-/// The price of a request that adds so many bytes to the log of writes, whose tail all owners
+/// Returns the price of a request that adds `bytes` to the log of writes, whose tail all owners
 /// share.
 pub(crate) fn of_logging(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64)
 }
 
-/// When each guest will have no debt any more. Only the founder can add to the guests.
+/// The debts of the guests.
 #[derive(Debug, Default)]
-pub(crate) struct Allowances(BTreeMap<OwnerId, Instant>);
+pub(crate) struct Allowances {
+    /// When each guest's debt will have drained. Only the founder can add guests, which bounds this
+    /// map.
+    paid_at: BTreeMap<OwnerId, Instant>,
+}
 
 impl Allowances {
+    /// Adds `price` to a guest's debt.
     pub(crate) fn charge(&mut self, guest: OwnerId, price: Duration, now: Instant) {
-        let paid = self.0.entry(guest).or_default();
-        *paid = now.max(*paid) + price;
+        let paid_at = self.paid_at.entry(guest).or_default();
+        *paid_at = now.max(*paid_at) + price;
     }
 
+    /// Returns the part of a guest's debt that has not drained yet.
     pub(crate) fn debt(&self, guest: OwnerId, now: Instant) -> Duration {
-        self.0
+        self.paid_at
             .get(&guest)
-            .map_or(Duration::ZERO, |paid| paid.since(now))
+            .map_or(Duration::ZERO, |paid_at| paid_at.since(now))
     }
 }

@@ -23,14 +23,15 @@ use crate::model::stamp::Stamp;
 use crate::model::time::{Instant, NetworkTime, Now, TOLERANCE, TimeMemory, WallTime};
 use crate::planted::{Bug, is_planted};
 
-/// Clocks agree if they differ by at most so many milliseconds.
+/// Clocks agree if they differ by at most this many milliseconds.
 const AGREEMENT: u64 = 60_000;
-/// A voter whose reading is older is asked for its time. In a small network the exchanges always
-/// come sooner.
+/// A voter whose reading is older than this is asked for its time. In a small network the exchanges
+/// always come sooner.
 const REFRESH: Duration = Duration::from_mins(5);
-/// An older reading is dropped. A quartz drifts by less than a tenth of a second in this time.
+/// Readings older than this are dropped. A quartz clock drifts by less than a tenth of a second in
+/// this time.
 const MAX_AGE: Duration = Duration::from_mins(15);
-/// The least time between two questions to one voter.
+/// The least time between two requests for one voter's time.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 /// How long the node waits for missing readings, before it does without network time.
 const MEASURING: Duration = Duration::from_secs(2);
@@ -63,8 +64,8 @@ pub(crate) struct Clocks {
     time: NetworkTime,
     /// The latest network time that there was.
     last_agreed: Option<Now>,
-    /// Since when there is no network time.
-    lost: Option<Instant>,
+    /// When the node began to wait for missing readings; `None` while there is network time.
+    measuring_since: Option<Instant>,
     pub(crate) doubts: Doubts,
     next_evaluation: Instant,
 }
@@ -78,26 +79,28 @@ impl Clocks {
             asked: BTreeMap::new(),
             time: NetworkTime::Measuring(None),
             last_agreed: None,
-            lost: None,
+            measuring_since: None,
             doubts: Doubts::new(memory, own.instant),
             next_evaluation: own.instant,
         }
     }
 
-    /// The result of the latest evaluation.
+    /// Returns the result of the latest evaluation.
     pub(crate) fn time(&self) -> NetworkTime {
         self.time
     }
 
-    /// What this node's own clock showed at its latest input. Other nodes are told this, never the
-    /// network's time.
+    /// Returns what this node's own clock showed at its latest input. Other nodes are sent this
+    /// time, never the network's.
     pub(crate) fn own(&self) -> WallTime {
         self.own.wall
     }
 
-    /// Reads this node's own clocks, before each input.
+    /// Records this node's own clocks, before each input. If the wall clock has jumped, discards
+    /// the readings of all members: the machine may have been suspended, so their age is unknown.
     pub(crate) fn on_own_reading(&mut self, own: Now) {
-        if self.own.wall_at(own.instant).0.abs_diff(own.wall.0) > TOLERANCE {
+        let expected = self.own.wall_at(own.instant);
+        if expected.0.abs_diff(own.wall.0) > TOLERANCE {
             self.readings.clear();
             self.asked.clear();
             self.invalidate();
@@ -105,15 +108,13 @@ impl Clocks {
         self.own = own;
     }
 
-    /// A member has answered with the time on its clock.
+    /// Records the time that a member has just reported from its own clock.
     pub(crate) fn on_reading(&mut self, member: NodeId, wall: WallTime) {
-        self.readings.insert(
-            member,
-            Now {
-                instant: self.own.instant,
-                wall: wall.min(Stamp::END.wall()),
-            },
-        );
+        let reading = Now {
+            instant: self.own.instant,
+            wall: wall.min(Stamp::END.wall()),
+        };
+        self.readings.insert(member, reading);
         self.invalidate();
     }
 
@@ -122,34 +123,28 @@ impl Clocks {
         self.next_evaluation = self.own.instant;
     }
 
-    /// Whether [`Self::evaluate`] must be called before [`Self::time`] is used.
+    /// Returns whether [`Self::evaluate`] must be called before [`Self::time`] is used.
     pub(crate) fn is_due(&self) -> bool {
         self.next_evaluation <= self.own.instant
     }
 
-    /// Derives the network's time from the clocks of the timekeepers.
+    /// Derives the network's time from the clocks of the timekeepers. [`Self::time`] returns the
+    /// result.
     pub(crate) fn evaluate(&mut self, timekeepers: &Timekeepers) {
         let now = self.own.instant;
         self.next_evaluation = now + INTERVAL;
         self.readings
             .retain(|_, reading| now.since(reading.instant) <= MAX_AGE);
         self.asked.retain(|_, asked| now.since(*asked) < ASK_AGAIN);
+
         let poll = self.poll(timekeepers, self.doubts.parties());
         self.doubts.notice_dispute(&poll);
         let Some(wall) = self.time_of(&timekeepers.voters) else {
-            let is_incomplete = timekeepers
-                .voters
-                .iter()
-                .any(|voter| self.reading_of(*voter).is_none());
-            let is_waiting = is_incomplete && now.since(*self.lost.get_or_insert(now)) < MEASURING;
-            self.time = if is_waiting {
-                NetworkTime::Measuring(self.last_agreed)
-            } else {
-                NetworkTime::Unknown
-            };
+            self.on_no_agreement(&timekeepers.voters);
             return;
         };
-        self.lost = None;
+        self.measuring_since = None;
+
         let time = Now { instant: now, wall };
         if let Some(doubt) = self.doubts.judge(time, &poll, timekeepers.has_peers) {
             self.time = NetworkTime::Doubted(doubt);
@@ -164,22 +159,40 @@ impl Clocks {
         };
     }
 
-    /// The operator says that it is `stated` now. Ends all doubt if the voters have that time, and
-    /// returns whether there was any.
+    /// Marks the time as unknown, because no majority of the voters agrees. If readings are
+    /// missing, the node first waits for them for [`MEASURING`].
+    fn on_no_agreement(&mut self, voters: &BTreeSet<NodeId>) {
+        self.time = NetworkTime::Unknown;
+        let lacks_readings = voters.iter().any(|voter| self.reading_of(*voter).is_none());
+        if lacks_readings {
+            let now = self.own.instant;
+            let since = *self.measuring_since.get_or_insert(now);
+            if now.since(since) < MEASURING {
+                self.time = NetworkTime::Measuring(self.last_agreed);
+            }
+        }
+    }
+
+    /// Ends all doubt about the time, because an operator confirms that it is `stated` now. Returns
+    /// whether the time was in doubt. Fails unless the voters agree on about that time.
     pub(crate) fn confirm(
         &mut self,
         stated: WallTime,
         timekeepers: &Timekeepers,
     ) -> Result<bool, ConfirmTimeError> {
         self.evaluate(timekeepers);
-        let present = self.poll(timekeepers, &BTreeSet::new());
-        let time = self
-            .time_of(&timekeepers.voters)
-            .filter(|time| present.supports(*time))
-            .ok_or(ConfirmTimeError::NoAgreement)?;
+        let Some(time) = self.time_of(&timekeepers.voters) else {
+            return Err(ConfirmTimeError::NoAgreement);
+        };
+        // The parties to an earlier dispute are left out, because the operator overrules them.
+        let current_clocks = self.poll(timekeepers, &BTreeSet::new());
+        if !current_clocks.supports(time) {
+            return Err(ConfirmTimeError::NoAgreement);
+        }
         if time.0.abs_diff(stated.0) > AGREEMENT {
             return Err(ConfirmTimeError::OtherTime(time));
         }
+
         let was_doubted = matches!(self.time, NetworkTime::Doubted(_));
         if was_doubted {
             self.doubts.clear();
@@ -188,79 +201,82 @@ impl Clocks {
         Ok(was_doubted)
     }
 
-    /// The time on which a majority of the voters agrees.
+    /// Returns the time on which a majority of the voters agrees, if there is one. Without voters,
+    /// returns the time of this node's own clock.
     fn time_of(&self, voters: &BTreeSet<NodeId>) -> Option<WallTime> {
         if voters.is_empty() {
             return Some(self.own.wall);
         }
-        agreed_time(
-            voters
-                .iter()
-                .filter_map(|voter| self.reading_of(*voter))
-                .collect(),
-            voters.len() / 2 + 1,
-        )
+        let clocks = voters
+            .iter()
+            .filter_map(|voter| self.reading_of(*voter))
+            .collect();
+        let majority = voters.len() / 2 + 1;
+        agreed_time(clocks, majority)
     }
 
-    /// The clocks of the voters, of `parties`, and of those observers that have shown theirs.
+    /// Gathers the clocks of the voters, of the `parties` to a dispute, and of the observers. An
+    /// observer without a reading is left out, but a voter or party without one still counts.
     fn poll(&self, timekeepers: &Timekeepers, parties: &BTreeSet<NodeId>) -> Poll {
         let observers = timekeepers
             .observers
             .iter()
             .filter(|node| self.reading_of(**node).is_some());
         let nodes = timekeepers.voters.iter().chain(parties).chain(observers);
-        Poll(nodes.map(|node| (*node, self.reading_of(*node))).collect())
+        let clocks = nodes.map(|node| (*node, self.reading_of(*node))).collect();
+        Poll { clocks }
     }
 
-    /// Whether to ask a voter for its time now. If so, it counts as asked.
+    /// Returns whether the caller should ask a voter for its time now. If so, records that the
+    /// voter has been asked.
     pub(crate) fn is_to_ask(&mut self, voter: NodeId) -> bool {
-        let is_fresh = self
+        let has_fresh_reading = self
             .readings
             .get(&voter)
             .is_some_and(|reading| self.own.instant.since(reading.instant) < REFRESH);
-        let is_due = voter != self.me && !is_fresh && !self.asked.contains_key(&voter);
-        if is_due {
-            self.asked.insert(voter, self.own.instant);
+        if voter == self.me || has_fresh_reading || self.asked.contains_key(&voter) {
+            return false;
         }
-        is_due
+        self.asked.insert(voter, self.own.instant);
+        true
     }
 
-    /// The members, this node among them, whose clocks are more than [`AGREEMENT`] off. Each comes
-    /// with the seconds by which it is ahead of the network's time or, without that, of this node's
-    /// clock.
+    /// Returns the members, this node included, whose clocks are more than [`AGREEMENT`] off, each
+    /// with the seconds by which its clock is ahead. The reference is the network's time or,
+    /// without one, this node's clock.
     pub(crate) fn wrong(&self) -> impl Iterator<Item = (NodeId, i64)> {
-        let reference = self.time.correct(self.own).wall.0;
-        self.readings
-            .keys()
-            .chain([&self.me])
-            .filter_map(move |member| {
-                let shown = self
-                    .reading_of(*member)
-                    .filter(|shown| shown.0.abs_diff(reference) > AGREEMENT)?;
-                Some((*member, shown.0.checked_signed_diff(reference)? / 1000))
-            })
+        let reference = self.time.correct(self.own).wall;
+        let members = self.readings.keys().chain([&self.me]);
+        members.filter_map(move |member| {
+            let clock = self.reading_of(*member)?;
+            let millis_ahead = clock.0.checked_signed_diff(reference.0)?;
+            let is_wrong = millis_ahead.unsigned_abs() > AGREEMENT;
+            is_wrong.then_some((*member, millis_ahead / 1000))
+        })
     }
 
-    /// What the clock of a member shows now.
+    /// Estimates what a member's clock shows now, from its latest reading.
     fn reading_of(&self, member: NodeId) -> Option<WallTime> {
         if member == self.me {
-            Some(self.own.wall)
-        } else {
-            Some(self.readings.get(&member)?.wall_at(self.own.instant))
+            return Some(self.own.wall);
         }
+        let reading = self.readings.get(&member)?;
+        Some(reading.wall_at(self.own.instant))
     }
 }
 
-/// The time that `majority` of these clocks have reached, if that many agree. It lies among those
-/// that agree, because fewer than `majority` others are left.
+/// Returns the latest time that `majority` of the clocks have reached, or `None` if no `majority`
+/// of them agrees. The result lies among the clocks that agree, because the others are a minority.
 fn agreed_time(mut clocks: Vec<WallTime>, majority: usize) -> Option<WallTime> {
     clocks.sort_unstable_by_key(|clock| std::cmp::Reverse(*clock));
     if is_planted(Bug::LatestClockTrusted) {
         return clocks.first().copied();
     }
-    let is_agreed = clocks
-        .windows(majority)
-        .any(|group| group[0].0 - group[majority - 1].0 <= AGREEMENT);
+    let is_agreed = clocks.windows(majority).any(|group| {
+        let latest = group[0];
+        let earliest = group[majority - 1];
+        latest.0 - earliest.0 <= AGREEMENT
+    });
     is_agreed.then(|| clocks[majority - 1])
 }
 

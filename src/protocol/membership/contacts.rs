@@ -6,53 +6,64 @@ use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
 
-use super::retry::{INITIAL_BACKOFF, Retry};
+use super::retry::Retry;
 use crate::model::time::Instant;
 use crate::wire::{JOIN_PERIOD, SMALL_CALL};
 
-/// How often a node renews its registration with a bootstrap node. One that does not answer is
-/// called no less often, because it may come back without its disk, and must then hear of the
-/// network's log before it names a founder.
+/// How often a node renews its registration with a bootstrap node. A bootstrap node that does not
+/// answer is called no less often, because it may come back without its disk, and must then hear of
+/// the network's log before it names a founder.
 pub(crate) const RENEWAL: Duration = Duration::from_secs(5);
 const _: () = assert!(
     SMALL_CALL.as_secs() + RENEWAL.as_secs() < JOIN_PERIOD.as_secs(),
     "a failed call and its pause must fit"
 );
-/// Most introduced addresses that have not answered yet; the oldest gives way.
+/// The maximum number of introduced addresses that have not answered yet. A further one replaces
+/// the oldest.
 pub(crate) const MAX_CONTACTS: usize = 64;
 
 #[derive(Debug, Clone)]
 struct Contact {
     address: String,
     retry: Retry,
-    calling: bool,
-    /// Whether the last registration succeeded, once one has ended.
-    registered: Option<bool>,
+    /// Whether a call to the address is in flight.
+    is_calling: bool,
+    /// Whether the latest registration succeeded; `None` before the first one has ended.
+    is_registered: Option<bool>,
 }
 
-/// The addresses, and when each is called next.
+impl Contact {
+    /// Creates a contact whose first call is due at once.
+    fn new(address: String, now: Instant) -> Self {
+        Self {
+            address,
+            retry: Retry::starting(now),
+            is_calling: false,
+            is_registered: None,
+        }
+    }
+}
+
+/// The seed addresses, and when each is called next.
 #[derive(Debug)]
 pub(crate) struct Contacts {
     bootstraps: Vec<Contact>,
+    /// The addresses that an operator has added, until they answer. The oldest comes first.
     introduced: Vec<Contact>,
 }
 
 impl Contacts {
-    /// The bootstrap nodes, and the introduced addresses that have not answered yet.
+    /// Creates the contacts from the addresses of the bootstrap nodes, and the introduced addresses
+    /// that have not answered yet.
     pub(crate) fn new(bootstraps: Vec<String>, introduced: Vec<String>, now: Instant) -> Self {
-        let contact = |address: String| Contact {
-            address,
-            retry: Retry::starting(now),
-            calling: false,
-            registered: None,
-        };
-        let contacts = |addresses: Vec<String>| addresses.into_iter().map(contact).collect();
+        let contact = |address| Contact::new(address, now);
         Self {
-            bootstraps: contacts(bootstraps),
-            introduced: contacts(introduced),
+            bootstraps: bootstraps.into_iter().map(contact).collect(),
+            introduced: introduced.into_iter().map(contact).collect(),
         }
     }
 
+    /// Returns the addresses of the bootstrap nodes.
     pub(crate) fn bootstraps(&self) -> Vec<String> {
         self.bootstraps
             .iter()
@@ -60,15 +71,16 @@ impl Contacts {
             .collect()
     }
 
-    /// The bootstrap nodes, and whether the last registration there succeeded; `None` before the
-    /// first one ended.
+    /// Returns for each bootstrap node whether the latest registration there succeeded, or `None`
+    /// before the first one has ended.
     pub(crate) fn registrations(&self) -> BTreeMap<String, Option<bool>> {
         self.bootstraps
             .iter()
-            .map(|contact| (contact.address.clone(), contact.registered))
+            .map(|contact| (contact.address.clone(), contact.is_registered))
             .collect()
     }
 
+    /// Returns the introduced addresses that have not answered yet.
     pub(crate) fn introduced(&self) -> Vec<String> {
         self.introduced
             .iter()
@@ -76,44 +88,44 @@ impl Contacts {
             .collect()
     }
 
+    /// Returns when the next call is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let idle = self
-            .bootstraps
-            .iter()
-            .chain(&self.introduced)
-            .filter(|contact| !contact.calling);
-        idle.map(|contact| contact.retry.at).min()
+        let contacts = self.bootstraps.iter().chain(&self.introduced);
+        contacts
+            .filter(|contact| !contact.is_calling)
+            .map(|contact| contact.retry.at)
+            .min()
     }
 
-    /// Bootstrap nodes whose turn has come; each must be reported by [`Self::on_join_ended`].
+    /// Returns the bootstrap nodes to call now. The caller reports each result to
+    /// [`Self::on_join_ended`].
     pub(crate) fn due_bootstraps(&mut self, now: Instant) -> Vec<String> {
-        due(&mut self.bootstraps, now)
+        begin_due_calls(&mut self.bootstraps, now)
     }
 
-    /// Introduced addresses whose turn has come; each must be reported by
+    /// Returns the introduced addresses to call now. The caller reports each result to
     /// [`Self::on_introduction_ended`].
     pub(crate) fn due_introduced(&mut self, now: Instant) -> Vec<String> {
-        due(&mut self.introduced, now)
+        begin_due_calls(&mut self.introduced, now)
     }
 
+    /// Records the result of a registration with a bootstrap node, and schedules the next one
+    /// within [`RENEWAL`].
     pub(crate) fn on_join_ended(
         &mut self,
         address: &str,
-        answered: bool,
+        is_answered: bool,
         now: Instant,
         rng: &mut ChaCha8Rng,
     ) {
-        for contact in self
-            .bootstraps
-            .iter_mut()
-            .filter(|contact| contact.address == address)
-        {
-            (contact.calling, contact.registered) = (false, Some(answered));
-            if answered {
-                contact.retry = Retry {
-                    at: now + RENEWAL,
-                    pause: INITIAL_BACKOFF,
-                };
+        for contact in &mut self.bootstraps {
+            if contact.address != address {
+                continue;
+            }
+            contact.is_calling = false;
+            contact.is_registered = Some(is_answered);
+            if is_answered {
+                contact.retry = Retry::starting(now + RENEWAL);
             } else {
                 contact.retry.back_off(now, rng);
                 contact.retry.pause = contact.retry.pause.min(RENEWAL);
@@ -121,57 +133,54 @@ impl Contacts {
         }
     }
 
-    /// Remembers an address that an operator introduced; returns whether it is new.
+    /// Remembers an address that an operator has introduced, and whose first call has failed.
+    /// Returns whether the address is new.
     pub(crate) fn introduce(
         &mut self,
         address: String,
         now: Instant,
         rng: &mut ChaCha8Rng,
     ) -> bool {
-        if self
+        let is_known = self
             .introduced
             .iter()
-            .any(|contact| contact.address == address)
-        {
+            .any(|contact| contact.address == address);
+        if is_known {
             return false;
         }
         if self.introduced.len() >= MAX_CONTACTS {
             self.introduced.remove(0);
         }
-        let mut retry = Retry::starting(now);
-        retry.back_off(now, rng);
-        self.introduced.push(Contact {
-            address,
-            retry,
-            calling: false,
-            registered: None,
-        });
+        let mut contact = Contact::new(address, now);
+        contact.retry.back_off(now, rng);
+        self.introduced.push(contact);
         true
     }
 
-    /// The call to an introduced address has ended. `settled`: it belongs to a member from now on,
-    /// or refused this node for good. Otherwise it did not answer. Returns whether the addresses
-    /// changed.
+    /// Records the result of a call to an introduced address. Returns whether the list of addresses
+    /// has changed.
+    ///
+    /// The result `is_final` if the address belongs to a member now, or has refused this node for
+    /// good. The address is then removed. Otherwise it is called again later.
     pub(crate) fn on_introduction_ended(
         &mut self,
         address: &str,
-        settled: bool,
+        is_final: bool,
         now: Instant,
         rng: &mut ChaCha8Rng,
     ) -> bool {
-        let before = self.introduced.len();
-        if settled {
+        if is_final {
+            let count_before = self.introduced.len();
             self.introduced.retain(|contact| contact.address != address);
+            return self.introduced.len() != count_before;
         }
-        for contact in self
-            .introduced
-            .iter_mut()
-            .filter(|contact| contact.address == address)
-        {
-            contact.calling = false;
-            contact.retry.back_off(now, rng);
+        for contact in &mut self.introduced {
+            if contact.address == address {
+                contact.is_calling = false;
+                contact.retry.back_off(now, rng);
+            }
         }
-        self.introduced.len() != before
+        false
     }
 
     pub(crate) fn check(&self) {
@@ -182,14 +191,14 @@ impl Contacts {
     }
 }
 
-fn due(contacts: &mut [Contact], now: Instant) -> Vec<String> {
+/// Marks the contacts whose call is due as being called, and returns their addresses.
+fn begin_due_calls(contacts: &mut [Contact], now: Instant) -> Vec<String> {
     let mut addresses = Vec::new();
-    for contact in contacts
-        .iter_mut()
-        .filter(|contact| !contact.calling && contact.retry.at <= now)
-    {
-        contact.calling = true;
-        addresses.push(contact.address.clone());
+    for contact in contacts {
+        if !contact.is_calling && contact.retry.at <= now {
+            contact.is_calling = true;
+            addresses.push(contact.address.clone());
+        }
     }
     addresses
 }

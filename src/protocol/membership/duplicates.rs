@@ -22,42 +22,44 @@ use crate::log::conflict::Conflict;
 use crate::model::ids::NodeId;
 use crate::model::member::Member;
 use crate::model::record::Record;
+use crate::model::stamp::Stamp;
 use crate::model::time::Instant;
 
 /// How long a node believes what others say of its past, counted from the first answer of another
 /// node. This is long enough to compare members, records and messages with some of them.
 pub const DETECTION_WINDOW: Duration = Duration::from_secs(60);
 
-/// Decides whether this node is alone with its key.
+/// Detects that another node has this node's key.
 #[derive(Debug, Clone, Copy)]
 pub struct Uniqueness {
     /// The incarnation with which this run began.
-    born: u64,
-    /// Until when this node believes others; `None` before another node has answered.
-    doubts_until: Option<Instant>,
+    first_incarnation: u64,
+    /// The end of the detection window; `None` before another node has answered.
+    detects_until: Option<Instant>,
 }
 
 impl Uniqueness {
-    /// For a run that began as incarnation `born`, with a key that was on disk before.
-    pub fn new(born: u64) -> Self {
+    /// Creates the detector for a run that began with `first_incarnation`, and with a key from the
+    /// disk.
+    pub fn new(first_incarnation: u64) -> Self {
         Self {
-            born,
-            doubts_until: None,
+            first_incarnation,
+            detects_until: None,
         }
     }
 
-    /// Keeps the key whatever peers claim. A key that was generated since the node last started
-    /// cannot belong to another node.
+    /// Turns the detection off, so that the node keeps its key whatever peers claim. A key that was
+    /// generated since the node last started cannot belong to another node.
     pub fn be_sure(&mut self) {
-        self.doubts_until = Some(Instant::default());
+        self.detects_until = Some(Instant::default());
     }
 
-    /// Another node answered.
+    /// Records that another node has answered. The first answer starts the [`DETECTION_WINDOW`].
     pub fn on_met(&mut self, now: Instant) {
-        self.doubts_until.get_or_insert(now + DETECTION_WINDOW);
+        self.detects_until.get_or_insert(now + DETECTION_WINDOW);
     }
 
-    /// Whether this node believes what others say of its past.
+    /// Returns whether this node still accepts evidence that its key is a duplicate.
     ///
     /// A node accepts evidence only shortly after startup, until [`DETECTION_WINDOW`] after the
     /// first answer from a peer. Later, it raises its incarnation to refute a conflicting claim. So
@@ -65,34 +67,32 @@ impl Uniqueness {
     /// nothing is signed, so a malicious peer can make a node that has just started replace its
     /// key.
     pub fn doubts(&self, now: Instant) -> bool {
-        self.doubts_until.is_none_or(|until| now < until)
+        self.detects_until.is_none_or(|until| now < until)
     }
 
-    /// The conflict that `claims` show against `me`, if any. Each claim must be valid.
+    /// Searches `claims` for evidence that another node has the key of `me`. Each claim must be
+    /// valid.
     ///
-    /// A claim (a gossiped membership entry) is evidence of a duplicate key if it shows this node
-    /// with a higher incarnation than it has reached, or at another address with an incarnation
-    /// from the current run.
-    ///
-    /// Claims with an incarnation from before the node last started are not evidence, because the
-    /// node may have restarted at another address.
+    /// A claim about this node is evidence if it has a higher incarnation than this node has
+    /// reached, or another address with an incarnation from the current run. An address from an
+    /// earlier run is not evidence, because the node may have restarted at another address.
     pub fn of_claims(&self, me: &Member, claims: &[Member], now: Instant) -> Option<Conflict> {
-        let own = claims
-            .iter()
-            .filter(|claim| claim.id == me.id && self.doubts(now));
-        own.into_iter().find_map(|claim| {
-            if claim.incarnation >= self.born && claim.address != me.address {
-                Some(Conflict::Elsewhere(claim.address.clone()))
-            } else if claim.incarnation > me.incarnation {
-                Some(Conflict::UnknownIncarnation(claim.incarnation))
-            } else {
-                None
+        if !self.doubts(now) {
+            return None;
+        }
+        for claim in claims.iter().filter(|claim| claim.id == me.id) {
+            if claim.incarnation >= self.first_incarnation && claim.address != me.address {
+                return Some(Conflict::Elsewhere(claim.address.clone()));
             }
-        })
+            if claim.incarnation > me.incarnation {
+                return Some(Conflict::UnknownIncarnation(claim.incarnation));
+            }
+        }
+        None
     }
 
-    /// The conflict that a peer's record of a blob shows against `me`, if any; `ours` is this
-    /// node's record of that blob.
+    /// Compares a peer's record of a blob with this node's, for evidence that another node has the
+    /// key of `me`: a write by `me` that is later than any that this node knows of.
     pub fn of_record(
         &self,
         me: NodeId,
@@ -100,17 +100,21 @@ impl Uniqueness {
         theirs: &Record,
         now: Instant,
     ) -> Option<Conflict> {
-        let greatest = |record: &Record| {
-            record
-                .versions()
-                .iter()
-                .map(|version| version.clock.entry(me))
-                .max()
-                .unwrap_or_default()
-        };
-        let stamp = greatest(theirs);
-        (stamp > greatest(ours) && self.doubts(now)).then_some(Conflict::UnknownStamp(stamp))
+        let stamp = latest_write_by(me, theirs);
+        let is_unknown = stamp > latest_write_by(me, ours);
+        (is_unknown && self.doubts(now)).then_some(Conflict::UnknownStamp(stamp))
     }
+}
+
+/// Returns the greatest stamp of `writer` in the vector clocks of a record, or zero if there is
+/// none.
+fn latest_write_by(writer: NodeId, record: &Record) -> Stamp {
+    record
+        .versions()
+        .iter()
+        .map(|version| version.clock.entry(writer))
+        .max()
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -118,7 +122,6 @@ mod tests {
     use super::*;
     use crate::model::ids::PublicKey;
     use crate::model::member::MemberState;
-    use crate::model::stamp::Stamp;
     use crate::model::vector_clock::VectorClock;
     use crate::model::version::{Content, Version};
 
@@ -188,8 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_incarnation_or_another_address_in_this_one_is_evidence_and_slander_and_history_are_not()
-     {
+    fn a_later_incarnation_or_a_second_address_is_evidence_but_a_wrong_state_is_not() {
         // It started as incarnation 4, and refuted its death twice since.
         let uniqueness = Uniqueness::new(4);
         let me = claim(6, 1, MemberState::Alive);

@@ -16,14 +16,14 @@ use std::time::Duration;
 
 /// The greatest multiplier.
 pub(crate) const GREATEST_MULTIPLIER: u32 = 8;
-/// A timer served later than this is a sign of strain. A guess: far more than a busy executor
-/// takes.
+/// A timer that fires more than this late is a sign of overload. A guess: far more than a busy
+/// executor takes.
 pub(crate) const LATE: Duration = Duration::from_millis(250);
 
 /// The health of this node itself.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LocalHealth {
-    /// 0 when well, [`GREATEST_MULTIPLIER`] - 1 at worst.
+    /// 0 when healthy, [`GREATEST_MULTIPLIER`] - 1 at worst.
     strain: u32,
 }
 
@@ -36,7 +36,7 @@ impl LocalHealth {
         self.strain = self.strain.saturating_sub(1);
     }
 
-    /// From 1 to [`GREATEST_MULTIPLIER`].
+    /// Returns the factor for timeouts, from 1 to [`GREATEST_MULTIPLIER`].
     pub(crate) fn multiplier(self) -> u32 {
         self.strain + 1
     }

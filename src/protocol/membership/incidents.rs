@@ -15,26 +15,36 @@ const MAX_ADDRESSES: usize = 16;
 
 /// The latest incident for each address.
 #[derive(Debug, Default)]
-pub(crate) struct Incidents<T>(BTreeMap<String, (Instant, T)>);
+pub(crate) struct Incidents<T> {
+    /// Each incident with its time.
+    latest: BTreeMap<String, (Instant, T)>,
+}
 
 impl<T> Incidents<T> {
-    /// Records an incident. Returns whether its address was added.
+    /// Records an incident, unless too many other addresses have one. Returns whether the address
+    /// was added to the list.
     pub(crate) fn note(&mut self, address: &str, incident: T, now: Instant) -> bool {
-        self.0.retain(|_, (at, _)| now.since(*at) < REMEMBERED);
-        let has_room = self.0.len() < MAX_ADDRESSES || self.0.contains_key(address);
-        has_room && self.0.insert(address.to_owned(), (now, incident)).is_none()
+        self.latest.retain(|_, (at, _)| now.since(*at) < REMEMBERED);
+        let is_new = !self.latest.contains_key(address);
+        if is_new && self.latest.len() >= MAX_ADDRESSES {
+            return false;
+        }
+        self.latest.insert(address.to_owned(), (now, incident));
+        is_new
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.latest.is_empty()
     }
 
+    /// Forgets the incident of an address.
     pub(crate) fn clear(&mut self, address: &str) {
-        self.0.remove(address);
+        self.latest.remove(address);
     }
 
+    /// Returns the incidents that have not expired, each with its address.
     pub(crate) fn recent(&self, now: Instant) -> impl Iterator<Item = (&String, &T)> {
-        self.0
+        self.latest
             .iter()
             .filter(move |(_, (at, _))| now.since(*at) < REMEMBERED)
             .map(|(address, (_, incident))| (address, incident))

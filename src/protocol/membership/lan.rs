@@ -38,12 +38,13 @@ pub const MAX_NEIGHBOURS: usize = 64;
 /// A node whose heartbeats are heard.
 #[derive(Debug, Clone, Copy)]
 struct Neighbour {
-    heard: Instant,
-    /// Whether it has been silent for [`HEARTBEAT_TIMEOUT`] and nothing else was heard of it since.
-    silent: bool,
+    last_heartbeat: Instant,
+    /// Whether its heartbeats have stopped for [`HEARTBEAT_TIMEOUT`], without any other message
+    /// since.
+    is_silent: bool,
 }
 
-/// What has become due.
+/// The work that [`Lan::on_deadline`] asks for.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LanDue {
     /// Whether this node must send its heartbeat.
@@ -69,77 +70,84 @@ impl Lan {
         }
     }
 
-    /// Whether one more can be watched.
+    /// Returns whether one more neighbour can be monitored.
     pub fn has_room(&self) -> bool {
         self.neighbours.len() < MAX_NEIGHBOURS
     }
 
-    /// A heartbeat of that node came.
+    /// Records a heartbeat. Begins to monitor its sender, if there is room.
     pub fn on_heartbeat(&mut self, id: NodeId, now: Instant) {
         if self.has_room() || self.neighbours.contains_key(&id) {
-            self.neighbours.insert(
-                id,
-                Neighbour {
-                    heard: now,
-                    silent: false,
-                },
-            );
+            let neighbour = Neighbour {
+                last_heartbeat: now,
+                is_silent: false,
+            };
+            self.neighbours.insert(id, neighbour);
         }
     }
 
-    /// Something other than a heartbeat shows that the node is alive.
+    /// Ends the doubt about a node, because a message other than a heartbeat has arrived from it.
     pub fn on_sign_of_life(&mut self, id: NodeId) {
         if self.is_doubted(id) {
             self.neighbours.remove(&id);
         }
     }
 
-    /// Whether its heartbeats have stopped and no other sign has shown yet how it is.
+    /// Returns whether a node's heartbeats have stopped, and nothing has shown yet whether it is
+    /// alive.
     pub fn is_doubted(&self, id: NodeId) -> bool {
         self.neighbours
             .get(&id)
-            .is_some_and(|neighbour| neighbour.silent)
+            .is_some_and(|neighbour| neighbour.is_silent)
     }
 
-    /// Returns what has become due. `is_alive` tells which members are believed alive; no others
-    /// are doubted.
+    /// Returns whether this node's heartbeat is due, and which neighbours have just fallen silent.
+    /// A silent neighbour that does not pass `is_alive` is dropped instead of being reported.
     pub fn on_deadline(&mut self, now: Instant, is_alive: impl Fn(NodeId) -> bool) -> LanDue {
-        let mut due = LanDue::default();
-        if now >= self.next_beat {
-            due.beat = true;
-            if now.since(self.next_beat) > LATE {
-                self.neighbours
-                    .values_mut()
-                    .for_each(|neighbour| neighbour.heard = now);
-                self.next_beat = now + INTERVAL;
-            } else {
-                self.next_beat = self.next_beat + INTERVAL;
-            }
+        let beat = now >= self.next_beat;
+        if beat {
+            self.schedule_next_beat(now);
         }
-        self.neighbours.retain(|id, neighbour| {
-            if !neighbour.silent && neighbour.heard + HEARTBEAT_TIMEOUT <= now {
-                neighbour.silent = true;
+
+        let mut silent = Vec::new();
+        for (id, neighbour) in &mut self.neighbours {
+            if !neighbour.is_silent && neighbour.last_heartbeat + HEARTBEAT_TIMEOUT <= now {
+                neighbour.is_silent = true;
                 if is_alive(*id) {
-                    due.silent.push(*id);
+                    silent.push(*id);
                 }
             }
-            !neighbour.silent || is_alive(*id)
-        });
-        due
+        }
+        self.neighbours
+            .retain(|id, neighbour| !neighbour.is_silent || is_alive(*id));
+        LanDue { beat, silent }
     }
 
-    /// The next time at which [`Self::on_deadline`] has work.
+    /// Schedules this node's next heartbeat. If the current one is late, this node may have missed
+    /// those of its neighbours, so their timeouts start again.
+    fn schedule_next_beat(&mut self, now: Instant) {
+        if now.since(self.next_beat) > LATE {
+            for neighbour in self.neighbours.values_mut() {
+                neighbour.last_heartbeat = now;
+            }
+            self.next_beat = now + INTERVAL;
+        } else {
+            self.next_beat = self.next_beat + INTERVAL;
+        }
+    }
+
+    /// Returns the next time at which [`Self::on_deadline`] has work.
     pub fn deadline(&self) -> Instant {
-        let watched = self
-            .neighbours
-            .values()
-            .filter(|neighbour| !neighbour.silent);
-        watched
-            .map(|neighbour| neighbour.heard + HEARTBEAT_TIMEOUT)
-            .fold(self.next_beat, Instant::min)
+        let mut deadline = self.next_beat;
+        for neighbour in self.neighbours.values() {
+            if !neighbour.is_silent {
+                deadline = deadline.min(neighbour.last_heartbeat + HEARTBEAT_TIMEOUT);
+            }
+        }
+        deadline
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants.
     pub fn check(&self) {
         assert!(
             self.neighbours.len() <= MAX_NEIGHBOURS,

@@ -1,11 +1,14 @@
 //! Property tests: the invariants of membership hold for any sequence of events.
 
+use std::time::Duration;
+
 use proptest::prelude::*;
 use rand::SeedableRng;
 
-use super::suspicion::{CONFIRMATIONS, LONGEST_SUSPICION};
+use super::suspicion::{CONFIRMATIONS, LONGEST_SUSPICION, SHORTEST_SUSPICION};
 use super::tests::{SECOND, knowing, member};
 use super::*;
+use crate::model::member::Suspicion;
 
 const STATES: [MemberState; 5] = [
     MemberState::Alive,
@@ -110,8 +113,16 @@ fn covered(list: &Membership) -> Vec<(NodeId, String, u64, MemberState)> {
 
 proptest! {
     #[test]
-    fn the_order_of_claims_leaves_no_trace(claims in proptest::collection::vec(claim(), 0..30), cut in 0..30_usize) {
-        let others = |claims: Vec<Member>| claims.into_iter().filter(|claim| claim.id != id(1)).collect::<Vec<_>>();
+    fn the_order_of_claims_leaves_no_trace(
+        claims in proptest::collection::vec(claim(), 0..30),
+        cut in 0..30_usize
+    ) {
+        let others = |claims: Vec<Member>| {
+            claims
+                .into_iter()
+                .filter(|claim| claim.id != id(1))
+                .collect::<Vec<_>>()
+        };
         let claims = others(claims);
         let mut forwards = knowing(vec![]);
         let mut backwards = knowing(vec![]);
@@ -122,22 +133,38 @@ proptest! {
         backwards.merge(first.to_vec(), Instant(3 * SECOND));
         prop_assert_eq!(covered(&forwards), covered(&backwards));
         prop_assert_eq!(forwards.fingerprint(), backwards.fingerprint());
-        prop_assert_eq!(backwards.merge(claims, Instant(4 * SECOND)), Merged::default(), "nothing is news twice");
+        prop_assert_eq!(
+            backwards.merge(claims, Instant(4 * SECOND)),
+            Merged::default(),
+            "nothing is news twice"
+        );
     }
 
     #[test]
-    fn nothing_breaks_what_must_hold_and_no_claim_gives_way_to_a_lesser_one(steps in proptest::collection::vec(step(), 0..60)) {
+    fn nothing_breaks_what_must_hold_and_no_claim_gives_way_to_a_lesser_one(
+        steps in proptest::collection::vec(step(), 0..60)
+    ) {
         let mut list = knowing((2..5).map(|n| member(n, 1, MemberState::Alive)).collect());
         let mut now = Instant(0);
         for step in steps {
             let before = covered(&list);
             take(&mut list, step, &mut now);
             list.check();
-            prop_assert!(list.peers.values().all(|peer| peer.hash == hash_of(&list.hasher, &peer.member)));
+            prop_assert!(
+                list.peers
+                    .values()
+                    .all(|peer| peer.hash == hash_of(&list.hasher, &peer.member))
+            );
             let after = covered(&list);
             for (id, _, incarnation, state) in before {
-                let held = after.iter().find(|held| held.0 == id).map(|held| (held.2, held.3));
-                prop_assert!(held >= Some((incarnation, state)), "nobody is dropped, and nothing is taken back");
+                let held = after
+                    .iter()
+                    .find(|held| held.0 == id)
+                    .map(|held| (held.2, held.3));
+                prop_assert!(
+                    held >= Some((incarnation, state)),
+                    "nobody is dropped, and nothing is taken back"
+                );
             }
             prop_assert_eq!(list.me().incarnation, 1, "only the disk raises it");
         }
@@ -157,7 +184,9 @@ proptest! {
     }
 
     #[test]
-    fn nobody_is_declared_dead_within_five_seconds_of_being_suspected(steps in proptest::collection::vec(step(), 0..60)) {
+    fn nobody_is_declared_dead_within_five_seconds_of_being_suspected(
+        steps in proptest::collection::vec(step(), 0..60)
+    ) {
         let mut list = knowing((2..7).map(|n| member(n, 1, MemberState::Alive)).collect());
         let mut now = Instant(0);
         let mut since = BTreeMap::new();
@@ -166,15 +195,24 @@ proptest! {
                 let suspected: Instant = since.remove(&dead).expect("it was suspected before");
                 prop_assert!(now.since(suspected) >= SHORTEST_SUSPICION);
             }
-            let suspects: Vec<NodeId> =
-                list.others().filter(|(member, _)| member.state == MemberState::Suspect).map(|(member, _)| member.id).collect();
+            let suspects: Vec<NodeId> = list
+                .others()
+                .filter(|(member, _)| member.state == MemberState::Suspect)
+                .map(|(member, _)| member.id)
+                .collect();
             since.retain(|id, _| suspects.contains(id));
-            suspects.into_iter().for_each(|id| { since.entry(id).or_insert(now); });
+            suspects.into_iter().for_each(|id| {
+                since.entry(id).or_insert(now);
+            });
         }
     }
 
     #[test]
-    fn a_word_more_never_gives_a_suspect_more_time(live in 0..10_usize, multiplier in 1..9_u32, by in proptest::collection::vec(1..9_u8, 0..12)) {
+    fn a_word_more_never_gives_a_suspect_more_time(
+        live in 0..10_usize,
+        multiplier in 1..9_u32,
+        by in proptest::collection::vec(1..9_u8, 0..12)
+    ) {
         let mut suspected = Suspected::new(id(1), live, multiplier, Instant(0));
         let mut ends = suspected.ends();
         let mut names = BTreeSet::from([1]);
@@ -182,13 +220,18 @@ proptest! {
         for n in by {
             let counts = names.len() <= CONFIRMATIONS && names.insert(n);
             prop_assert_eq!(suspected.confirm(id(n)), counts);
-            prop_assert!(suspected.ends() <= ends && suspected.ends().since(Instant(0)) >= SHORTEST_SUSPICION * multiplier);
+            prop_assert!(
+                suspected.ends() <= ends
+                    && suspected.ends().since(Instant(0)) >= SHORTEST_SUSPICION * multiplier
+            );
             ends = suspected.ends();
         }
     }
 
     #[test]
-    fn every_probe_ends_whatever_is_said(steps in proptest::collection::vec((0..6_u8, 1..5_u8, 0..3_usize), 0..80)) {
+    fn every_probe_ends_whatever_is_said(
+        steps in proptest::collection::vec((0..6_u8, 1..5_u8, 0..3_usize), 0..80)
+    ) {
         let mut probes = probing::Probes::default();
         let mut now = Instant(0);
         for (what, n, helpers) in steps {

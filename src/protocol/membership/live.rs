@@ -17,16 +17,21 @@ use rand::rngs::ChaCha8Rng;
 
 use crate::model::ids::NodeId;
 
-/// Ids in no order, and the place of each.
+/// A set of ids from which random samples can be drawn.
 #[derive(Debug, Default)]
 pub(super) struct Live {
     ids: Vec<NodeId>,
+    /// The index of each id in `ids`.
     places: BTreeMap<NodeId, usize>,
 }
 
 impl Live {
     pub(super) fn len(&self) -> usize {
         self.ids.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.ids.is_empty()
     }
 
     pub(super) fn contains(&self, id: NodeId) -> bool {
@@ -40,7 +45,7 @@ impl Live {
         }
     }
 
-    /// The last id takes the place of the removed one.
+    /// Removes an id. The last id of the array moves into the gap.
     pub(super) fn remove(&mut self, id: NodeId) {
         let Some(place) = self.places.remove(&id) else {
             return;
@@ -51,46 +56,58 @@ impl Live {
         }
     }
 
-    /// Up to `count` different ids in random order, none of `except`.
+    /// Picks up to `count` different ids in random order, none of which is in `except`.
     ///
-    /// A shuffle (Fisher and Yates) that goes only as far as needed, and remembers what it moved
-    /// instead of moving it.
+    /// This is a Fisher-Yates shuffle that stops when it has enough ids. It records its swaps in a
+    /// map, so it neither changes nor copies the array.
     pub(super) fn draw(
         &self,
         count: usize,
         except: &[NodeId],
         rng: &mut ChaCha8Rng,
     ) -> Vec<NodeId> {
-        let mut moved: BTreeMap<usize, usize> = BTreeMap::new();
-        let mut drawn = Vec::with_capacity(count.min(self.ids.len()));
-        for place in 0..self.ids.len() {
-            if drawn.len() >= count {
+        // For each position that a swap has changed, the index of the id that is there now.
+        let mut swapped: BTreeMap<usize, usize> = BTreeMap::new();
+        let mut picked = Vec::with_capacity(count.min(self.ids.len()));
+        for position in 0..self.ids.len() {
+            if picked.len() >= count {
                 break;
             }
-            let chosen = rng.random_range(place..self.ids.len());
-            let at = |n: usize| moved.get(&n).copied().unwrap_or(n);
-            let here = at(place);
-            let there = at(chosen);
-            moved.insert(chosen, here);
-            drawn.extend(self.ids.get(there).filter(|id| !except.contains(id)));
+            let other = rng.random_range(position..self.ids.len());
+            let displaced_index = swapped.get(&position).copied().unwrap_or(position);
+            let picked_index = swapped.get(&other).copied().unwrap_or(other);
+            swapped.insert(other, displaced_index);
+
+            let id = self.ids[picked_index];
+            if !except.contains(&id) {
+                picked.push(id);
+            }
         }
-        drawn
+        picked
     }
 
-    /// All ids, in no order.
+    /// Picks a random id, or returns `None` if the set is empty.
+    pub(super) fn draw_one(&self, rng: &mut ChaCha8Rng) -> Option<NodeId> {
+        self.draw(1, &[], rng).pop()
+    }
+
+    /// Returns all ids, in no particular order.
     pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.ids.iter().copied()
     }
 
-    /// The successors of `me`, which is not in this list but counts as a live member.
+    /// Returns the up to `degree` nodes to which `me` forwards a broadcast. With all ids and `me`
+    /// sorted, the node at position `i` forwards to those from position `i * degree` on, wrapping
+    /// around. `me` must not be in the set.
     pub(super) fn successors(&self, me: NodeId, degree: usize) -> Vec<NodeId> {
-        let mut all: Vec<NodeId> = self.places.keys().copied().collect();
-        let place = all.partition_point(|id| *id < me);
-        all.insert(place, me);
-        let found: BTreeSet<NodeId> = (0..degree)
-            .map(|n| all[(place * degree + n) % all.len()])
+        let mut sorted: Vec<NodeId> = self.places.keys().copied().collect();
+        let position = sorted.partition_point(|id| *id < me);
+        sorted.insert(position, me);
+
+        let successors: BTreeSet<NodeId> = (0..degree)
+            .map(|offset| sorted[(position * degree + offset) % sorted.len()])
             .collect();
-        found.into_iter().filter(|id| *id != me).collect()
+        successors.into_iter().filter(|id| *id != me).collect()
     }
 
     pub(super) fn check(&self) {

@@ -1,4 +1,4 @@
-//! The view of the members that the log gets.
+//! Implements [`Network`], through which the replicated log sees the members.
 
 use std::time::Duration;
 
@@ -20,22 +20,24 @@ impl Network for Membership {
         Self::is_live(self, node)
     }
 
+    /// Returns how long a voter that will not come back keeps its vote, or `None` for a voter that
+    /// may come back.
     fn vacated_after(&self, node: NodeId) -> Option<Duration> {
         if self.vacating.contains(&node) {
             return Some(Duration::ZERO);
         }
         let Some(member) = self.member(node) else {
-            return self.me.proof.is_some().then_some(STRANGER_GRACE);
+            return self.is_closed().then_some(STRANGER_GRACE);
         };
-        // One that was expelled cannot come back, and one that was replaced will not.
-        let grace = || {
-            if member.is_expelled() || self.is_replaced(member) {
-                Duration::ZERO
-            } else {
-                VOTER_GRACE
-            }
-        };
-        (member.state == MemberState::Forgotten).then(grace)
+        if member.state != MemberState::Forgotten {
+            return None;
+        }
+        // An expelled member cannot come back, and a replaced member will not.
+        if member.is_expelled() || self.is_replaced(member) {
+            Some(Duration::ZERO)
+        } else {
+            Some(VOTER_GRACE)
+        }
     }
 
     fn has_met(&self, node: NodeId) -> bool {
@@ -62,7 +64,6 @@ impl Network for Membership {
         (self.met_count() <= most).then(|| self.acquaintance.met().ids().collect())
     }
 
-    /// As `live` chooses them.
     fn next(&self, n: usize) -> Vec<NodeId> {
         self.live.successors(self.me.id, n)
     }

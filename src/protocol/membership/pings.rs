@@ -47,7 +47,8 @@ pub(crate) struct Ping {
 }
 
 impl Ping {
-    /// Whether the member has just become unresponsive.
+    /// Returns whether the member has just become unresponsive, so that clients stop waiting for
+    /// it.
     pub(crate) fn ends_waits(self) -> bool {
         self.missed == MISSES
     }
@@ -75,27 +76,35 @@ impl Pings {
         self.next.remove(id);
     }
 
-    /// The next ping whose time has come. The one before it counts as missed.
+    /// Returns the next ping to send, if one is due, and schedules the ping after it. The member's
+    /// previous ping counts as missed, because an answer would have ended the watch.
     pub(crate) fn due(&mut self, now: Instant) -> Option<Ping> {
         let to = self.next.pop_due(now)?;
-        let missed = self
-            .latest
-            .get(&to)
-            .map_or(0, |before| before.missed.saturating_add(1));
+        let missed = match self.latest.get(&to) {
+            Some(previous) => previous.missed.saturating_add(1),
+            None => 0,
+        };
         let ping = Ping { to, missed };
         self.latest.insert(to, ping);
-        let batches = u32::try_from(1 + self.next.len() / MAX_WATCHED).unwrap_or(u32::MAX);
+
         let pause = if missed < MISSES {
             PING_TIMEOUT
         } else {
-            RECHECK_INTERVAL * batches
+            self.recheck_interval()
         };
         self.next.set(to, now + pause);
         Some(ping)
     }
 
-    /// A ping has failed. Unless it counts as missed already, there is no need to wait for its
-    /// timeout.
+    /// Returns the time between two pings of an unresponsive member. It grows with the number of
+    /// watched members, so that the total rate of these pings stays bounded.
+    fn recheck_interval(&self) -> Duration {
+        let batches = 1 + self.next.len() / MAX_WATCHED;
+        RECHECK_INTERVAL * u32::try_from(batches).unwrap_or(u32::MAX)
+    }
+
+    /// Records that a ping has failed before its timeout, and brings the next ping forward. Does
+    /// nothing if the ping counts as missed already, or if the member is unresponsive.
     pub(crate) fn on_failed(&mut self, ping: Ping, now: Instant) {
         if self.latest.get(&ping.to) == Some(&ping) && ping.missed < MISSES {
             self.next.set(ping.to, now + RETRY_PAUSE);
@@ -114,7 +123,8 @@ impl Pings {
 }
 
 impl Membership {
-    /// A client waits for this member. It is pinged at once if the latest call to it has failed.
+    /// Begins to watch a live member, because a client waits for it. The member is pinged at once
+    /// if the latest call to it has failed.
     pub(crate) fn watch(&mut self, id: NodeId, now: Instant) {
         if self.is_live(id) {
             let first_ping = if self.is_silent(id) {
@@ -126,12 +136,12 @@ impl Membership {
         }
     }
 
-    /// Whether a member is live, but has stopped answering this node.
+    /// Returns whether a member is live, but has stopped answering this node.
     pub(crate) fn is_unresponsive(&self, id: NodeId) -> bool {
         self.pings.is_unresponsive(id)
     }
 
-    /// Whether a message of that member has come within this time before `now`.
+    /// Returns whether a message from the member has arrived within `time` before `now`.
     pub(crate) fn was_heard_within(&self, id: NodeId, time: Duration, now: Instant) -> bool {
         self.peers
             .get(&id)

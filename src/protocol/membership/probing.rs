@@ -27,31 +27,34 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub const ROUND: Duration = Duration::from_millis(500);
 /// How many rounds there are. At the end of the last one the probe has failed.
 pub const ROUNDS: u32 = 3;
-/// k: how many others are asked in a round.
+/// How many helpers are asked in a round (SWIM's k).
 pub const HELPERS: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
 enum Stage {
-    Direct {
-        since: Instant,
-    },
-    Indirect {
-        /// How many rounds have begun.
-        round: u32,
-        /// How many of the nodes asked have not failed to reach it yet; this node is one of them.
-        open: usize,
-        /// Whether other nodes were asked and none of them has answered.
-        alone: bool,
-    },
+    /// This node waits for the member's own answer.
+    Direct { since: Instant },
+    /// Helpers have been asked.
+    Indirect(IndirectProbe),
+}
+
+#[derive(Debug, Clone, Copy)]
+struct IndirectProbe {
+    /// How many rounds have begun.
+    rounds: u32,
+    /// How many attempts to reach the member have not failed yet, this node's own included.
+    open_attempts: usize,
+    /// Whether helpers were asked and none of them has answered.
+    are_helpers_silent: bool,
 }
 
 /// The next step of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Due {
-    /// Other nodes must be asked: report with [`Probes::on_asked`].
+    /// The caller must ask helpers to probe this member, and then call [`Probes::on_asked`].
     Ask(NodeId),
-    /// No node reaches it. `alone`: none of the other nodes asked answered either, which may be
-    /// this node's own fault.
+    /// No node reaches the member. `alone` means that no helper has answered either, so the problem
+    /// may be at this node.
     Missed { id: NodeId, alone: bool },
 }
 
@@ -63,7 +66,8 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    /// Begins a direct probe; returns whether it is a new one.
+    /// Begins a direct probe, whose timeout is extended by `multiplier`. Returns `false` if the
+    /// member is being probed already.
     pub(crate) fn begin(&mut self, id: NodeId, multiplier: u32, now: Instant) -> bool {
         if self.stages.contains_key(&id) {
             return false;
@@ -77,10 +81,11 @@ impl Probes {
         self.stages.contains_key(&id)
     }
 
-    /// A call failed. Returns whether to ask others at once. If the call failed soon, the address
-    /// refused it, and more timeout would not help. If it failed late, the deadline of the probe
-    /// decides. Without a probe under way, the failed call counts as one, and others are asked at
-    /// once.
+    /// Records that a call to a member has failed. Returns whether to ask helpers at once.
+    ///
+    /// A call that fails quickly was refused, so waiting longer would not help. After a call that
+    /// fails slowly, the probe's own deadline decides. If no probe is under way, the failed call
+    /// counts as the direct probe.
     pub(crate) fn on_failed(&mut self, id: NodeId, now: Instant) -> bool {
         match self.stages.get(&id) {
             None => {
@@ -88,63 +93,67 @@ impl Probes {
                 true
             }
             Some(Stage::Direct { since }) => now.since(*since) < PROBE_TIMEOUT,
-            Some(Stage::Indirect { .. }) => false,
+            Some(Stage::Indirect(_)) => false,
         }
     }
 
-    /// So many others were asked, and the member itself was called once more.
+    /// Begins a round of indirect probing: the caller has asked `helpers` other members, and has
+    /// called the member once more itself.
     pub(crate) fn on_asked(&mut self, id: NodeId, helpers: usize, multiplier: u32, now: Instant) {
-        let (round, open, alone) = match self.stages.get(&id) {
-            Some(Stage::Indirect { round, open, alone }) => (*round, *open, *alone),
-            Some(Stage::Direct { .. }) | None => (0, 0, helpers > 0),
-        };
-        self.stages.insert(
-            id,
-            Stage::Indirect {
-                round: round + 1,
-                open: open + helpers + 1,
-                alone,
+        let mut probe = match self.stages.get(&id) {
+            Some(Stage::Indirect(probe)) => *probe,
+            Some(Stage::Direct { .. }) | None => IndirectProbe {
+                rounds: 0,
+                open_attempts: 0,
+                are_helpers_silent: helpers > 0,
             },
-        );
+        };
+        probe.rounds += 1;
+        probe.open_attempts += helpers + 1;
+        self.stages.insert(id, Stage::Indirect(probe));
         self.deadlines.set(id, now + ROUND * multiplier);
     }
 
-    /// One of the nodes asked does not reach the member: a helper that said so, a helper that gave
-    /// no answer, or this node.
-    pub(crate) fn on_unreached(&mut self, id: NodeId, said: bool) -> Option<Due> {
-        let Some(Stage::Indirect { open, alone, .. }) = self.stages.get_mut(&id) else {
+    /// Records that one attempt to reach a member has failed. If it was the last open attempt, ends
+    /// the probe and returns [`Due::Missed`].
+    ///
+    /// `has_helper_answered` is false if the helper itself was silent, or if the attempt was this
+    /// node's own call.
+    pub(crate) fn on_unreached(&mut self, id: NodeId, has_helper_answered: bool) -> Option<Due> {
+        let Some(Stage::Indirect(probe)) = self.stages.get_mut(&id) else {
             return None;
         };
-        *open = open.saturating_sub(1);
-        *alone &= !said;
-        let open = *open;
-        let alone = *alone;
-        (open == 0)
-            .then(|| self.end(id))
-            .map(|_| Due::Missed { id, alone })
+        if has_helper_answered {
+            probe.are_helpers_silent = false;
+        }
+        probe.open_attempts = probe.open_attempts.saturating_sub(1);
+        if probe.open_attempts > 0 {
+            return None;
+        }
+        let alone = probe.are_helpers_silent;
+        self.end(id);
+        Some(Due::Missed { id, alone })
     }
 
-    /// Ends a probe, because the member lives or does not matter any more. Returns whether one was
+    /// Ends a probe, because the member is alive or no longer matters. Returns whether a probe was
     /// under way.
     pub(crate) fn end(&mut self, id: NodeId) -> bool {
         self.deadlines.remove(id);
         self.stages.remove(&id).is_some()
     }
 
-    /// The next step of a probe whose time is up.
+    /// Returns the next step of a probe whose deadline has passed: another round of helpers, or
+    /// failure after the last round.
     pub(crate) fn due(&mut self, now: Instant) -> Option<Due> {
         let id = self.deadlines.pop_due(now)?;
-        match self.stages.get(&id).copied() {
-            Some(Stage::Indirect {
-                round: ROUNDS..,
-                alone,
-                ..
-            }) => {
-                self.stages.remove(&id);
-                Some(Due::Missed { id, alone })
-            }
-            Some(Stage::Indirect { .. } | Stage::Direct { .. }) | None => Some(Due::Ask(id)),
+        if let Some(Stage::Indirect(probe)) = self.stages.get(&id)
+            && probe.rounds >= ROUNDS
+        {
+            let alone = probe.are_helpers_silent;
+            self.stages.remove(&id);
+            return Some(Due::Missed { id, alone });
         }
+        Some(Due::Ask(id))
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {

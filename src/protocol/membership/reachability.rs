@@ -2,23 +2,23 @@
 //!
 //! A node behind NAT or a firewall opens connections, but accepts none. So a node asks the members
 //! that it reaches to open a new connection to its advertised address (a **callback**, as in
-//! libp2p's AutoNAT). A member that was asked is a **witness**. The witnesses whose callbacks fail
+//! libp2p's AutoNAT). A member that was asked is a **tester**. The testers whose callbacks fail
 //! are the candidates for relays: this node reaches them, and they are on the other side of the
 //! obstacle.
 //!
 //! 1. One failed callback proves little, so it is repeated at once. It is enough only if no member
 //!    has ever called.
-//! 2. A witness whose callback has failed is asked again, with backoff, for as long as it lives.
+//! 2. A tester whose callback has failed is asked again, with backoff, for as long as it lives.
 //!    Other members are asked once, and then one of them every [`CHECK_INTERVAL`], or sooner if the
 //!    calls of other members stop. A member that reports a failed call to this node is asked at
 //!    once.
 //! 3. A relay keeps its place while it is down, unless another candidate can replace it. It loses
 //!    its place if it lives, but this node can no longer connect to it, or if a callback shows that
-//!    the obstacle is gone. That of a hidden neighbour, which may be behind the same router, shows
-//!    nothing.
-//! 4. Only a trusted witness can make this node count as unreachable. A guest can at most become
+//!    the obstacle is gone. A callback from a hidden neighbour shows nothing, because the
+//!    neighbour may be behind the same router.
+//! 4. Only a trusted tester can make this node count as unreachable. A guest can at most become
 //!    one of its relays.
-//! 5. The periodic work depends on [`MAX_WITNESSES`], and not on the number of members.
+//! 5. The periodic work depends on [`MAX_TESTERS`], and not on the number of members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,62 +30,71 @@ use crate::model::member::{MAX_RELAYS, Member, MemberState, Reachability};
 use crate::model::owner::OwnerId;
 use crate::model::time::Instant;
 
-/// The most members whose last callback is remembered.
-pub const MAX_WITNESSES: usize = 16;
+/// The maximum number of members whose latest callback is remembered.
+pub const MAX_TESTERS: usize = 16;
 /// How often a node repeats the check if nothing suggests a change.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// How soon a witness is asked again if its answer is missing or in doubt.
+/// How soon a tester is asked again if its answer is missing or in doubt.
 const RETRY: Duration = Duration::from_secs(6);
-/// So many callbacks of one witness must fail in a row.
-const CONFIRMED: u32 = 2;
-/// After so many, which take a quarter of a minute, the obstacle is taken to be lasting.
-const LASTING: u32 = 4;
-/// A live witness is dropped when so many requests in a row have not reached it.
+/// A tester counts as blocked when this many of its callbacks have failed in a row.
+const BLOCKED_MISSES: u32 = 2;
+/// After this many failed callbacks, which take a quarter of a minute, the obstacle counts as
+/// lasting.
+const LASTING_MISSES: u32 = 4;
+/// A live tester is dropped when this many requests in a row have not reached it.
 const MAX_SILENCES: u32 = 3;
-/// After so many of its own exchanges without a call from any member, a node asks for a callback. A
-/// node is called about as often as it calls, so this happens by chance in less than one of a
+/// After this many of its own exchanges without a call from any member, a node asks for a callback.
+/// A node is called about as often as it calls, so this happens by chance in less than one of a
 /// hundred exchanges.
-const QUIET: u32 = 5;
-/// After so many, a node whose callbacks fail counts as unreachable. It has asked three members for
-/// a call by then.
+const CHECK_AFTER: u32 = 5;
+/// After this many exchanges without a call, a node whose callbacks fail counts as unreachable. It
+/// has asked three members for a call by then.
 const UNREACHABLE_AFTER: u32 = 8;
-/// After so many, it tries other relays.
+/// After this many exchanges without a call, a node tries other relays.
 const OTHER_RELAYS_AFTER: u32 = 12;
 
+/// A member that this node has asked for a callback.
 #[derive(Debug, Default)]
-struct Witness {
+struct Tester {
     /// How many of its callbacks have failed in a row.
     misses: u32,
     /// How many requests in a row it has not answered.
     silences: u32,
-    /// Whether its answer is awaited.
+    /// Whether a request to it is in flight.
     is_asked: bool,
-    /// When it is asked again, if its last callback has failed.
-    due: Instant,
+    /// When it is asked again, if its latest callback has failed.
+    retry_at: Instant,
     /// When it was last a relay through which no call came.
     failed_as_relay: Option<Instant>,
 }
 
-impl Witness {
+impl Tester {
+    /// Returns whether the tester is known to be unable to call this node.
     fn is_blocked(&self) -> bool {
-        self.misses >= CONFIRMED
+        self.misses >= BLOCKED_MISSES
     }
 
-    /// Whether this node could not even ask it.
+    /// Returns whether this node could not even reach the tester to ask it.
     fn is_useless(&self) -> bool {
         self.silences > 0 && self.misses == 0 && !self.is_asked
+    }
+
+    /// Returns whether the tester is being asked, or will be asked again because its latest
+    /// callback has failed.
+    fn is_testing(&self) -> bool {
+        self.is_asked || self.misses > 0
     }
 }
 
 /// The callbacks that this node has asked for, and the relays that follow from them.
 #[derive(Debug)]
 pub(crate) struct Callbacks {
-    witnesses: BTreeMap<NodeId, Witness>,
+    testers: BTreeMap<NodeId, Tester>,
     /// The relays that this node announces, or is about to; sorted.
     relays: Vec<NodeId>,
-    /// Exchanges that this node has completed since a member last called it, or since it changed
-    /// its relays.
-    uncalled: u32,
+    /// The exchanges that this node has completed since a member last called it, or since it
+    /// changed its relays.
+    exchanges_without_call: u32,
     /// Whether any member has called since the start.
     was_called: bool,
     /// A trusted member that has reported a failed call since the last call arrived.
@@ -94,24 +103,21 @@ pub(crate) struct Callbacks {
 }
 
 impl Callbacks {
-    /// For a node that had these relays in its last run.
+    /// Creates the state of a node that had these relays in its last run. They count as blocked
+    /// until a callback shows otherwise.
     pub(crate) fn new(relays: Vec<NodeId>, now: Instant) -> Self {
-        let witnesses = relays
-            .iter()
-            .map(|relay| {
-                (
-                    *relay,
-                    Witness {
-                        misses: CONFIRMED,
-                        ..Witness::default()
-                    },
-                )
-            })
-            .collect();
+        let mut testers = BTreeMap::new();
+        for relay in &relays {
+            let blocked = Tester {
+                misses: BLOCKED_MISSES,
+                ..Tester::default()
+            };
+            testers.insert(*relay, blocked);
+        }
         Self {
-            witnesses,
+            testers,
             relays,
-            uncalled: 0,
+            exchanges_without_call: 0,
             was_called: false,
             complainant: None,
             next_check: now + CHECK_INTERVAL,
@@ -122,165 +128,201 @@ impl Callbacks {
         &self.relays
     }
 
-    /// A member has called this node, in whatever way.
+    /// Records that a member has called this node, directly or through a relay.
     pub(crate) fn on_called(&mut self, by: NodeId, now: Instant) {
         // Without a relay the call was direct, so the obstacle may be gone.
-        if let Some(witness) = self
-            .witnesses
-            .get_mut(&by)
-            .filter(|_| self.relays.is_empty())
+        if self.relays.is_empty()
+            && let Some(tester) = self.testers.get_mut(&by)
         {
-            witness.due = witness.due.min(now + RETRY);
+            tester.retry_at = tester.retry_at.min(now + RETRY);
         }
-        (self.uncalled, self.was_called, self.complainant) = (0, true, None);
+        self.exchanges_without_call = 0;
+        self.was_called = true;
+        self.complainant = None;
     }
 
-    /// A member reports that its last call to this node has failed, so the next check is due.
+    /// Records that a member could not call this node, and makes the next check due.
     pub(crate) fn on_complaint(&mut self, by: NodeId, members: &Membership, now: Instant) {
         self.next_check = now;
-        self.complainant = Some(by)
-            .filter(|by| members.trusts(*by))
-            .or(self.complainant);
+        if members.trusts(by) {
+            self.complainant = Some(by);
+        }
     }
 
-    /// This node has completed an exchange with `peer`. Returns the member to ask for a callback
-    /// now, if any.
+    /// Records that this node has completed an exchange with `peer`. Returns the member to ask for
+    /// a callback now, if any.
     pub(crate) fn on_exchanged(
         &mut self,
         peer: NodeId,
         members: &Membership,
         now: Instant,
     ) -> Option<NodeId> {
-        self.uncalled = self.uncalled.saturating_add(1);
-        if self.uncalled == QUIET {
-            self.next_check = now;
-        }
-        if self.uncalled.is_multiple_of(OTHER_RELAYS_AFTER) {
-            let relays = self
-                .witnesses
-                .iter_mut()
-                .filter(|(id, _)| self.relays.contains(id));
-            relays.for_each(|(_, witness)| witness.failed_as_relay = Some(now));
-        }
-        self.witnesses.retain(|id, witness| {
-            members.is_live(*id) || witness.is_blocked() && members.is_listed(*id)
+        self.count_exchange(now);
+        // A blocked tester stays while it is down, because it may be a relay.
+        self.testers.retain(|id, tester| {
+            members.is_live(*id) || (tester.is_blocked() && members.is_listed(*id))
         });
-        let is_overdue = |id: NodeId, witness: &Witness| {
-            witness.misses > 0 && !witness.is_asked && witness.due <= now && members.is_live(id)
-        };
-        let overdue = self
-            .witnesses
-            .iter()
-            .find(|(id, witness)| is_overdue(**id, witness))
-            .map(|(id, _)| *id);
-        let chosen = overdue.or_else(|| {
+
+        let chosen = if let Some(tester) = self.tester_to_retry(members, now) {
+            tester
+        } else {
             let candidate = self.candidate(peer, members);
-            (self.is_due(candidate, members, now) && self.make_room(candidate, members))
-                .then_some(candidate)
-        })?;
-        if overdue.is_none() {
+            if !self.should_ask(candidate, members, now) || !self.make_room(candidate, members) {
+                return None;
+            }
             self.next_check = now + CHECK_INTERVAL;
-        }
-        self.witnesses.entry(chosen).or_default().is_asked = true;
+            candidate
+        };
+        self.testers.entry(chosen).or_default().is_asked = true;
         Some(chosen)
     }
 
-    /// The peer, or one of its relays. Those are better witnesses, and lead to the few reachable
-    /// members of a large network. But the peer may be hidden only from others, and may be all that
-    /// this node reaches.
-    fn candidate(&self, peer: NodeId, members: &Membership) -> NodeId {
-        let is_new = |id: &NodeId| !self.witnesses.contains_key(id) && members.is_live(*id);
-        let is_urgent = !self.was_called || self.complainant == Some(peer);
-        let relays = members.member(peer).map_or(&[][..], Member::relays);
-        is_urgent
-            .then_some(peer)
-            .iter()
-            .chain(relays)
-            .copied()
-            .find(is_new)
-            .unwrap_or(peer)
-    }
-
-    /// Whether to ask a member for an ordinary call. Otherwise a hidden node that happens not to be
-    /// called for a while would take itself for unreachable.
-    pub(crate) fn needs_call(&self) -> bool {
-        (self.uncalled >= QUIET || !self.was_called)
-            && (self.complainant.is_some() || self.witnesses.values().any(Witness::is_blocked))
-    }
-
-    fn is_due(&self, id: NodeId, members: &Membership, now: Instant) -> bool {
-        match self.witnesses.get(&id) {
-            Some(witness) if witness.is_asked || witness.misses > 0 => false,
-            None if self.witnesses.len() < MAX_WITNESSES => true,
-            None if !members.is_hidden(id) && self.witnesses.values().any(Witness::is_useless) => {
-                true
+    /// Counts an exchange. If no member has called for several exchanges, makes a check due. If
+    /// none has called for even longer, marks the current relays as failed.
+    fn count_exchange(&mut self, now: Instant) {
+        let exchanges = self.exchanges_without_call.saturating_add(1);
+        self.exchanges_without_call = exchanges;
+        if exchanges == CHECK_AFTER {
+            self.next_check = now;
+        }
+        if exchanges.is_multiple_of(OTHER_RELAYS_AFTER) {
+            for relay in &self.relays {
+                if let Some(tester) = self.testers.get_mut(relay) {
+                    tester.failed_as_relay = Some(now);
+                }
             }
-            Some(_) | None => self.next_check <= now,
         }
     }
 
-    /// Returns whether there is room for that witness, after dropping the least useful one if
-    /// necessary.
+    /// Returns a live tester whose latest callback has failed, and whose backoff has expired.
+    fn tester_to_retry(&self, members: &Membership, now: Instant) -> Option<NodeId> {
+        for (id, tester) in &self.testers {
+            let awaits_retry = tester.misses > 0 && !tester.is_asked;
+            if awaits_retry && tester.retry_at <= now && members.is_live(*id) {
+                return Some(*id);
+            }
+        }
+        None
+    }
+
+    /// Picks the member that could be asked for a callback after an exchange with `peer`.
+    ///
+    /// If the peer has relays, those make better testers, because they lead to the few reachable
+    /// members of a large network. But the peer may be all that this node reaches, so it goes first
+    /// if nobody has called yet, or if it has complained.
+    fn candidate(&self, peer: NodeId, members: &Membership) -> NodeId {
+        let is_untested = |id: &NodeId| !self.testers.contains_key(id) && members.is_live(*id);
+        let is_urgent = !self.was_called || self.complainant == Some(peer);
+        if is_urgent && is_untested(&peer) {
+            return peer;
+        }
+        let Some(member) = members.member(peer) else {
+            return peer;
+        };
+        let untested_relay = member.relays().iter().copied().find(is_untested);
+        untested_relay.unwrap_or(peer)
+    }
+
+    /// Returns whether to ask a member for an ordinary call, which may use a relay. Otherwise a
+    /// hidden node that happens not to be called for a while would consider itself unreachable.
+    pub(crate) fn needs_call(&self) -> bool {
+        let lacks_calls = self.exchanges_without_call >= CHECK_AFTER || !self.was_called;
+        lacks_calls && (self.complainant.is_some() || self.has_blocked_tester())
+    }
+
+    fn has_blocked_tester(&self) -> bool {
+        self.testers.values().any(Tester::is_blocked)
+    }
+
+    /// Returns whether to ask a member for a callback now. A new tester is asked at once if there
+    /// is a place for it. Any other member waits for the periodic check.
+    fn should_ask(&self, id: NodeId, members: &Membership, now: Instant) -> bool {
+        let is_check_due = self.next_check <= now;
+        if let Some(tester) = self.testers.get(&id) {
+            return is_check_due && !tester.is_testing();
+        }
+        let has_room = self.testers.len() < MAX_TESTERS;
+        let can_replace_useless =
+            !members.is_hidden(id) && self.testers.values().any(Tester::is_useless);
+        has_room || can_replace_useless || is_check_due
+    }
+
+    /// Makes room for a tester, by dropping the least useful one if necessary. Returns `false` if
+    /// none can be dropped, because all are relays or are being asked.
     fn make_room(&mut self, id: NodeId, members: &Membership) -> bool {
-        if self.witnesses.len() < MAX_WITNESSES || self.witnesses.contains_key(&id) {
+        if self.testers.len() < MAX_TESTERS || self.testers.contains_key(&id) {
             return true;
         }
-        let spare = self
-            .witnesses
+        let droppable = self
+            .testers
             .iter()
-            .filter(|(id, witness)| !witness.is_asked && !self.relays.contains(id));
-        let dropped = spare
-            .min_by_key(|(id, witness)| {
-                (
-                    members.is_live(**id),
-                    !witness.is_useless(),
-                    witness.is_blocked(),
-                )
-            })
-            .map(|(id, _)| *id);
-        dropped.is_some_and(|id| self.witnesses.remove(&id).is_some())
-    }
-
-    /// A witness has called this node back.
-    pub(crate) fn on_success(&mut self, by: NodeId, members: &Membership, now: Instant) {
-        let Some(witness) = self.witnesses.get_mut(&by) else {
-            return;
-        };
-        if std::mem::take(witness).is_blocked() {
-            self.witnesses
-                .values_mut()
-                .for_each(|other| other.due = now);
-        } else if members.is_hidden(by) {
-            return;
-        }
-        // A witness that is down cannot take its word back. It is asked again when it returns.
-        self.witnesses.retain(|id, _| members.is_live(*id));
-    }
-
-    /// A witness could not call this node back. Returns whether to ask it again at once.
-    pub(crate) fn on_miss(&mut self, by: NodeId, now: Instant) -> bool {
-        let is_first_obstacle = !self.witnesses.values().any(Witness::is_blocked);
-        let Some(witness) = self.witnesses.get_mut(&by) else {
+            .filter(|(id, tester)| !tester.is_asked && !self.relays.contains(id));
+        // Drop a tester that is down, or else a useless one, or else one that is not blocked.
+        let least_useful = droppable.min_by_key(|(id, tester)| {
+            (
+                members.is_live(**id),
+                !tester.is_useless(),
+                tester.is_blocked(),
+            )
+        });
+        let Some((&dropped, _)) = least_useful else {
             return false;
         };
-        witness.misses =
-            witness
-                .misses
-                .saturating_add(1)
-                .max(if self.was_called { 1 } else { CONFIRMED });
-        witness.due =
-            now + Duration::from_secs(2_u64.saturating_pow(witness.misses)).min(CHECK_INTERVAL);
-        (witness.is_asked, witness.silences) = (!witness.is_blocked(), 0);
-        let is_repeated = witness.is_asked;
-        if is_first_obstacle && !is_repeated {
-            // Earlier successes may be outdated.
-            self.witnesses
-                .retain(|_, other| other.misses > 0 || other.is_asked);
-        }
-        is_repeated
+        self.testers.remove(&dropped);
+        true
     }
 
-    /// A witness has not answered. `is_busy` says that it is worth asking again soon.
+    /// Records that a tester's callback has reached this node.
+    pub(crate) fn on_success(&mut self, by: NodeId, members: &Membership, now: Instant) {
+        let Some(tester) = self.testers.get_mut(&by) else {
+            return;
+        };
+        let was_blocked = tester.is_blocked();
+        *tester = Tester::default();
+
+        if was_blocked {
+            // The obstacle may be gone for the other testers too.
+            for other in self.testers.values_mut() {
+                other.retry_at = now;
+            }
+        } else if members.is_hidden(by) {
+            // A hidden member may be behind the same router, so its success shows nothing.
+            return;
+        }
+        // A tester that is down cannot correct its result. It is asked again when it returns.
+        self.testers.retain(|id, _| members.is_live(*id));
+    }
+
+    /// Records that a tester could not call this node back. Returns `true` if the caller must ask
+    /// it again at once, to confirm the failure.
+    pub(crate) fn on_miss(&mut self, by: NodeId, now: Instant) -> bool {
+        let knew_of_obstacle = self.has_blocked_tester();
+        let Some(tester) = self.testers.get_mut(&by) else {
+            return false;
+        };
+        tester.misses = tester.misses.saturating_add(1);
+        if !self.was_called {
+            // If no member has ever called, one failure needs no confirmation.
+            tester.misses = tester.misses.max(BLOCKED_MISSES);
+        }
+        let backoff = Duration::from_secs(2_u64.saturating_pow(tester.misses));
+        tester.retry_at = now + backoff.min(CHECK_INTERVAL);
+        tester.silences = 0;
+
+        if !tester.is_blocked() {
+            tester.is_asked = true;
+            return true;
+        }
+        tester.is_asked = false;
+        if !knew_of_obstacle {
+            // The obstacle is new, so earlier successes may be outdated.
+            self.testers.retain(|_, other| other.is_testing());
+        }
+        false
+    }
+
+    /// Records that a tester has not answered the request for a callback, or has answered that it
+    /// `is_busy`. The tester is either dropped, or asked again later.
     pub(crate) fn on_no_answer(
         &mut self,
         by: NodeId,
@@ -288,115 +330,125 @@ impl Callbacks {
         members: &Membership,
         now: Instant,
     ) {
+        let Some(tester) = self.testers.get_mut(&by) else {
+            return;
+        };
+        tester.is_asked = false;
+        tester.retry_at = now + RETRY;
+
+        // A blocked tester may be a relay, which keeps its place while it is down.
         let is_down = members
             .member(by)
             .is_some_and(|member| member.state != MemberState::Alive);
-        match self.witnesses.get_mut(&by) {
-            Some(witness) if is_down && witness.is_blocked() => {
-                (witness.is_asked, witness.due) = (false, now + RETRY)
-            }
-            Some(witness)
-                if is_busy && witness.misses == 0 || witness.silences + 1 >= MAX_SILENCES =>
-            {
-                drop(self.witnesses.remove(&by))
-            }
-            Some(witness) => {
-                witness.silences += u32::from(!is_busy);
-                (witness.is_asked, witness.due) = (false, now + RETRY);
-            }
-            None => {}
+        if is_down && tester.is_blocked() {
+            return;
+        }
+
+        // Dropping a busy tester without a result lets it be asked again soon, as a new one.
+        let is_busy_without_result = is_busy && tester.misses == 0;
+        if is_busy_without_result || tester.silences + 1 >= MAX_SILENCES {
+            self.testers.remove(&by);
+        } else if !is_busy {
+            tester.silences += 1;
         }
     }
 
-    /// Chooses the relays among the witnesses that cannot call back. Returns whether they have
+    /// Chooses the relays among the testers that cannot call back. Returns whether the relays have
     /// changed.
     pub(crate) fn choose_relays(&mut self, members: &Membership) -> bool {
-        let mut blocked: Vec<_> = self
-            .witnesses
+        let mut candidates: Vec<_> = self
+            .testers
             .iter()
-            .filter(|(id, witness)| witness.is_blocked() && members.is_listed(**id))
+            .filter(|(id, tester)| tester.is_blocked() && members.is_listed(**id))
             .collect();
-        blocked.sort_by_key(|&(&id, witness)| {
+        // In order of importance, prefer a member that is live, has not failed as a relay (or
+        // longest ago), is not hidden, is trusted, and is a relay already.
+        candidates.sort_by_key(|&(&id, tester)| {
             (
                 !members.is_live(id),
-                witness.failed_as_relay,
+                tester.failed_as_relay,
                 members.is_hidden(id),
                 !members.trusts(id),
                 !self.relays.contains(&id),
             )
         });
-        let mut chosen: Vec<NodeId> = blocked
+        let mut chosen: Vec<NodeId> = candidates
             .into_iter()
             .take(MAX_RELAYS)
             .map(|(id, _)| *id)
             .collect();
         chosen.sort();
-        let has_changed = chosen != self.relays;
-        if has_changed {
-            (self.relays, self.uncalled) = (chosen, 0);
+
+        if chosen == self.relays {
+            return false;
         }
-        has_changed
+        self.relays = chosen;
+        self.exchanges_without_call = 0;
+        true
     }
 
-    /// The live members that cannot call this node at its address.
+    /// Returns the live members that cannot call this node at its address.
     pub(crate) fn blocked(&self, members: &Membership) -> BTreeSet<NodeId> {
-        let witnesses = self
-            .witnesses
+        let mut blocked: BTreeSet<NodeId> = self
+            .testers
             .iter()
-            .filter(|(_, witness)| witness.is_blocked())
-            .map(|(id, _)| *id);
-        let complainant = self
-            .complainant
-            .filter(|_| self.uncalled >= UNREACHABLE_AFTER);
-        witnesses
-            .chain(complainant)
-            .filter(|id| members.is_live(*id))
-            .collect()
+            .filter(|(_, tester)| tester.is_blocked())
+            .map(|(id, _)| *id)
+            .collect();
+        // A complaint counts only if no call has arrived for a long time.
+        if self.exchanges_without_call >= UNREACHABLE_AFTER
+            && let Some(complainant) = self.complainant
+        {
+            blocked.insert(complainant);
+        }
+        blocked.retain(|id| members.is_live(*id));
+        blocked
     }
 
-    /// Whether this node has no relays, although half of the live members or more have long been
-    /// unable to call it. That happens only in an open network. Its neighbours behind the same
-    /// router may still call it.
+    /// Returns whether this node has no relays, although at least half of the live members have
+    /// long been unable to call it. That happens only in an open network. Neighbours behind the
+    /// same router may still call this node.
     pub(crate) fn is_lastingly_blocked(&self, members: &Membership) -> bool {
         let blocked = self
-            .witnesses
+            .testers
             .iter()
-            .filter(|(id, witness)| witness.misses >= LASTING && members.is_live(**id))
+            .filter(|(id, tester)| tester.misses >= LASTING_MISSES && members.is_live(**id))
             .count();
         self.relays.is_empty() && blocked > 0 && 2 * blocked >= members.live_count()
     }
 
+    /// Returns whether and how other members can call this node.
     pub(crate) fn reachability(&self, members: &Membership) -> Reachability {
-        let is_open = |(id, witness): (&NodeId, &Witness)| {
-            (witness.is_asked || witness.misses > 0) && members.trusts(*id) && members.is_live(*id)
-        };
-        if self.uncalled >= UNREACHABLE_AFTER
-            && self.blocked(members).iter().any(|id| members.trusts(*id))
-        {
+        let is_call_overdue = self.exchanges_without_call >= UNREACHABLE_AFTER;
+        if is_call_overdue && self.blocked(members).iter().any(|id| members.trusts(*id)) {
             Reachability::Unreachable
+        } else if self.was_called && self.relays.is_empty() {
+            Reachability::Direct
         } else if self.was_called {
-            if self.relays.is_empty() {
-                Reachability::Direct
-            } else {
-                Reachability::Relayed
-            }
-        } else if self.uncalled < UNREACHABLE_AFTER
-            && self
-                .witnesses
-                .iter()
-                .any(|entry| is_open(entry) && members.was_heard(*entry.0))
-        {
+            Reachability::Relayed
+        } else if !is_call_overdue && self.has_trusted_test(members) {
             Reachability::Checking
         } else {
             Reachability::Unknown
         }
     }
 
-    /// Asserts what must hold at all times.
+    /// Returns whether a test is under way with a trusted, live member from which this node has
+    /// received a message.
+    fn has_trusted_test(&self, members: &Membership) -> bool {
+        self.testers.iter().any(|(&id, tester)| {
+            tester.is_testing()
+                && members.trusts(id)
+                && members.is_live(id)
+                && members.has_heard(id)
+        })
+    }
+
+    /// Asserts the invariants.
     pub(crate) fn check(&self) {
         assert!(
-            self.witnesses.len() <= MAX_WITNESSES,
-            "the number of witnesses must not exceed MAX_WITNESSES"
+            self.testers.len() <= MAX_TESTERS,
+            "the number of testers must not exceed MAX_TESTERS"
         );
         assert!(
             self.relays.len() <= MAX_RELAYS,
@@ -406,36 +458,41 @@ impl Callbacks {
 }
 
 impl Membership {
-    /// Whether a member, or this node, needs a relay. A relay of another guest does not count,
-    /// because any guest can claim that its callbacks fail.
+    /// Returns whether a member, which may be this node, needs a relay. Only relays of the founder
+    /// or of the member's own owner count, because any guest can pretend that its callbacks fail.
     pub fn is_hidden(&self, id: NodeId) -> bool {
-        self.member(id).is_some_and(|member| {
-            let is_trusted = |owner| [OwnerId::FOUNDER, member.owner()].contains(&owner);
-            member
-                .relays()
-                .iter()
-                .any(|relay| self.owner_of(*relay).is_some_and(is_trusted))
-        })
+        let Some(member) = self.member(id) else {
+            return false;
+        };
+        member
+            .relays()
+            .iter()
+            .filter_map(|relay| self.owner_of(*relay))
+            .any(|owner| owner == OwnerId::FOUNDER || owner == member.owner())
     }
 
-    /// The relays through which to call a member, which may include this node. Those that are
-    /// suspect or down are left out, unless there are no others.
+    /// Returns the relays through which to call a member, which may include this node. Relays that
+    /// are suspect or down are left out, unless there are no others.
     pub fn relays_to(&self, member: &Member) -> Vec<Target> {
-        let listed = || self.listed_relays(member);
-        let best = listed()
-            .map(|relay| relay.state != MemberState::Alive)
-            .min();
-        listed()
-            .filter(|relay| Some(relay.state != MemberState::Alive) == best)
+        let alive: Vec<Target> = self
+            .listed_relays(member)
+            .filter(|relay| relay.state == MemberState::Alive)
             .map(Member::target)
-            .collect()
+            .collect();
+        if alive.is_empty() {
+            self.listed_relays(member).map(Member::target).collect()
+        } else {
+            alive
+        }
     }
 
-    /// The relays to which this node must keep connections.
+    /// Returns the relays to which this node must keep connections.
     pub fn own_relays(&self) -> Vec<Target> {
         self.listed_relays(&self.me).map(Member::target).collect()
     }
 
+    /// Returns the relays that a member announces, except itself and nodes that are unknown or
+    /// forgotten.
     fn listed_relays<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a Member> {
         member
             .relays()
@@ -444,28 +501,22 @@ impl Membership {
             .filter_map(|relay| self.member(*relay))
     }
 
-    /// Whether a node is a member that was neither forgotten nor expelled.
+    /// Returns whether a node is a member that was neither forgotten nor expelled.
     fn is_listed(&self, id: NodeId) -> bool {
         self.member(id)
             .is_some_and(|member| member.state != MemberState::Forgotten)
     }
 
-    /// Notes whether a member has answered the latest call.
+    /// Records whether a member has answered the latest call.
     pub(crate) fn on_call_ended(&mut self, id: NodeId, is_answered: bool) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.is_silent = !is_answered;
         }
     }
 
-    /// Whether the latest call to a member has failed.
+    /// Returns whether the latest call to a member has failed.
     pub(crate) fn is_silent(&self, id: NodeId) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.is_silent)
-    }
-
-    fn was_heard(&self, id: NodeId) -> bool {
-        self.peers
-            .get(&id)
-            .is_some_and(|peer| peer.last_heard.is_some())
     }
 }
 
@@ -492,14 +543,11 @@ mod tests {
     }
 
     /// A node that has never been called, and that none of these members can call back.
-    fn hidden_from(witnesses: std::ops::Range<u8>, members: &Membership) -> Callbacks {
+    fn hidden_from(testers: std::ops::Range<u8>, members: &Membership) -> Callbacks {
         let mut callbacks = Callbacks::new(vec![], START);
-        for witness in witnesses.map(id) {
-            assert_eq!(
-                callbacks.on_exchanged(witness, members, START),
-                Some(witness)
-            );
-            assert!(!callbacks.on_miss(witness, START));
+        for tester in testers.map(id) {
+            assert_eq!(callbacks.on_exchanged(tester, members, START), Some(tester));
+            assert!(!callbacks.on_miss(tester, START));
             callbacks.choose_relays(members);
         }
         callbacks
@@ -575,7 +623,7 @@ mod tests {
                 asked_at(START),
                 asked_at(START + CHECK_INTERVAL)
             ],
-            [MAX_WITNESSES, 0, 1]
+            [MAX_TESTERS, 0, 1]
         );
     }
 }

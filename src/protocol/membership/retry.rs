@@ -21,6 +21,7 @@ pub(super) struct Retry {
 }
 
 impl Retry {
+    /// Schedules the first try for `at`.
     pub(super) fn starting(at: Instant) -> Self {
         Self {
             at,
@@ -28,8 +29,8 @@ impl Retry {
         }
     }
 
-    /// Shortens the pause by up to a fifth, so that nodes that fell silent together are not tried
-    /// in step for ever.
+    /// Schedules the next try after the current pause, and doubles the pause. A random jitter of up
+    /// to a fifth keeps the tries of different nodes from staying in step.
     pub(super) fn back_off(&mut self, now: Instant, rng: &mut ChaCha8Rng) {
         self.at = now + self.pause * rng.random_range(800..=1000_u32) / 1000;
         self.pause = (self.pause * 2).min(MAX_BACKOFF);

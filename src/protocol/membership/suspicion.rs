@@ -22,11 +22,11 @@ use std::time::Duration;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
-/// Min: with as many confirmations as are looked for.
+/// Min: the timeout when all expected confirmations have arrived.
 pub const SHORTEST_SUSPICION: Duration = Duration::from_secs(5);
-/// Max: with none.
+/// Max: the timeout without any confirmation.
 pub const LONGEST_SUSPICION: Duration = Duration::from_secs(12);
-/// K: how many confirmations are looked for at most.
+/// The greatest K: how many confirmations are expected at most.
 pub const CONFIRMATIONS: usize = 3;
 
 /// log(C + 1) / log(K + 1) in thousandths, by K and C. A table, because a logarithm may differ
@@ -38,56 +38,55 @@ const SHRINKAGE: [[u32; CONFIRMATIONS + 1]; CONFIRMATIONS + 1] = [
     [0, 500, 792, 1000],
 ];
 
-/// A suspicion held about a member.
+/// The timer of a suspicion.
 #[derive(Debug, Clone)]
 pub(super) struct Suspected {
     since: Instant,
-    /// The nodes that suspect it: the first one, and up to [`CONFIRMATIONS`] more.
-    by: BTreeSet<NodeId>,
+    /// The nodes that suspect the member: the first one, and up to [`CONFIRMATIONS`] more.
+    accusers: BTreeSet<NodeId>,
     /// K for this suspicion.
-    wanted: usize,
-    /// The factor by which this node's own strain extends the time.
+    expected_confirmations: usize,
+    /// The local health multiplier, which extends the timeout.
     multiplier: u32,
 }
 
 impl Suspected {
-    /// Raised by `by`, in a network with so many live members, this node and the suspect included.
-    pub(super) fn new(by: NodeId, live: usize, multiplier: u32, now: Instant) -> Self {
+    /// Starts the timer of a suspicion. `live_members` includes this node and the suspect.
+    pub(super) fn new(accuser: NodeId, live_members: usize, multiplier: u32, now: Instant) -> Self {
+        // Neither the suspect nor the first accuser can confirm the suspicion.
+        let possible_confirmations = live_members.saturating_sub(2);
         Self {
             since: now,
-            by: BTreeSet::from([by]),
-            wanted: live.saturating_sub(2).min(CONFIRMATIONS),
+            accusers: BTreeSet::from([accuser]),
+            expected_confirmations: possible_confirmations.min(CONFIRMATIONS),
             multiplier,
         }
     }
 
-    /// Another node suspects the member too; returns whether that is a new confirmation that
-    /// counts.
-    pub(super) fn confirm(&mut self, by: NodeId) -> bool {
-        self.by.len() <= CONFIRMATIONS && self.by.insert(by)
+    /// Records that another node suspects the member too. Returns `false` if that node has been
+    /// counted before, or if there are enough confirmations already.
+    pub(super) fn confirm(&mut self, accuser: NodeId) -> bool {
+        self.accusers.len() <= CONFIRMATIONS && self.accusers.insert(accuser)
     }
 
-    /// One of the nodes that suspect it.
-    pub(super) fn one(&self) -> Option<NodeId> {
-        self.by.first().copied()
+    /// Returns one of the nodes that suspect the member.
+    pub(super) fn any_accuser(&self) -> Option<NodeId> {
+        self.accusers.first().copied()
     }
 
-    /// When the suspect is declared dead.
+    /// Returns when the suspect is declared dead. The timeout shrinks from [`LONGEST_SUSPICION`] to
+    /// [`SHORTEST_SUSPICION`] as confirmations arrive.
     pub(super) fn ends(&self) -> Instant {
-        let counted = self.by.len().saturating_sub(1).min(CONFIRMATIONS);
-        let shrinkage = SHRINKAGE
-            .get(self.wanted)
-            .and_then(|row| row.get(counted))
-            .copied()
-            .unwrap_or(0);
-        let span = LONGEST_SUSPICION - (LONGEST_SUSPICION - SHORTEST_SUSPICION) * shrinkage / 1000;
-        self.since + span * self.multiplier
+        let confirmations = self.accusers.len().saturating_sub(1).min(CONFIRMATIONS);
+        let thousandths = SHRINKAGE[self.expected_confirmations][confirmations];
+        let reduction = (LONGEST_SUSPICION - SHORTEST_SUSPICION) * thousandths / 1000;
+        self.since + (LONGEST_SUSPICION - reduction) * self.multiplier
     }
 
     /// Makes the suspicion end no sooner than `until`.
     pub(super) fn prolong(&mut self, until: Instant) {
-        let short = until.since(self.ends());
-        self.since = self.since + short;
+        let extension = until.since(self.ends());
+        self.since = self.since + extension;
     }
 }
 

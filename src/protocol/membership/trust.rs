@@ -20,9 +20,15 @@ use crate::model::member::Member;
 use crate::model::owner::OwnerId;
 
 impl Membership {
-    /// The owner of a member; `None` for an expelled node, and for a stranger to a closed network.
+    /// Returns whether the network is closed, so that every member has a proof of its admission.
+    pub(super) fn is_closed(&self) -> bool {
+        self.me.proof.is_some()
+    }
+
+    /// Returns the owner of a member, or `None` if the node is expelled or unknown. In an open
+    /// network, every node belongs to the founder.
     pub fn owner_of(&self, id: NodeId) -> Option<OwnerId> {
-        if self.me.proof.is_none() {
+        if !self.is_closed() {
             return Some(OwnerId::FOUNDER);
         }
         self.member(id)
@@ -30,71 +36,74 @@ impl Membership {
             .map(Member::owner)
     }
 
-    /// Whether that node is a member that has the same owner as this one.
+    /// Returns whether a node is a member with the same owner as this node.
     pub fn is_own(&self, id: NodeId) -> bool {
         self.owner_of(id) == Some(self.me.owner())
     }
 
-    /// Whether that member was admitted only by the network's old key, which is being replaced.
+    /// Returns whether a member was admitted only by the network's old key, which is being
+    /// replaced.
     pub fn is_outdated(&self, id: NodeId) -> bool {
         self.member(id)
             .is_some_and(|member| member.authority() != self.me.authority())
     }
 
-    /// Whether this node may tell that one the secrets of its owner, and take them from it.
+    /// Returns whether this node may exchange its owner's secrets with a member.
     pub fn shares_secrets(&self, id: NodeId) -> bool {
-        self.me.proof.is_some() && self.is_own(id) && !self.is_outdated(id)
+        self.is_closed() && self.is_own(id) && !self.is_outdated(id)
     }
 
-    /// Whether that claim admits an outdated member again. It then replaces whatever was said under
-    /// the old key.
+    /// Returns whether a claim admits an outdated member again. Such a claim replaces any claim
+    /// that was made under the old key.
     pub(crate) fn readmits(&self, claim: &Member) -> bool {
         self.is_outdated(claim.id) && claim.authority() == self.me.authority()
     }
 
-    /// Whether a live member, which may be this node, has the place of that one. This passes over
-    /// all members.
+    /// Returns whether a live member, which may be this node, has taken the place of `member`. This
+    /// visits all members.
     pub fn is_replaced(&self, member: &Member) -> bool {
         self.nodes_of(member.owner())
             .any(|other| other.state.is_live() && other.has_place_of(member))
     }
 
-    /// Whether this node takes from that one what it cannot check.
+    /// Returns whether this node accepts information from a member without a signature.
     pub fn trusts(&self, id: NodeId) -> bool {
         self.speaks_for(id, OwnerId::FOUNDER)
     }
 
-    /// Whether this node believes what that one says of the nodes of `owner`.
+    /// Returns whether this node believes what the member `id` reports about the nodes of `owner`.
     pub(crate) fn speaks_for(&self, id: NodeId, owner: OwnerId) -> bool {
         self.owner_of(id)
-            .is_some_and(|of| [OwnerId::FOUNDER, self.me.owner(), owner].contains(&of))
+            .is_some_and(|speaker| [OwnerId::FOUNDER, self.me.owner(), owner].contains(&speaker))
     }
 
-    /// The name under which a node takes places and gives acks. A trusted node has its own. All
-    /// nodes of another owner share one, which is no node's id, so that more nodes buy a guest
-    /// nothing.
+    /// Returns the id under which a node's sessions and acks are counted.
+    ///
+    /// A trusted node is counted under its own id. All nodes of another owner share one id, which
+    /// is made from the owner's, so that a guest gains nothing by running more nodes.
     pub(crate) fn account(&self, id: NodeId) -> NodeId {
         if self.trusts(id) {
-            id
-        } else {
-            self.member(id).map_or(id, |member| {
-                NodeId(Uuid::from_u128(member.owner().0.into()))
-            })
+            return id;
         }
+        let Some(member) = self.member(id) else {
+            return id;
+        };
+        NodeId(Uuid::from_u128(member.owner().0.into()))
     }
 
-    /// The member that calls with that key, or once did. A key is named by the id made from it.
+    /// Returns the member that has or had a key. The key is given as the id that is made from it.
     pub fn caller(&self, key: NodeId) -> Option<&Member> {
         self.member(self.rotated.get(&key).copied().unwrap_or(key))
     }
 
-    /// All keys that [`Self::caller`] may know, each named by the id made from it.
+    /// Returns all keys that [`Self::caller`] may know, each as the id that is made from it.
     pub(crate) fn caller_keys(&self) -> impl Iterator<Item = NodeId> {
         let first_keys = self.peers.keys().chain([&self.me.id]);
         first_keys.chain(self.rotated.keys()).copied()
     }
 
-    /// All members of an owner, the expelled and this node included. This passes over all members.
+    /// Returns all members of an owner, including expelled members and this node. This visits all
+    /// members.
     pub(crate) fn nodes_of(&self, owner: OwnerId) -> impl Iterator<Item = &Member> {
         self.others()
             .map(|(member, _)| member)
@@ -102,7 +111,7 @@ impl Membership {
             .filter(move |member| member.owner() == owner)
     }
 
-    /// The proofs of [`Self::nodes_of`].
+    /// Returns the proofs of admission of all members of an owner.
     pub(crate) fn proofs_of(&self, owner: OwnerId) -> Vec<&Proof> {
         self.nodes_of(owner)
             .filter_map(|member| member.proof.as_deref())

@@ -15,6 +15,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Membership;
+use crate::calls::Target;
 use crate::model::time::Instant;
 
 /// The time over which addresses are counted.
@@ -28,37 +30,85 @@ const CALL_INTERVAL: Duration = Duration::from_secs(5);
 /// until all have met.
 const MAX_ADDRESSES: usize = 128;
 
+/// The calls to one address in the current window.
+#[derive(Debug)]
+struct CallCount {
+    first_call: Instant,
+    calls: u64,
+}
+
+/// The rate limiter for calls to unverified addresses.
 #[derive(Debug, Default)]
 pub(super) struct Unproven {
-    /// For each address, when it was called first, and how often since then.
-    calls: BTreeMap<String, (Instant, u64)>,
-    since: Instant,
+    counts: BTreeMap<String, CallCount>,
+    window_start: Instant,
     now: Instant,
 }
 
 impl Unproven {
-    /// Time has passed.
-    pub(super) fn pass(&mut self, now: Instant) {
+    /// Advances the clock, and resets all counts if the window has ended.
+    fn pass(&mut self, now: Instant) {
         self.now = now;
-        if now.since(self.since) >= WINDOW {
-            self.calls.clear();
-            self.since = now;
+        if now.since(self.window_start) >= WINDOW {
+            self.counts.clear();
+            self.window_start = now;
         }
     }
 
-    /// Whether one more call may go there. If so, the call is counted.
-    pub(super) fn admits(&mut self, address: &str) -> bool {
-        if self.calls.len() >= MAX_ADDRESSES && !self.calls.contains_key(address) {
+    /// Counts a call to an address and returns `true`, unless the call would exceed a limit.
+    fn admits(&mut self, address: &str) -> bool {
+        if self.counts.len() >= MAX_ADDRESSES && !self.counts.contains_key(address) {
             return false;
         }
-        let (first, calls) = self
-            .calls
-            .entry(address.to_owned())
-            .or_insert((self.now, 0));
-        let admitted =
-            *calls < MAX_BURST + self.now.since(*first).as_secs() / CALL_INTERVAL.as_secs();
-        *calls += u64::from(admitted);
-        admitted
+        let count = self.counts.entry(address.to_owned()).or_insert(CallCount {
+            first_call: self.now,
+            calls: 0,
+        });
+        let intervals = self.now.since(count.first_call).as_secs() / CALL_INTERVAL.as_secs();
+        if count.calls >= MAX_BURST + intervals {
+            return false;
+        }
+        count.calls += 1;
+        true
+    }
+}
+
+impl Membership {
+    /// Returns whether this node may call `target` now. Calls to a verified address are always
+    /// allowed. Other calls are counted, and limited.
+    pub fn may_call(&mut self, target: &Target, is_callback: bool) -> bool {
+        if self.is_verified_address(target) {
+            return true;
+        }
+        let member = target.id.and_then(|id| self.member(id));
+        let has_relays = member.is_some_and(|member| !member.relays().is_empty());
+        // Each route has its own limit. The first calls to a hidden member fail, and that must
+        // delay neither its callback nor the calls through its relays.
+        let route = if is_callback {
+            "callback "
+        } else if has_relays {
+            "relayed "
+        } else {
+            ""
+        };
+        self.unproven.admits(&format!("{route}{}", target.address))
+    }
+
+    /// Returns whether the target's member has answered at the target's address, or is trusted and
+    /// has signed that address.
+    fn is_verified_address(&self, target: &Target) -> bool {
+        let Some(id) = target.id else {
+            return false;
+        };
+        let Some(peer) = self.peers.get(&id) else {
+            return false;
+        };
+        peer.member.address == target.address && (self.has_met(id) || self.trusted.contains(id))
+    }
+
+    /// Advances the clock by which [`Self::may_call`] limits calls.
+    pub fn pass(&mut self, now: Instant) {
+        self.unproven.pass(now);
     }
 }
 

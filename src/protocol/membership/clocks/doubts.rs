@@ -23,31 +23,37 @@ use crate::planted::{Bug, is_planted};
 
 /// How long a node without peers doubts its clock after a small jump.
 const PAUSE: Duration = Duration::from_hours(1);
-/// The time on disk is renewed when it is so many milliseconds old.
+/// The time on disk is renewed when it is this many milliseconds old.
 const RENEWAL: u64 = 3_600_000;
 /// Most parties to a dispute: several times the most voters.
 const MAX_PARTIES: usize = 32;
 
-/// What the clocks of some nodes show; `None` for a node without a reading.
-pub(super) struct Poll(pub(super) BTreeMap<NodeId, Option<WallTime>>);
+/// The clocks of the nodes whose time counts.
+pub(super) struct Poll {
+    /// What each node's clock shows; `None` for a node without a reading.
+    pub(super) clocks: BTreeMap<NodeId, Option<WallTime>>,
+}
 
 impl Poll {
-    /// Whether a majority of the nodes shows that time.
-    pub(super) fn supports(&self, time: WallTime) -> bool {
-        let agreeing = self
-            .0
-            .values()
-            .flatten()
-            .filter(|shown| shown.0.abs_diff(time.0) <= AGREEMENT);
-        agreeing.count() > self.0.len() / 2
+    fn readings(&self) -> impl Iterator<Item = WallTime> {
+        self.clocks.values().flatten().copied()
     }
 
+    /// Returns whether a majority of the nodes agrees with `time`. A node without a reading does
+    /// not agree.
+    pub(super) fn supports(&self, time: WallTime) -> bool {
+        let agreeing = self
+            .readings()
+            .filter(|reading| reading.0.abs_diff(time.0) <= AGREEMENT);
+        agreeing.count() > self.clocks.len() / 2
+    }
+
+    /// Returns whether any two clocks differ by more than [`AGREEMENT`].
     fn has_disagreement(&self) -> bool {
-        let earliest = self.0.values().flatten().min();
-        let latest = self.0.values().flatten().max();
-        earliest
-            .zip(latest)
-            .is_some_and(|(earliest, latest)| latest.0 - earliest.0 > AGREEMENT)
+        let (Some(earliest), Some(latest)) = (self.readings().min(), self.readings().max()) else {
+            return false;
+        };
+        latest.0 - earliest.0 > AGREEMENT
     }
 }
 
@@ -82,15 +88,16 @@ impl Doubts {
         if !poll.has_disagreement() {
             return;
         }
-        for node in poll.0.keys() {
+        for node in poll.clocks.keys() {
             if self.memory.parties.len() < MAX_PARTIES {
                 self.memory.parties.insert(*node);
             }
         }
     }
 
-    /// Returns the doubt about the voters' `time`, if there is one. `poll` must include the
-    /// parties.
+    /// Returns the reason to doubt the voters' `time`, or `None` if it can be relied on. Also
+    /// forgets a dispute or a jump that is resolved. `poll` must include the parties to the
+    /// dispute.
     pub(super) fn judge(&mut self, time: Now, poll: &Poll, has_peers: bool) -> Option<Doubt> {
         self.notice_jump(time);
         if !poll.supports(time.wall) && !is_planted(Bug::LatestClockTrusted) {
@@ -99,36 +106,39 @@ impl Doubts {
         if !poll.has_disagreement() {
             self.memory.parties.clear();
         }
-        let distance = self.memory.jump.unsigned_abs();
-        let is_small = distance < DAY && !has_peers;
-        let has_second_clock = poll.0.len() > 1;
-        let has_waited = is_small && time.instant.since(self.steady_since) >= PAUSE;
-        if distance <= AGREEMENT || has_second_clock || has_waited {
+
+        let jump = self.memory.jump.unsigned_abs();
+        let is_negligible = jump <= AGREEMENT;
+        let is_confirmed_by_others = poll.clocks.len() > 1;
+        // A node without peers has no second clock, so it accepts a small jump after a pause.
+        let may_wait_out = jump < DAY && !has_peers;
+        let has_waited_out = may_wait_out && time.instant.since(self.steady_since) >= PAUSE;
+        if is_negligible || is_confirmed_by_others || has_waited_out {
             self.memory.jump = 0;
-            return None;
-        }
-        Some(if is_small {
-            Doubt::SmallJump
+            None
+        } else if may_wait_out {
+            Some(Doubt::SmallJump)
         } else {
-            Doubt::Jump
-        })
+            Some(Doubt::Jump)
+        }
     }
 
+    /// Compares `time` with what the previous time and the monotonic clock predict. Adds a large
+    /// difference to the remembered jump.
     fn notice_jump(&mut self, time: Now) {
         let seen_at = self.seen_at.replace(time.instant);
         let Some(last_seen) = self.memory.last_seen.replace(time.wall) else {
             return;
         };
-        let expected = Now {
+        // A time from before this run counts as seen at the start, which `steady_since` still is.
+        let previous = Now {
             instant: seen_at.unwrap_or(self.steady_since),
             wall: last_seen,
-        }
-        .wall_at(time.instant);
-        let step = time
-            .wall
-            .0
-            .checked_signed_diff(expected.0)
-            .unwrap_or(i64::MAX);
+        };
+        let expected = previous.wall_at(time.instant);
+        let step = u64::checked_signed_diff(time.wall.0, expected.0).unwrap_or(i64::MAX);
+
+        // After a restart, a step forward of less than a day is taken to be downtime.
         let is_downtime = seen_at.is_none() && (0..DAY.cast_signed()).contains(&step);
         if step.unsigned_abs() > AGREEMENT && !is_downtime {
             self.memory.jump = self.memory.jump.saturating_add(step);
@@ -142,17 +152,20 @@ impl Doubts {
         self.memory.parties.clear();
     }
 
-    /// Whether the disk lacks a change of the doubts, or has a time that is too old.
+    /// Returns whether the memory must be persisted: the doubts have changed, or the time on the
+    /// disk is too old.
     pub(crate) fn must_be_stored(&self) -> bool {
         let Self { memory, stored, .. } = self;
-        let is_old = memory
-            .last_seen
-            .zip(stored.last_seen)
-            .is_some_and(|(now, then)| now.0.abs_diff(then.0) >= RENEWAL);
-        is_old || memory.jump != stored.jump || memory.parties != stored.parties
+        if memory.jump != stored.jump || memory.parties != stored.parties {
+            return true;
+        }
+        let (Some(current), Some(on_disk)) = (memory.last_seen, stored.last_seen) else {
+            return false;
+        };
+        current.0.abs_diff(on_disk.0) >= RENEWAL
     }
 
-    /// Whether there is a time, and the disk has never had one.
+    /// Returns whether this node knows the time, but has never persisted one.
     pub(crate) fn has_first_time(&self) -> bool {
         self.stored.last_seen.is_none() && self.memory.last_seen.is_some()
     }
