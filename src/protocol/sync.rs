@@ -6,8 +6,8 @@
 //! set [`reconciliation`] repairs the difference. A node that lacks most records copies a
 //! [`snapshot`] first.
 //!
-//! `RecordSync` is the state machine that combines these parts. The node merges the records that
-//! they bring, because it must first check who may write them.
+//! `RecordSync` is the state machine that combines these mechanisms. The node itself merges the
+//! records that they bring, because it must first check who may write them.
 //!
 //! There is no read repair, read quorum or hinted handoff. A read uses the node's own record, and a
 //! node that was down catches up through anti-entropy.
@@ -26,6 +26,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use rand::rngs::ChaCha8Rng;
 
+use self::exchange::FullDiskComparison;
 use self::reconciliation::{Reconciliation, ReconciliationStep, Served, fill};
 use self::records::Records;
 use self::rumors::{FAN_OUT, RumorQueues};
@@ -55,13 +56,13 @@ pub(crate) struct Context<'a, S> {
 
 /// What [`RecordSync`] asks its node to do.
 pub(crate) enum Effect {
-    /// Call that peer, and report the result.
+    /// Call a peer, and report the result.
     Call(Target, Request, NodeId, SyncPurpose),
-    /// Begin an exchange with that peer.
+    /// Begin an exchange with a peer.
     Exchange(NodeId),
     /// This node has every record that the peer had a moment ago.
     Reconciled(NodeId),
-    /// Report that the peer's answer was malformed, for that reason.
+    /// Report that the peer's answer was malformed, and why.
     Malformed(NodeId, &'static str),
     Output(Output),
 }
@@ -72,6 +73,7 @@ pub(crate) enum SyncPurpose {
     Reconcile(ReconciliationStep),
     Snapshot(Question),
     Rumors,
+    /// Pushes records for which a client waits (read-after-write).
     Show,
 }
 
@@ -88,9 +90,8 @@ pub(crate) struct RecordSync {
     exchanged: BTreeSet<NodeId>,
     next_exchange: Instant,
     last_compared: Instant,
-    /// When this node last compared records without room on its disk, and how many differences it
-    /// had found by then.
-    last_without_room: Option<(Instant, u64)>,
+    /// The latest comparison of records that this node began while its disk was full.
+    last_with_full_disk: Option<FullDiskComparison>,
 }
 
 impl RecordSync {
@@ -101,26 +102,26 @@ impl RecordSync {
         }
     }
 
-    /// The next time at which something becomes due. There is always another exchange.
+    /// Returns the earliest time at which a timer expires. There always is a next exchange.
     pub(crate) fn deadline(&self) -> Instant {
         let timers = [
+            Some(self.next_exchange),
             self.visibility.deadline(),
             self.rumors.deadline(),
             self.snapshot.deadline(),
         ];
-        timers
-            .into_iter()
-            .flatten()
-            .fold(self.next_exchange, Instant::min)
+        let earliest = timers.into_iter().flatten().min();
+        earliest.unwrap_or(self.next_exchange)
     }
 
-    /// The queues of push gossip. News about members and requests for acks travel in the same calls
-    /// as records.
+    /// Returns the queues of push gossip. News about members and requests for acks travel in the
+    /// same calls as records.
     pub(crate) fn rumors(&mut self) -> &mut RumorQueues {
         &mut self.rumors
     }
 
-    /// Pushes a fresh record to a few random live peers, but not to those it came from.
+    /// Queues a changed record for a few random live peers. Leaves out the peers in `except`, and
+    /// the writers of the record's versions.
     pub(crate) fn push_fresh(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -135,8 +136,8 @@ impl RecordSync {
         }
     }
 
-    /// Pushes news of members to a few random live peers if it is due, and calls the peers for
-    /// which rumors wait.
+    /// Queues the news about members for a few random live peers, if it is due. Then calls each
+    /// peer that has queued rumors and no call in flight.
     pub(crate) fn send_rumors(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -146,44 +147,59 @@ impl RecordSync {
                 self.rumors.push_news(peer, &news);
             }
         }
+
         for peer in self.rumors.ready() {
             let Some(target) = cx.members.target(peer) else {
                 self.rumors.on_ended(peer, false);
                 continue;
             };
-            let batch = self.rumors.take(peer, MAX_RECORDS);
-            let mut keys: VecDeque<RecordKey> = batch.keys.into();
-            let records = fill(&mut keys, cx.records)?;
-            // Records that wait for the disk are pushed again once it has them. The rest goes with
-            // the next call.
-            let (acks, later): (Vec<_>, Vec<_>) = batch
-                .acks
-                .into_iter()
-                .partition(|ack| records.iter().any(|entry| entry.id == ack.id));
-            self.rumors.put_back(peer, keys, later);
-            let members: Vec<Member> = batch
-                .members
-                .iter()
-                .filter_map(|id| cx.members.claim(*id))
-                .collect();
-            let suspicions = batch.suspicions;
-            if records.is_empty() && members.is_empty() && suspicions.is_empty() {
+            let Some(rumors) = self.take_rumors(cx, peer)? else {
                 self.rumors.on_ended(peer, true);
                 continue;
-            }
-            let request = Request::Rumors(Rumors {
-                records,
-                acks,
-                members,
-                suspicions,
-            });
+            };
+            let request = Request::Rumors(rumors);
             cx.effects
                 .push(Effect::Call(target, request, peer, SyncPurpose::Rumors));
         }
         Ok(())
     }
 
-    /// A call has brought no answer.
+    /// Builds the next message from a peer's rumor queue, and puts back what does not fit. Returns
+    /// `None` if nothing in the queue can be sent.
+    fn take_rumors(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        peer: NodeId,
+    ) -> Result<Option<Rumors>, StoreError> {
+        let batch = self.rumors.take(peer, MAX_RECORDS);
+        let mut unsent_keys: VecDeque<RecordKey> = batch.keys.into();
+        // This skips the records that are not durable yet. They are queued again once they are.
+        let records = fill(&mut unsent_keys, cx.records)?;
+        // A request for an ack travels only together with its record.
+        let (acks, unsent_acks): (Vec<_>, Vec<_>) = batch
+            .acks
+            .into_iter()
+            .partition(|ack| records.iter().any(|entry| entry.id == ack.id));
+        self.rumors.put_back(peer, unsent_keys, unsent_acks);
+
+        let members: Vec<Member> = batch
+            .members
+            .iter()
+            .filter_map(|id| cx.members.claim(*id))
+            .collect();
+        if records.is_empty() && members.is_empty() && batch.suspicions.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Rumors {
+            records,
+            acks,
+            members,
+            suspicions: batch.suspicions,
+        }))
+    }
+
+    /// Handles a call that has failed or was refused. Ignores a call that belongs to an earlier
+    /// reconciliation or snapshot.
     pub(crate) fn on_failed(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -194,10 +210,12 @@ impl RecordSync {
         let is_busy = *error == CallError::Busy;
         match purpose {
             SyncPurpose::Reconcile(step) if self.reconciliation.is_current(&step) => {
-                cx.counters.reconciliations_refused += u64::from(is_busy);
+                if is_busy {
+                    cx.counters.reconciliations_refused += 1;
+                }
                 self.end_reconciliation(cx);
             }
-            SyncPurpose::Snapshot(asked) if self.snapshot.asked(peer) == Some(asked) => {
+            SyncPurpose::Snapshot(question) if self.snapshot.asked(peer) == Some(question) => {
                 self.snapshot.on_failed(peer, is_busy, cx.now)
             }
             SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) => {}
@@ -206,7 +224,7 @@ impl RecordSync {
         }
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants.
     pub(crate) fn check(&self) {
         self.rumors.check();
         self.reconciliation.check();

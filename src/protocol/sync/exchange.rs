@@ -3,7 +3,7 @@
 //!
 //! 1. While this node takes a snapshot, it begins no reconciliation, and serves none.
 //! 2. Only trusted peers give a snapshot, and a reconciliation with a guest gives way after
-//!    [`TURN`].
+//!    [`GUEST_TURN`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
-use super::reconciliation::{MAX_CALLS_AT_ONCE, ReconciliationStep};
+use super::reconciliation::{MAX_CALLS_AT_ONCE, PeerSketch, ReconciliationStep};
 use super::records::{MAX_PENDING, Records};
-use super::snapshot::{MAX_SOURCES, Question, may_take};
+use super::snapshot::{MAX_SOURCES, Question, is_far_behind};
 use super::{Context, Effect, RecordSync, SyncPurpose};
 use crate::calls::Target;
 use crate::io::Refusal;
@@ -32,24 +32,32 @@ use crate::wire::{
 
 /// Time between two exchanges that a node begins, jittered by a tenth.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// A node without room on its disk finds the same differences again and again. It rests so long for
-/// each of them.
+/// A node whose disk is full finds the same differences again and again. So it rests between two
+/// comparisons, this long for each difference.
 const REST_PER_DIFFERENCE: Duration = Duration::from_millis(20);
-/// Its longest rest.
-const WITHOUT_ROOM: Duration = Duration::from_secs(30);
+/// The longest rest of a node whose disk is full.
+const MAX_REST: Duration = Duration::from_secs(30);
 /// After this time a reconciliation with a guest gives way to one with another owner's node.
-const TURN: Duration = Duration::from_secs(2);
+const GUEST_TURN: Duration = Duration::from_secs(2);
 /// How much of the overlay the pages of a snapshot may fill. The rest is left to clients' writes
 /// and to rumors.
-const SHARE: usize = MAX_PENDING / 4 * 3;
+const SNAPSHOT_SHARE: usize = MAX_PENDING / 4 * 3;
+
+/// A comparison of records that began while this node's disk was full.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FullDiskComparison {
+    began: Instant,
+    /// The counter of differences found, at that time.
+    differences_before: u64,
+}
 
 impl RecordSync {
-    /// When the next exchange is due.
+    /// Returns when the next exchange is due.
     pub(crate) fn next_exchange(&self) -> Instant {
         self.next_exchange
     }
 
-    /// When this node last compared a peer's root with its own.
+    /// Returns when this node last compared a peer's root with its own.
     pub(crate) fn last_compared(&self) -> Instant {
         self.last_compared
     }
@@ -59,7 +67,7 @@ impl RecordSync {
         self.next_exchange = now;
     }
 
-    /// Sets the time of the next exchange, which comes ten times as soon if it is urgent.
+    /// Schedules the next exchange. If it is urgent, it comes after a tenth of the usual interval.
     pub(crate) fn schedule_exchange(
         &mut self,
         now: Instant,
@@ -76,12 +84,12 @@ impl RecordSync {
         self.next_exchange = now + interval * thousandths / 1000;
     }
 
-    /// A peer has answered an exchange.
+    /// Records that a peer has answered an exchange.
     pub(crate) fn on_exchanged(&mut self, peer: NodeId) {
         self.exchanged.insert(peer);
     }
 
-    /// The peers that have answered an exchange since the last call.
+    /// Returns the peers that have answered an exchange since this method was last called.
     pub(crate) fn take_exchanged(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(&mut self.exchanged)
     }
@@ -90,55 +98,60 @@ impl RecordSync {
         self.snapshot.is_under_way()
     }
 
-    /// The peer of the reconciliation that this node runs.
+    /// Returns the peer of the reconciliation that this node has initiated, if one is under way.
     pub(crate) fn reconciling_with(&self) -> Option<NodeId> {
         self.reconciliation.peer()
     }
 
-    /// Whether this node has no use for a peer's cells now.
+    /// Returns whether this node cannot begin a reconciliation now, and so has no use for a peer's
+    /// cells.
     pub(crate) fn is_occupied(&self, members: &Membership, now: Instant) -> bool {
-        self.snapshot.is_under_way()
-            || self.reconciliation.is_occupied(now) && self.lingering_guest(members, now).is_none()
+        if self.snapshot.is_under_way() {
+            return true;
+        }
+        self.reconciliation.is_occupied(now) && self.overdue_guest(members, now).is_none()
     }
 
-    /// The account of the guest with which this node reconciles, if it has had its [`TURN`].
-    fn lingering_guest(&self, members: &Membership, now: Instant) -> Option<NodeId> {
-        let peer = self
-            .reconciliation
-            .peer()
-            .filter(|peer| !members.trusts(*peer))?;
-        (self.reconciliation.age(now) >= TURN).then(|| members.account(peer))
+    /// Returns the account of the guest with which this node is reconciling, if that has lasted for
+    /// [`GUEST_TURN`] or longer.
+    fn overdue_guest(&self, members: &Membership, now: Instant) -> Option<NodeId> {
+        let peer = self.reconciliation.peer()?;
+        if members.trusts(peer) || self.reconciliation.age(now) < GUEST_TURN {
+            return None;
+        }
+        Some(members.account(peer))
     }
 
-    /// A peer with other records has opened an exchange. If it has use for cells and there is a
-    /// place for it, returns the number of the sketch that is kept for it, and the first cells.
+    /// Opens a session for a peer whose records differ, and keeps a copy of this node's sketch in
+    /// it. Returns the number of that copy and its first cells.
+    ///
+    /// Returns `None` if the peer is occupied, if this node is taking a snapshot, or if all
+    /// sessions are in use.
     pub(crate) fn open_session(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         peer: NodeId,
-        is_occupied: bool,
+        is_peer_occupied: bool,
     ) -> Option<(u32, Vec<Cell>)> {
         let number = cx.rng.random();
-        // A node that takes a snapshot gets all records from it, so it needs no cells.
-        if is_occupied || self.snapshot.is_under_way() {
+        if is_peer_occupied || self.snapshot.is_under_way() {
             return None;
         }
         let sketch = cx.records.summary().sketch();
-        let is_open = self.served.open(
-            (cx.members.account(peer), cx.members.has_met(peer)),
-            number,
-            sketch,
-            cx.now,
-        );
-        is_open.then(|| {
-            (
-                number,
-                sketch.cells().iter().take(FIRST_CELLS).copied().collect(),
-            )
-        })
+        let account = cx.members.account(peer);
+        let is_verified = cx.members.has_met(peer);
+        if !self
+            .served
+            .open(account, is_verified, number, sketch, cx.now)
+        {
+            return None;
+        }
+        let first_cells = sketch.cells().iter().take(FIRST_CELLS).copied().collect();
+        Some((number, first_cells))
     }
 
-    /// Gives a peer a place for a request that reads many records, or keeps its place.
+    /// Gives a peer a session for a request that reads many records, or keeps its session alive.
+    /// Refuses the request if all sessions are in use.
     pub(crate) fn enter_session(
         &mut self,
         members: &Membership,
@@ -146,10 +159,10 @@ impl RecordSync {
         now: Instant,
     ) -> Result<(), Refusal> {
         self.served
-            .enter((members.account(peer), members.has_met(peer)), now)
+            .enter(members.account(peer), members.has_met(peer), now)
     }
 
-    /// More cells of the sketch that is kept for a peer.
+    /// Answers a peer's request for more cells of the sketch in its session.
     pub(crate) fn on_cells(
         &mut self,
         members: &Membership,
@@ -160,13 +173,13 @@ impl RecordSync {
         self.served.cells(members.account(peer), asked, now)
     }
 
-    /// A peer needs its place no longer.
+    /// Ends a peer's session, so that another peer can have it.
     pub(crate) fn close_session(&mut self, members: &Membership, peer: NodeId) {
         self.served.close(members.account(peer));
     }
 
-    /// A peer has answered an exchange. Begins a reconciliation or a snapshot if its records
-    /// differ.
+    /// Handles a peer's answer to an exchange. If the peer's records differ, begins a snapshot or a
+    /// reconciliation.
     pub(crate) fn on_compared(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -175,95 +188,106 @@ impl RecordSync {
         theirs: &Compared,
     ) {
         self.last_compared = cx.now;
-        let Some(root) = theirs
-            .root
-            .filter(|root| *root != cx.records.summary().root())
-        else {
+        // The peer leaves its root out if it equals the one that this node has sent.
+        let our_root = cx.records.summary().root();
+        let their_root = theirs.root.unwrap_or(our_root);
+        if their_root == our_root {
             cx.counters.exchanges_equal += 1;
             cx.effects.push(Effect::Reconciled(peer));
             return;
-        };
-        if self
-            .lingering_guest(cx.members, cx.now)
-            .is_some_and(|guest| guest != cx.members.account(peer))
+        }
+
+        // A guest that has had its turn gives way to any node of another owner.
+        if let Some(guest) = self.overdue_guest(cx.members, cx.now)
+            && guest != cx.members.account(peer)
         {
             self.end_reconciliation(cx);
         }
-        // A node without room could store no snapshot.
-        let is_full = !cx.records.has_room_on_disk(0);
-        let skips = if is_full {
-            self.rests_for_want_of_room(cx)
+
+        // A node whose disk is full could not store a snapshot.
+        let should_reconcile = if cx.records.has_room_on_disk(0) {
+            !self.try_snapshot(cx, peer, &target, their_root)
         } else {
-            self.prefers_snapshot(cx, peer, &target, root)
+            self.admit_full_disk_comparison(cx)
         };
-        if skips {
+        if !should_reconcile {
             return;
         }
+
         let Some(number) = theirs.sketch else {
-            cx.counters.reconciliations_refused +=
-                u64::from(!self.reconciliation.is_occupied(cx.now));
+            // An occupied node has asked for no sketch, so that is not a refusal.
+            if !self.reconciliation.is_occupied(cx.now) {
+                cx.counters.reconciliations_refused += 1;
+            }
             return;
         };
         if self.reconciliation.gives_way(cx.now) {
             self.end_reconciliation(cx);
         }
-        self.reconciliation.begin(
-            target,
-            root,
-            (number, &theirs.cells),
-            cx.records,
-            cx.now,
-            cx.counters,
-        );
+        let sketch = PeerSketch {
+            root: their_root,
+            number,
+            first_cells: &theirs.cells,
+        };
+        self.reconciliation
+            .begin(target, sketch, cx.records, cx.now, cx.counters);
     }
 
-    /// Whether a node whose disk is at its reserve skips this comparison. It must still compare its
-    /// records, because others may have deleted something, or made it private.
-    fn rests_for_want_of_room(&mut self, cx: &Context<'_, impl Store>) -> bool {
-        if let Some((began, found_before)) = self.last_without_room {
-            let found =
-                u32::try_from(cx.counters.differences_found - found_before).unwrap_or(u32::MAX);
-            let rest = REST_PER_DIFFERENCE.saturating_mul(found).min(WITHOUT_ROOM);
-            if cx.now < began + rest || self.reconciliation.is_occupied(cx.now) {
-                return true;
+    /// Returns whether a node whose disk is full may compare its records now, and if so, records
+    /// the comparison.
+    ///
+    /// Such a node must still compare, because others may have deleted something or made it
+    /// private. But it finds the same differences each time, so it rests in proportion to their
+    /// number.
+    fn admit_full_disk_comparison(&mut self, cx: &Context<'_, impl Store>) -> bool {
+        if let Some(previous) = self.last_with_full_disk {
+            let differences = cx.counters.differences_found - previous.differences_before;
+            let rest = REST_PER_DIFFERENCE
+                .saturating_mul(u32::try_from(differences).unwrap_or(u32::MAX))
+                .min(MAX_REST);
+            if cx.now < previous.began + rest || self.reconciliation.is_occupied(cx.now) {
+                return false;
             }
         }
-        self.last_without_room = Some((cx.now, cx.counters.differences_found));
-        false
+        self.last_with_full_disk = Some(FullDiskComparison {
+            began: cx.now,
+            differences_before: cx.counters.differences_found,
+        });
+        true
     }
 
-    /// Makes the calls of the reconciliation under way, if this node `may_ask`, and ends it when it
-    /// is over.
+    /// Makes the next calls of the reconciliation under way, if this node `may_ask` and has room
+    /// for the answers. Ends the reconciliation when it is over.
     pub(crate) fn reconcile(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         may_ask: bool,
     ) -> Result<(), StoreError> {
         while may_ask && cx.records.room() >= MAX_CALLS_AT_ONCE * MAX_RECORDS {
-            let Some((target, request, step)) =
-                self.reconciliation
-                    .next_call(cx.records, cx.now, cx.counters)?
-            else {
+            let call = self
+                .reconciliation
+                .next_call(cx.records, cx.now, cx.counters)?;
+            let Some((target, request, step)) = call else {
                 break;
             };
             let Some(peer) = target.id else { break };
-            cx.effects.push(Effect::Call(
-                target,
-                request,
-                peer,
-                SyncPurpose::Reconcile(step),
-            ));
+            let purpose = SyncPurpose::Reconcile(step);
+            cx.effects
+                .push(Effect::Call(target, request, peer, purpose));
         }
+
         if self.reconciliation.is_over() {
             cx.counters.reconciliations_done += 1;
-            cx.effects
-                .extend(self.reconciliation.peer().map(Effect::Reconciled));
+            if let Some(peer) = self.reconciliation.peer() {
+                cx.effects.push(Effect::Reconciled(peer));
+            }
             self.end_reconciliation(cx);
         }
         Ok(())
     }
 
-    /// A peer has answered a question about its set of records.
+    /// Handles a peer's answer with cells, roots or items, from which the reconciliation finds the
+    /// records that differ.
     pub(crate) fn on_search_answer(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -271,16 +295,17 @@ impl RecordSync {
         step: &ReconciliationStep,
         answer: Answer,
     ) -> Result<(), StoreError> {
-        if !self
-            .reconciliation
-            .on_search_answer(step, answer, cx.records, cx.counters)?
-        {
+        let matches_request =
+            self.reconciliation
+                .on_search_answer(step, answer, cx.records, cx.counters)?;
+        if !matches_request {
             self.on_mismatch(cx, peer);
         }
         Ok(())
     }
 
-    /// A peer has given records, and merging them has changed the records of `changed`.
+    /// Continues the reconciliation after the node has merged the records in a peer's answer.
+    /// `changed` holds the keys of the records that the merge has changed.
     pub(crate) fn on_records_merged(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -289,15 +314,16 @@ impl RecordSync {
         answer: &RecordsAnswer,
         changed: &[RecordKey],
     ) -> Result<(), StoreError> {
-        if !self
+        let matches_request = self
             .reconciliation
-            .on_records(step, answer, changed, cx.records)?
-        {
+            .on_records(step, answer, changed, cx.records)?;
+        if !matches_request {
             self.on_mismatch(cx, peer);
         }
         Ok(())
     }
 
+    /// Ends the reconciliation, and reports that the answer of the peer does not match the request.
     fn on_mismatch(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId) {
         cx.effects.push(Effect::Malformed(
             peer,
@@ -306,6 +332,8 @@ impl RecordSync {
         self.end_reconciliation(cx);
     }
 
+    /// Ends the reconciliation under way. If it has changed only a few records, gossips them to
+    /// other peers.
     pub(super) fn end_reconciliation(&mut self, cx: &mut Context<'_, impl Store>) {
         let peer = self.reconciliation.peer();
         for key in self.reconciliation.end() {
@@ -313,16 +341,17 @@ impl RecordSync {
         }
     }
 
-    /// Whether a snapshot, and not a reconciliation, is the way to catch up with a peer whose root
-    /// differs. If so, the snapshot begins, or the peer joins it.
-    fn prefers_snapshot(
+    /// Begins a snapshot if this node lacks many of a peer's records, or offers the peer as a
+    /// further source to the snapshot under way. Returns whether a snapshot is under way
+    /// afterwards.
+    fn try_snapshot(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         peer: NodeId,
         target: &Target,
         theirs: Root,
     ) -> bool {
-        // A guest could keep a newcomer waiting.
+        // A guest is never a source, because it could keep a new node waiting.
         if !cx.members.trusts(peer) {
             return self.snapshot.is_under_way();
         }
@@ -330,26 +359,30 @@ impl RecordSync {
             self.snapshot.join(target.clone(), theirs.count);
             return true;
         }
-        let begins = self.reconciliation.peer().is_none()
-            && may_take(cx.records.summary().root(), theirs)
-            && self.snapshot.begin(target.clone(), theirs.count, cx.now);
-        if begins {
-            // Other peers are asked at once whether they have as much, instead of one a second.
-            let others = cx.members.pick_some(MAX_SOURCES - 1, &[peer], cx.rng);
-            cx.effects.extend(others.into_iter().map(Effect::Exchange));
+
+        let is_reconciling = self.reconciliation.peer().is_some();
+        if is_reconciling || !is_far_behind(cx.records.summary().root(), theirs) {
+            return false;
         }
-        begins
+        if !self.snapshot.begin(target.clone(), theirs.count, cx.now) {
+            return false;
+        }
+        // Look for further sources at once, instead of with one exchange per second.
+        for other in cx.members.pick_some(MAX_SOURCES - 1, &[peer], cx.rng) {
+            cx.effects.push(Effect::Exchange(other));
+        }
+        true
     }
 
-    /// Asks for the pages that there is room for, if this node `may_ask`, and ends the snapshot
-    /// when it is complete.
+    /// Requests as many pages of the snapshot under way as there is room for, or none unless this
+    /// node `may_ask`. Ends the snapshot when it is complete or has stalled.
     pub(crate) fn take_snapshot(&mut self, cx: &mut Context<'_, impl Store>, may_ask: bool) {
         if !self.snapshot.is_under_way() {
             return;
         }
         loop {
             let room = if may_ask {
-                SHARE.saturating_sub(cx.records.taken())
+                SNAPSHOT_SHARE.saturating_sub(cx.records.taken())
             } else {
                 0
             };
@@ -358,23 +391,22 @@ impl RecordSync {
             };
             cx.records.reserve(self.snapshot.reserved());
             let Some(peer) = target.id else { continue };
-            cx.effects.push(Effect::Call(
-                target,
-                question.request(),
-                peer,
-                SyncPurpose::Snapshot(question),
-            ));
+            let purpose = SyncPurpose::Snapshot(question);
+            cx.effects
+                .push(Effect::Call(target, question.request(), peer, purpose));
         }
-        // The exchange leads to an ordinary reconciliation, in both directions.
-        if let Some(giver) = self.snapshot.end(cx.now) {
+
+        if let Some(source) = self.snapshot.end(cx.now) {
             cx.counters.snapshots += 1;
-            cx.effects.push(Effect::Exchange(giver));
+            // The exchange leads to an ordinary reconciliation, in both directions.
+            cx.effects.push(Effect::Exchange(source));
         }
         cx.records.reserve(self.snapshot.reserved());
     }
 
-    /// Handles an answer, unless its snapshot has ended meanwhile. If the answer is a page, the
-    /// node must merge it and call [`Self::on_page_merged`].
+    /// Handles an answer to a request of the snapshot, unless that snapshot has ended meanwhile. If
+    /// the answer is a page of records, returns it. The node must then merge the page and call
+    /// [`Self::on_page_merged`].
     pub(crate) fn on_snapshot_answer(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -387,9 +419,9 @@ impl RecordSync {
         }
         match (asked, answer) {
             (Question::Partitions, Answer::Partitions(answer)) => {
-                cx.counters.snapshot_partitions_skipped +=
-                    self.snapshot
-                        .on_partitions(peer, &answer.roots, cx.records.summary());
+                let ours = cx.records.summary();
+                let equal_partitions = self.snapshot.on_partitions(peer, &answer.roots, ours);
+                cx.counters.snapshot_partitions_skipped += equal_partitions;
                 None
             }
             (Question::Page(range), Answer::Snapshot(page))
@@ -413,8 +445,8 @@ impl RecordSync {
         }
     }
 
-    /// A page has changed so many records. `next` is the last record that it covers, if its range
-    /// goes on.
+    /// Records that a page of the snapshot has been merged, and has changed `changed` records. If
+    /// the page's range goes on, `next` is the last record that the page covers.
     pub(crate) fn on_page_merged(
         &mut self,
         peer: NodeId,
@@ -426,15 +458,14 @@ impl RecordSync {
     }
 }
 
-/// Whether a page ends within its range and leaves a shorter rest of it.
-fn advances(
-    records: &Records<impl Store>,
-    asked: &SnapshotRequest,
-    answer: &SnapshotAnswer,
-) -> bool {
-    let Some(next) = answer.next.map(|next| records.key(next)) else {
+/// Returns whether a page makes progress: it either finishes the requested range, or ends at a
+/// later key within that range.
+fn advances(records: &Records<impl Store>, range: &SnapshotRequest, page: &SnapshotAnswer) -> bool {
+    let Some(last_blob) = page.next else {
         return true;
     };
-    let farther = asked.after.is_none_or(|after| records.key(after) < next);
-    farther && (asked.first..=asked.last).contains(&next.hash.partition())
+    let end = records.key(last_blob);
+    let is_after_start = range.after.is_none_or(|after| records.key(after) < end);
+    let is_in_range = (range.first..=range.last).contains(&end.hash.partition());
+    is_after_start && is_in_range
 }

@@ -3,6 +3,8 @@
 //!
 //! [`crate::model::record`] defines the merge itself and the winner of a conflict.
 
+use std::ops::RangeInclusive;
+
 use crate::model::blocks::upload::Heir;
 use crate::model::error::StoreError;
 use crate::model::item::RecordKey;
@@ -15,86 +17,109 @@ use crate::store::Store;
 use crate::sync::records::Records;
 use crate::wire::RecordEntry;
 
-/// The record after others' versions are merged into it; `None` if nothing changes.
+/// Merges a peer's `versions` into the record `before`. Returns the new record, or `None` if
+/// nothing changes or the result would be too large.
 ///
-/// Two records of acceptable size may merge into one that no node would accept. Then both nodes
-/// keep what they have until a new write covers it. But if guests can write the blob, a guest could
-/// use that to keep nodes apart. So there both nodes drop the same siblings, those that come last.
-pub(crate) fn merged(before: &Record, versions: Record, of_guests: bool) -> Option<Record> {
+/// Two records of acceptable size may merge into one that no node would accept. Both nodes then
+/// keep what they have, until a new write covers it. A guest could use that to keep nodes from
+/// converging. So if `guests_can_write` the blob, both nodes drop the lowest-ranked siblings until
+/// the record fits.
+pub(crate) fn merged(before: &Record, versions: Record, guests_can_write: bool) -> Option<Record> {
     if before.winner().is_none() {
-        // A record that was read is an antichain already.
-        return Some(versions)
-            .filter(|record| record.winner().is_some() && is_within_limits(record.versions(), 0));
+        // No merge is needed: in a parsed record, no version covers another.
+        let is_acceptable = versions.winner().is_some() && is_within_limits(versions.versions(), 0);
+        return is_acceptable.then_some(versions);
     }
+
     let mut record = before.clone();
-    let is_bearable = |record: &Record| {
-        record.versions().len() <= MAX_VERSIONS && is_within_limits(record.versions(), 0)
-    };
-    let changed = record.merge(&versions);
-    while of_guests && !is_bearable(&record) {
-        record.drop_last();
+    let has_new_versions = record.merge(&versions);
+    if guests_can_write {
+        while !fits(&record) {
+            record.drop_last();
+        }
     }
-    (changed && is_bearable(&record) && record != *before).then_some(record)
+    // Dropping siblings may have undone the merge.
+    let has_changed = has_new_versions && record != *before;
+    (has_changed && fits(&record)).then_some(record)
 }
 
-/// Which of a sender's versions below the floor are taken. The tombstones that have deleted them
-/// may be collected.
+/// Returns whether a record is within the limits on its number of versions and its size.
+fn fits(record: &Record) -> bool {
+    record.versions().len() <= MAX_VERSIONS && is_within_limits(record.versions(), 0)
+}
+
+/// Which of a peer's versions below the floor this node accepts. Such a version may have been
+/// deleted by a tombstone that garbage collection has removed, so accepting it could undo the
+/// deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Belief {
-    /// The sender has applied all those tombstones, or this node cannot do without its versions.
+    /// All of them: the peer has applied all those tombstones, or this node cannot do without the
+    /// peer's versions.
     All,
-    /// Those that this node may have lost.
+    /// Only those that this node may have lost.
     Doubted,
+    /// None of them.
     None,
 }
 
 impl Belief {
-    /// Those of the sender's `versions` that are taken. `before` is this node's record.
+    /// Returns those of a peer's `versions` that this node accepts. `before` is this node's record
+    /// of the same blob.
     pub(crate) fn filter(self, floors: &Floors, before: &Record, versions: Record) -> Record {
-        let is_taken = |version: &Version| match self {
-            _ if version.content.is_tombstone() || is_planted(Bug::NoRefusal) => true,
+        let is_accepted = |version: &Version| self.accepts(floors, version);
+        let accepted = if versions.versions().iter().all(is_accepted) {
+            versions
+        } else {
+            let mut remaining = versions.versions().to_vec();
+            remaining.retain(is_accepted);
+            Record::from(remaining)
+        };
+        // A tombstone below the floor is useless unless it has something to delete here.
+        if before.winner().is_none() && floors.collect(&accepted) {
+            return Record::default();
+        }
+        accepted
+    }
+
+    /// Returns whether this node accepts a version. A tombstone cannot undo a deletion, so it is
+    /// always accepted.
+    fn accepts(self, floors: &Floors, version: &Version) -> bool {
+        if version.content.is_tombstone() || is_planted(Bug::NoRefusal) {
+            return true;
+        }
+        match self {
             Self::All => true,
             Self::Doubted => !floors.vouch_for(version),
             Self::None => !floors.are_above(version),
-        };
-        let taken = match versions.versions().iter().all(is_taken) {
-            true => versions,
-            false => Vec::from_iter(
-                versions
-                    .versions()
-                    .iter()
-                    .filter(|version| is_taken(version))
-                    .cloned(),
-            )
-            .into(),
-        };
-        if before.winner().is_none() && floors.collect(&taken) {
-            Record::default()
-        } else {
-            taken
         }
     }
 }
 
-/// Whether merging these versions would release the blocks of a plain part before the record that
-/// has taken them over is here. A later exchange brings them again. `collected` includes the writes
-/// that may have left no record here.
+/// Returns whether `versions` must not be merged yet, because they remove a part of an upload whose
+/// [`Heir`] has not arrived. The heir is the record that has taken over the part's blocks, and
+/// without it those blocks would be deleted. A later exchange brings the versions again.
+///
+/// `below_floors` covers the writes that this node has seen, but that may have left no record.
 pub(crate) fn precedes_heir(
     records: &Records<impl Store>,
-    collected: &VectorClock,
+    below_floors: &VectorClock,
     before: &Record,
     versions: &Record,
 ) -> Result<bool, StoreError> {
-    if before.payloads().next().is_none() || is_planted(Bug::HeirNotAwaited) {
+    let has_content = before.payloads().next().is_some();
+    if !has_content || is_planted(Bug::HeirNotAwaited) {
         return Ok(false);
     }
-    // The heir may itself be a part, which is removed for an object.
     for heir in heirs(versions) {
-        let Some(record) = record_of(records, collected, heir)? else {
+        let Some(heir_record) = record_of_heir(records, below_floors, heir)? else {
             return Ok(true);
         };
-        for further in heirs(&record).filter(|_| !is_planted(Bug::HeirOfHeirNotAwaited)) {
-            if record_of(records, collected, further)?.is_none() {
+        if is_planted(Bug::HeirOfHeirNotAwaited) {
+            continue;
+        }
+        // The heir may itself be a part, whose blocks an object has taken over in turn.
+        for next_heir in heirs(&heir_record) {
+            if record_of_heir(records, below_floors, next_heir)?.is_none() {
                 return Ok(true);
             }
         }
@@ -102,6 +127,7 @@ pub(crate) fn precedes_heir(
     Ok(false)
 }
 
+/// Returns the heirs that the versions of a record name.
 fn heirs(record: &Record) -> impl Iterator<Item = &Heir> {
     record
         .versions()
@@ -109,57 +135,62 @@ fn heirs(record: &Record) -> impl Iterator<Item = &Heir> {
         .filter_map(|version| version.heir.as_deref())
 }
 
-/// This node's record of an heir; `None` if it lacks a write that the part's remover had.
-fn record_of(
+/// Returns this node's record of an heir, or `None` if that record is older than it was at the node
+/// that removed the part.
+fn record_of_heir(
     records: &Records<impl Store>,
-    collected: &VectorClock,
+    below_floors: &VectorClock,
     heir: &Heir,
 ) -> Result<Option<Record>, StoreError> {
     let record = records.record(records.key(heir.blob))?;
-    let mut ours = record.join();
-    ours.join(collected);
-    Ok(heir
+    let mut our_clock = record.join();
+    our_clock.join(below_floors);
+    let is_up_to_date = heir
         .clock
         .iter()
-        .all(|(writer, stamp)| ours.entry(writer) >= stamp)
-        .then_some(record))
+        .all(|(writer, stamp)| our_clock.entry(writer) >= stamp);
+    Ok(is_up_to_date.then_some(record))
 }
 
-/// The records here between the least and the greatest key of a page, so that new ones need not be
-/// looked up one by one.
+/// The keys that this node has in the key range of a received page. One scan replaces a lookup for
+/// each record that is new.
 #[derive(Debug, Default)]
 pub(crate) struct Present {
-    /// `keys` has every record from the first of these keys to the last.
-    known: Option<(RecordKey, RecordKey)>,
+    /// The range in which `keys` has every key of this node.
+    scanned: Option<RangeInclusive<RecordKey>>,
+    /// Sorted.
     keys: Vec<RecordKey>,
 }
 
 impl Present {
-    /// Scans the items once, at most twice as many as the page has.
+    /// Reads this node's keys in the range that `entries` span. Reads at most twice as many keys as
+    /// there are entries, so the result may cover only the beginning of that range.
     pub(crate) fn scan<S: Store>(
         entries: &[(RecordKey, RecordEntry)],
         records: &Records<S>,
     ) -> Result<Self, StoreError> {
         let keys = || entries.iter().map(|(key, _)| *key);
-        let (Some(least), Some(greatest)) = (keys().min(), keys().max()) else {
+        let (Some(first), Some(mut last)) = (keys().min(), keys().max()) else {
             return Ok(Self::default());
         };
         let limit = entries.len() * 2;
-        let items = records.items(least, limit)?;
-        let end = match items.last() {
-            Some((last, _)) if items.len() == limit => greatest.min(*last),
-            Some(_) | None => greatest,
-        };
+        let items = records.items(first, limit)?;
+        if items.len() == limit
+            && let Some((last_read, _)) = items.last()
+        {
+            last = last.min(*last_read);
+        }
         Ok(Self {
-            known: Some((least, end)),
+            scanned: Some(first..=last),
             keys: items.into_iter().map(|(key, _)| key).collect(),
         })
     }
 
-    /// Whether there is certainly no record of that key.
+    /// Returns whether this node certainly has no record with that key.
     pub(crate) fn lacks(&self, key: RecordKey) -> bool {
-        self.known
-            .is_some_and(|(least, end)| (least..=end).contains(&key))
-            && self.keys.binary_search(&key).is_err()
+        let Some(scanned) = &self.scanned else {
+            return false;
+        };
+        scanned.contains(&key) && self.keys.binary_search(&key).is_err()
     }
 }

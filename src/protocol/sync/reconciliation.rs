@@ -36,10 +36,11 @@
 mod finding;
 mod serving;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use finding::{Finding, Search, SearchKind};
+pub(crate) use serving::common_end;
 pub use serving::{BUSY, MAX_SERVED, Served, fill, items_of, records_of, sketches_of};
 
 use crate::calls::Target;
@@ -64,74 +65,88 @@ pub const MAX_CALLS_AT_ONCE: usize = 4;
 /// others.
 pub const MAX_FOUND: usize = 1 << 18;
 
-/// A node that has waited so long for at most [`MAX_PUSHED_ON`] records may ask another peer. A
-/// guess: what a call takes to the other end of the world, and some. It must be over when the next
-/// exchange begins.
+/// A node that has waited this long for at most [`MAX_PUSHED_ON`] records may ask another peer. A
+/// guess: somewhat more than a call to the other end of the world takes. It must be shorter than
+/// the time between two exchanges.
 const PREEMPT_AFTER: Duration = Duration::from_millis(500);
 
-/// The call that an answer belongs to, and the reconciliation of that call.
+/// What a peer's answer to an exchange says about its records.
+#[derive(Debug, Clone, Copy)]
+pub struct PeerSketch<'a> {
+    /// The root of the peer's records.
+    pub root: Root,
+    /// The number under which the peer keeps a copy of its sketch for this node.
+    pub number: u32,
+    /// The first cells of that copy.
+    pub first_cells: &'a [Cell],
+}
+
+/// Identifies a call of a reconciliation. The node hands it back with the answer.
 #[derive(Debug, Clone)]
 pub struct ReconciliationStep {
     session: u64,
-    asked: AskedRecords,
+    request: StepRequest,
 }
 
+/// What a call of a reconciliation has asked for.
 #[derive(Debug, Clone)]
-enum AskedRecords {
+enum StepRequest {
     Search(Search),
     Records(Vec<KeyHash>),
 }
 
+/// One reconciliation with one peer.
 #[derive(Debug)]
 struct Session {
     number: u64,
     peer: Target,
     finding: Finding,
-    ask: VecDeque<KeyHash>,
-    give: VecDeque<KeyHash>,
-    /// Calls under way.
-    open: usize,
-    calls: u32,
-    /// How many differences it found.
+    /// The records to request from the peer.
+    to_request: VecDeque<KeyHash>,
+    /// The records to send to the peer.
+    to_send: VecDeque<KeyHash>,
+    calls_in_flight: usize,
+    calls_made: u32,
+    /// How many differences have been found.
     differences: usize,
-    begun: Instant,
-    /// When it last made a call.
-    asked: Instant,
-    /// The records it brought that changed something, as long as they are few enough to be pushed
-    /// on.
-    brought: Vec<RecordKey>,
+    began: Instant,
+    last_call: Instant,
+    /// The records that the peer's answers have changed here. One more than [`MAX_PUSHED_ON`] means
+    /// that they are too many to be gossiped.
+    changed: Vec<RecordKey>,
 }
 
 /// The reconciliation that this node runs as initiator.
 #[derive(Debug, Default)]
 pub struct Reconciliation {
     session: Option<Session>,
-    sessions: u64,
+    sessions_begun: u64,
 }
 
 impl Reconciliation {
-    /// Whether this node has no use for a peer's cells now.
+    /// Returns whether a reconciliation is under way that would not give way to a new one.
     pub fn is_occupied(&self, now: Instant) -> bool {
         self.session.is_some() && !self.gives_way(now)
     }
 
-    /// Whether the reconciliation under way has waited long for few records.
+    /// Returns whether the reconciliation under way may be replaced by a new one, because it has
+    /// only a few records to exchange and has waited long for an answer.
     pub fn gives_way(&self, now: Instant) -> bool {
-        self.session.as_ref().is_some_and(|session| {
-            let few = session.finding.is_over() && session.differences <= MAX_PUSHED_ON;
-            few && session.open > 0 && now.since(session.asked) >= PREEMPT_AFTER
-        })
+        let Some(session) = &self.session else {
+            return false;
+        };
+        let is_small = session.finding.is_over() && session.differences <= MAX_PUSHED_ON;
+        let is_stalled =
+            session.calls_in_flight > 0 && now.since(session.last_call) >= PREEMPT_AFTER;
+        is_small && is_stalled
     }
 
-    /// Begins with a peer whose root differs. `cells` are the first ones of the sketch that the
-    /// peer keeps under the number `sketch`.
-    ///
-    /// This node's own side is frozen here.
+    /// Begins a reconciliation with a peer whose root differs, unless one is under way. Copies this
+    /// node's own sketch, and compares the peer's first cells with it.
     pub fn begin<S: Store>(
         &mut self,
         peer: Target,
-        theirs: Root,
-        (sketch, cells): (u32, &[Cell]),
+        theirs: PeerSketch<'_>,
         records: &Records<S>,
         now: Instant,
         counters: &mut Counters,
@@ -139,39 +154,40 @@ impl Reconciliation {
         if self.session.is_some() {
             return;
         }
-        self.sessions += 1;
+        self.sessions_begun += 1;
         counters.reconciliations += 1;
         let mut session = Session {
-            number: self.sessions,
+            number: self.sessions_begun,
             peer,
-            finding: Finding::new(theirs, sketch, records.summary()),
-            ask: VecDeque::new(),
-            give: VecDeque::new(),
-            open: 0,
-            calls: 0,
+            finding: Finding::new(theirs.root, theirs.number, records.summary()),
+            to_request: VecDeque::new(),
+            to_send: VecDeque::new(),
+            calls_in_flight: 0,
+            calls_made: 0,
             differences: 0,
-            begun: now,
-            asked: now,
-            brought: vec![],
+            began: now,
+            last_call: now,
+            changed: vec![],
         };
-        let found = session.finding.on_cells(cells, counters);
-        session.found(found, counters);
+        let differences = session.finding.on_cells(theirs.first_cells, counters);
+        session.queue_differences(differences, counters);
         self.session = Some(session);
     }
 
-    /// How long the reconciliation under way has taken.
+    /// Returns how long the reconciliation under way has lasted.
     pub(crate) fn age(&self, now: Instant) -> Duration {
         self.session
             .as_ref()
-            .map_or(Duration::ZERO, |session| now.since(session.begun))
+            .map_or(Duration::ZERO, |session| now.since(session.began))
     }
 
-    /// The peer of the reconciliation under way.
+    /// Returns the peer of the reconciliation under way.
     pub fn peer(&self) -> Option<NodeId> {
         self.session.as_ref().and_then(|session| session.peer.id)
     }
 
-    /// The next call, if one can be made now.
+    /// Returns the next call, if one can be made now. The search for differences goes before the
+    /// exchange of records.
     pub fn next_call<S: Store>(
         &mut self,
         records: &Records<S>,
@@ -181,34 +197,42 @@ impl Reconciliation {
         let Some(session) = &mut self.session else {
             return Ok(None);
         };
-        if session.open >= MAX_CALLS_AT_ONCE || session.calls >= MAX_CALLS {
+        if session.calls_in_flight >= MAX_CALLS_AT_ONCE || session.calls_made >= MAX_CALLS {
             return Ok(None);
         }
-        let (request, asked) = if let Some(search) = session.finding.next() {
-            (
-                session.finding.request(&search),
-                AskedRecords::Search(search),
-            )
-        } else if session.ask.is_empty() && session.give.is_empty() {
-            return Ok(None);
+
+        let (request, step_request) = if let Some(search) = session.finding.next() {
+            let request = session.finding.request(&search);
+            (request, StepRequest::Search(search))
+        } else if session.has_queued_records() {
+            let request = session.take_records_request(records)?;
+            let hashes = request.ask.clone();
+            (Request::Records(request), StepRequest::Records(hashes))
         } else {
-            session.page(records)?
+            return Ok(None);
         };
-        session.asked = now;
-        session.open += 1;
-        session.calls += 1;
+
+        session.last_call = now;
+        session.calls_in_flight += 1;
+        session.calls_made += 1;
         counters.reconciliation_calls += 1;
-        Ok(Some((
-            session.peer.clone(),
-            request,
-            ReconciliationStep {
-                session: session.number,
-                asked,
-            },
-        )))
+        let step = ReconciliationStep {
+            session: session.number,
+            request: step_request,
+        };
+        Ok(Some((session.peer.clone(), request, step)))
     }
 
-    /// The peer answered a question about its set. Returns whether the answer fits the question.
+    /// Returns the session of a call, or `None` if that session has ended.
+    fn session_of(&mut self, step: &ReconciliationStep) -> Option<&mut Session> {
+        self.session
+            .as_mut()
+            .filter(|session| session.number == step.session)
+    }
+
+    /// Handles an answer with cells, roots or items, and queues the differences that it reveals.
+    /// Returns `false` if the answer does not match the request. An answer for a reconciliation
+    /// that has ended is ignored.
     pub fn on_search_answer<S: Store>(
         &mut self,
         step: &ReconciliationStep,
@@ -216,50 +240,44 @@ impl Reconciliation {
         records: &Records<S>,
         counters: &mut Counters,
     ) -> Result<bool, StoreError> {
-        let Some(session) = self
-            .session
-            .as_mut()
-            .filter(|session| session.number == step.session)
-        else {
+        let Some(session) = self.session_of(step) else {
             return Ok(true);
         };
-        session.open -= 1;
+        session.calls_in_flight -= 1;
+        let finding = &mut session.finding;
         if is_planted(Bug::CellsOfTwoInstants) {
-            session.finding.freeze_anew(records.summary());
+            finding.copy_sketch_again(records.summary());
         }
-        let AskedRecords::Search(Search { kind, partitions }) = &step.asked else {
+        let StepRequest::Search(Search { kind, partitions }) = &step.request else {
             return Ok(false);
         };
-        let found = match (*kind, answer) {
+
+        let differences = match (*kind, answer) {
             (SearchKind::Cells { to }, Answer::Cells(answer))
-                if session.finding.length() + answer.cells.len() == to =>
+                if finding.cells_received() + answer.cells.len() == to =>
             {
-                session.finding.on_cells(&answer.cells, counters)
+                finding.on_cells(&answer.cells, counters)
             }
             (SearchKind::Partitions, Answer::Partitions(answer)) => {
-                session
-                    .finding
-                    .on_partitions(&answer.roots, records.summary().partitions());
+                finding.on_partitions(&answer.roots, records.summary().partitions());
                 vec![]
             }
             (SearchKind::Sketches { cells }, Answer::Sketches(answer))
                 if answer.cells.len().is_multiple_of(cells) =>
             {
-                session
-                    .finding
-                    .on_sketches(partitions, cells, &answer.cells, records, counters)?
+                finding.on_sketches(partitions, cells, &answer.cells, records, counters)?
             }
-            (SearchKind::Items { from }, Answer::Items(answer)) => session
-                .finding
-                .on_items(partitions, from, &answer, records, counters)?,
+            (SearchKind::Items { from }, Answer::Items(answer)) => {
+                finding.on_items(partitions, from, &answer, records, counters)?
+            }
             _ => return Ok(false),
         };
-        session.found(found, counters);
+        session.queue_differences(differences, counters);
         Ok(true)
     }
 
-    /// The peer gave records, and merging them changed the records of `changed`. Returns whether
-    /// the peer was asked for records.
+    /// Handles an answer with records, after the node has merged them. `changed` holds the keys of
+    /// the records that the merge has changed. Returns `false` if the request was not for records.
     pub fn on_records<S: Store>(
         &mut self,
         step: &ReconciliationStep,
@@ -267,122 +285,128 @@ impl Reconciliation {
         changed: &[RecordKey],
         records: &Records<S>,
     ) -> Result<bool, StoreError> {
-        let Some(session) = self
-            .session
-            .as_mut()
-            .filter(|session| session.number == step.session)
-        else {
+        let Some(session) = self.session_of(step) else {
             return Ok(true);
         };
-        session.open -= 1;
-        let AskedRecords::Records(asked) = &step.asked else {
+        session.calls_in_flight -= 1;
+        let StepRequest::Records(requested) = &step.request else {
             return Ok(false);
         };
-        // At least one key hash counts as seen. Otherwise a peer that looks at none would be asked
-        // for ever.
-        let (seen, later) = asked.split_at(answer.seen.max(1).min(asked.len()));
-        later
-            .iter()
-            .rev()
-            .for_each(|hash| session.ask.push_front(*hash));
-        for hash in seen {
+
+        // At least one key hash counts as answered, or a peer that looks at none would be asked
+        // forever. The others return to the front of the queue.
+        let answered_count = answer.seen.max(1).min(requested.len());
+        let (answered, unanswered) = requested.split_at(answered_count);
+        for hash in unanswered.iter().rev() {
+            session.to_request.push_front(*hash);
+        }
+
+        // A merged record goes back to the peer unless it equals what the peer has sent.
+        for hash in answered {
             for key in records.keys(*hash)? {
-                let came = answer.give.iter().find(|entry| entry.id == key.blob);
+                let theirs = answer.give.iter().find(|entry| entry.id == key.blob);
                 let ours = records.record(key)?;
-                if came.is_none_or(|entry| entry.versions != ours) {
-                    session.give.push_back(*hash);
+                if theirs.is_none_or(|theirs| theirs.versions != ours) {
+                    session.to_send.push_back(*hash);
                 }
             }
         }
-        let room = (MAX_PUSHED_ON + 1).saturating_sub(session.brought.len());
-        session.brought.extend(changed.iter().take(room));
+
+        // One key beyond the limit is enough to show that the changes are too many to gossip.
+        let room = (MAX_PUSHED_ON + 1).saturating_sub(session.changed.len());
+        session.changed.extend(changed.iter().take(room));
         Ok(true)
     }
 
-    /// Whether the reconciliation under way has nothing more to ask and nothing to wait for.
+    /// Returns whether the reconciliation under way can end: no call is in flight, and it has
+    /// either nothing more to do or used up its calls.
     pub fn is_over(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| {
-            let idle =
-                session.finding.is_over() && session.ask.is_empty() && session.give.is_empty();
-            session.open == 0 && (idle || session.calls >= MAX_CALLS)
-        })
+        let Some(session) = &self.session else {
+            return false;
+        };
+        session.calls_in_flight == 0 && (session.is_drained() || session.calls_made >= MAX_CALLS)
     }
 
-    /// Whether that call belongs to the reconciliation under way.
+    /// Returns whether a call belongs to the reconciliation under way.
     pub fn is_current(&self, step: &ReconciliationStep) -> bool {
         self.session
             .as_ref()
             .is_some_and(|session| session.number == step.session)
     }
 
-    /// Ends the reconciliation. Returns the records to push on: all that it brought, if they were
-    /// few.
+    /// Ends the reconciliation, and returns the records to gossip: all that it has changed if those
+    /// are few, and otherwise none.
     pub fn end(&mut self) -> Vec<RecordKey> {
-        self.session
-            .take()
-            .map(|session| session.brought)
-            .filter(|brought| brought.len() <= MAX_PUSHED_ON)
-            .unwrap_or_default()
+        match self.session.take() {
+            Some(session) if session.changed.len() <= MAX_PUSHED_ON => session.changed,
+            Some(_) | None => vec![],
+        }
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants.
     pub fn check(&self) {
         let Some(session) = &self.session else { return };
         assert!(
-            session.open <= MAX_CALLS_AT_ONCE && session.calls <= MAX_CALLS,
+            session.calls_in_flight <= MAX_CALLS_AT_ONCE && session.calls_made <= MAX_CALLS,
             "a reconciliation must stay within its call limits"
         );
-        // One more answer may exceed the bound.
+        // The search stops at `MAX_FOUND`, but its last answers may add more.
         assert!(
-            session.ask.len() <= 2 * MAX_FOUND && session.give.len() <= 2 * MAX_FOUND,
+            session.to_request.len() <= 2 * MAX_FOUND && session.to_send.len() <= 2 * MAX_FOUND,
             "the record queues are bounded"
         );
     }
 }
 
 impl Session {
-    /// Queues what was found. A record that both sides have in different states is asked for, and
-    /// given back if it differs after that.
-    fn found(&mut self, found: Vec<(KeyHash, Side)>, counters: &mut Counters) {
-        counters.differences_found += found.len() as u64;
-        self.differences += found.len();
-        let mut theirs: Vec<KeyHash> = found
+    fn has_queued_records(&self) -> bool {
+        !self.to_request.is_empty() || !self.to_send.is_empty()
+    }
+
+    /// Returns whether there is no further request to make, unless an answer brings new work.
+    fn is_drained(&self) -> bool {
+        self.finding.is_over() && !self.has_queued_records()
+    }
+
+    /// Queues the records that differ. Stops the search if the queues are full.
+    ///
+    /// A record that the two sides have in different states is only requested here. It is sent back
+    /// later, if it still differs after the merge.
+    fn queue_differences(&mut self, differences: Vec<(KeyHash, Side)>, counters: &mut Counters) {
+        counters.differences_found += differences.len() as u64;
+        self.differences += differences.len();
+
+        let theirs: BTreeSet<KeyHash> = differences
             .iter()
             .filter(|(_, side)| *side == Side::Theirs)
             .map(|(hash, _)| *hash)
             .collect();
-        theirs.sort_unstable();
-        theirs.dedup();
-        let ours = found
-            .iter()
-            .filter(|(hash, side)| *side == Side::Ours && theirs.binary_search(hash).is_err());
-        self.give.extend(ours.map(|(hash, _)| *hash));
-        self.ask.extend(theirs);
-        if self.ask.len() + self.give.len() >= MAX_FOUND {
+        for (hash, side) in differences {
+            if side == Side::Ours && !theirs.contains(&hash) {
+                self.to_send.push_back(hash);
+            }
+        }
+        self.to_request.extend(theirs);
+
+        if self.to_request.len() + self.to_send.len() >= MAX_FOUND {
             self.finding.give_up();
         }
     }
 
-    /// The next page: the records to give, read now, and the key hashes to ask for.
-    fn page<S: Store>(
+    /// Builds a request from the front of both queues: as many records to send as fit, in their
+    /// current state, and the key hashes of the records to request.
+    fn take_records_request<S: Store>(
         &mut self,
         records: &Records<S>,
-    ) -> Result<(Request, AskedRecords), StoreError> {
-        let page = records_of(self.give.make_contiguous(), records)?;
-        self.give.drain(..page.seen);
-        let ask: Vec<KeyHash> = self
-            .ask
-            .drain(..self.ask.len().min(wire::MAX_RECORDS))
-            .collect();
-        let last =
-            self.open == 0 && self.give.is_empty() && self.ask.is_empty() && self.finding.is_over();
-        Ok((
-            Request::Records(RecordsRequest {
-                give: page.give,
-                ask: ask.clone(),
-                last,
-            }),
-            AskedRecords::Records(ask),
-        ))
+    ) -> Result<RecordsRequest, StoreError> {
+        let page = records_of(self.to_send.make_contiguous(), records)?;
+        self.to_send.drain(..page.seen);
+        let count = self.to_request.len().min(wire::MAX_RECORDS);
+        let ask = self.to_request.drain(..count).collect();
+        Ok(RecordsRequest {
+            give: page.give,
+            ask,
+            last: self.calls_in_flight == 0 && self.is_drained(),
+        })
     }
 }

@@ -19,10 +19,9 @@ use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key, next_key};
 use crate::model::layout::code::Piece;
-use crate::model::record::Record;
 use crate::model::record::floors::Floors;
+use crate::model::record::{Record, record_size};
 use crate::model::summary::Summary;
-use crate::model::version::Version;
 use crate::planted::{Bug, is_planted};
 use crate::store::{Missing, Store};
 use crate::wire::Ack;
@@ -41,12 +40,20 @@ struct Pending {
     /// The last persist that carries this record.
     persist_id: PersistId,
     /// Whether a version of this node's own is among the unpersisted changes.
-    own: bool,
+    has_own_write: bool,
 }
 
 impl Pending {
     fn is_removal(&self) -> bool {
         self.record.winner().is_none()
+    }
+
+    /// Returns the record, unless it is being removed or must not be sent to peers yet.
+    fn shareable_record(&self) -> Option<Record> {
+        if self.has_own_write || self.is_removal() {
+            return None;
+        }
+        Some(self.record.clone())
     }
 }
 
@@ -85,22 +92,22 @@ impl<S: Store> Records<S> {
         })
     }
 
-    /// The committed state below the overlay.
+    /// Returns the store, which has the committed records without the overlay.
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// The summary that exchanges compare.
+    /// Returns the summary that exchanges compare.
     pub fn summary(&self) -> &Summary {
         &self.summary
     }
 
-    /// The floors, persisted or not.
+    /// Returns the current floors, durable or not.
     pub fn floors(&self) -> &Floors {
         &self.floors
     }
 
-    /// Replaces the floors as part of that persist.
+    /// Replaces the floors, and adds the change to `persist`.
     pub(crate) fn set_floors(&mut self, floors: Floors, persist: &mut Persist) {
         if floors != self.floors {
             persist.floors = Some(floors.clone());
@@ -108,33 +115,33 @@ impl<S: Store> Records<S> {
         }
     }
 
-    /// The key of the record of `blob`.
+    /// Returns the key of the record of `blob`.
     pub fn key(&self, blob: BlobId) -> RecordKey {
         self.hasher.key(blob)
     }
 
-    /// How many records the overlay holds, with those that room is reserved for.
+    /// Returns how many records the overlay holds or has reserved room for.
     pub fn taken(&self) -> usize {
         self.pending.len() + self.reserved
     }
 
-    /// How many more changes fit for now.
+    /// Returns how many more records fit into the overlay.
     pub fn room(&self) -> usize {
         MAX_PENDING.saturating_sub(self.taken())
     }
 
-    /// Reserves room for so many records. This replaces the previous reservation.
+    /// Reserves room in the overlay for this many records, in place of the previous reservation.
     pub fn reserve(&mut self, records: usize) {
         self.reserved = records;
     }
 
-    /// Whether the disk has room for so many records from others, behind those that wait for it
-    /// already.
+    /// Returns whether the disk has room for this many records from peers, besides those in the
+    /// overlay.
     pub fn has_room_on_disk(&self, records: usize) -> bool {
         self.store.has_room(self.pending.len() + records)
     }
 
-    /// The record of that key, persisted or not; empty if the blob was never written.
+    /// Returns the record of a key, durable or not. It is empty if the blob was never written.
     pub fn record(&self, key: RecordKey) -> Result<Record, StoreError> {
         match self.pending.get(&key) {
             Some(pending) if !is_planted(Bug::LostUpdate) => Ok(pending.record.clone()),
@@ -142,197 +149,210 @@ impl<S: Store> Records<S> {
         }
     }
 
-    /// The record of that key if it may leave this node.
+    /// Returns the record of a key for sending to a peer. Returns `None` if there is no such
+    /// record, or if it has a write by this node that is not durable yet.
     pub fn shareable(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         match self.pending.get(&key) {
-            Some(pending) if pending.own && !is_planted(Bug::LeavesEarly) => Ok(None),
-            Some(pending) => Ok((!pending.is_removal()).then(|| pending.record.clone())),
+            Some(pending) if is_planted(Bug::LeavesEarly) && !pending.is_removal() => {
+                Ok(Some(pending.record.clone()))
+            }
+            Some(pending) => Ok(pending.shareable_record()),
             None => self.store.record(key),
         }
     }
 
-    /// The keys of the records with that hash, persisted or not.
+    /// Returns the sorted keys of the records with a key hash, durable or not.
     pub fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
         let mut keys = self.store.keys(hash)?;
-        keys.extend(
-            self.pending
-                .range(first_key(hash)..)
-                .map(|(key, _)| *key)
-                .take_while(|key| key.hash == hash),
-        );
+        for (key, pending) in self.pending.range(first_key(hash)..) {
+            if key.hash != hash {
+                break;
+            }
+            if pending.is_removal() {
+                keys.retain(|other| other != key);
+            } else {
+                keys.push(*key);
+            }
+        }
         keys.sort_unstable();
         keys.dedup();
-        keys.retain(|key| !self.pending.get(key).is_some_and(Pending::is_removal));
         Ok(keys)
     }
 
-    /// At most `limit` items from `from` on, in the order of their keys, persisted or not.
+    /// Returns the overlay's entries from `from` up to and including `end`, or without an upper
+    /// bound if `end` is `None`.
+    fn pending_between(
+        &self,
+        from: RecordKey,
+        end: Option<RecordKey>,
+    ) -> impl Iterator<Item = (&RecordKey, &Pending)> {
+        self.pending
+            .range(from..)
+            .take_while(move |(key, _)| end.is_none_or(|end| **key <= end))
+    }
+
+    /// Returns the first `limit` items from `from` on, in the order of their keys, durable or not.
+    /// A shorter list means that there are no more.
     pub fn items(
         &self,
         from: RecordKey,
         limit: usize,
     ) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let mut items = Vec::new();
-        let mut next = Some(from);
-        // A short list means that there are no more, so a page that has lost items to removals is
-        // filled up.
-        while let Some(from) = next.filter(|_| items.len() < limit) {
+        let mut cursor = Some(from);
+        // Removals in the overlay shorten a page of the store, so several pages may be needed.
+        while items.len() < limit
+            && let Some(start) = cursor
+        {
             let mut page: BTreeMap<RecordKey, Item> =
-                self.store.items(from, limit)?.into_iter().collect();
-            // After a full page the store may hold more items, so the overlay must not run ahead of
-            // its last one.
+                self.store.items(start, limit)?.into_iter().collect();
+            // After a full page the store may hold more items, so the overlay applies only up to
+            // the last key of the page.
             let end = if page.len() < limit {
                 None
             } else {
                 page.last_key_value().map(|(key, _)| *key)
             };
-            for (key, pending) in self
-                .pending
-                .range(from..)
-                .take_while(|(key, _)| end.is_none_or(|end| **key <= end))
-            {
-                _ = if pending.is_removal() {
-                    page.remove(key)
+            for (key, pending) in self.pending_between(start, end) {
+                if pending.is_removal() {
+                    page.remove(key);
                 } else {
-                    page.insert(
-                        *key,
-                        Item {
-                            key: key.hash,
-                            state: pending.state,
-                        },
-                    )
-                };
+                    let item = Item {
+                        key: key.hash,
+                        state: pending.state,
+                    };
+                    page.insert(*key, item);
+                }
             }
             items.extend(page);
-            next = end.and_then(next_key);
+            cursor = end.and_then(next_key);
         }
         items.truncate(limit);
         Ok(items)
     }
 
-    /// The records from `from` on to the end of partition `last` that may leave this node. Stops at
-    /// `limit` records or at about `budget` bytes.
+    /// Returns the records that may be sent to peers, from `from` to the end of `last_partition`.
+    /// Stops at `limit` records or at about `budget` bytes.
     pub fn page(
         &self,
         from: RecordKey,
-        last: u8,
+        last_partition: u8,
         limit: usize,
         budget: usize,
     ) -> Result<Page, StoreError> {
         let committed = self.store.records(from, limit, budget)?;
-        // The store may hold more records after the last one of this page.
-        let end = committed.last().map(|(key, _)| *key);
-        let mut all: BTreeMap<RecordKey, Option<Record>> = committed
+        // The store may hold more records, so the overlay applies only up to the last one read.
+        let last_committed = committed.last().map(|(key, _)| *key);
+        // `None` stands for a record that is skipped.
+        let mut candidates: BTreeMap<RecordKey, Option<Record>> = committed
             .into_iter()
             .map(|(key, record)| (key, Some(record)))
             .collect();
-        for (key, pending) in self
-            .pending
-            .range(from..)
-            .take_while(|(key, _)| end.is_none_or(|end| **key <= end))
-        {
-            all.insert(
-                *key,
-                (!pending.own && !pending.is_removal()).then(|| pending.record.clone()),
-            );
+        for (key, pending) in self.pending_between(from, last_committed) {
+            candidates.insert(*key, pending.shareable_record());
         }
-        let mut records = Vec::with_capacity(all.len());
+
+        let mut page = Page {
+            records: Vec::with_capacity(candidates.len()),
+            next: None,
+        };
         let mut bytes = 0;
-        let mut seen = None;
-        for (key, record) in all {
-            if key.hash.partition() > last {
-                return Ok(Page {
-                    records,
-                    next: None,
-                });
+        for (key, record) in candidates {
+            if key.hash.partition() > last_partition {
+                page.next = None;
+                return Ok(page);
             }
-            let size = record.as_ref().map_or(0, crate::model::record::record_size);
-            if records.len() == limit || bytes + size > budget && !records.is_empty() {
-                return Ok(Page {
-                    records,
-                    next: seen,
-                });
+            bytes += record.as_ref().map_or(0, record_size);
+            // The first record is included even if it exceeds the budget by itself.
+            let is_over_budget = bytes > budget && !page.records.is_empty();
+            if page.records.len() == limit || is_over_budget {
+                return Ok(page);
             }
-            bytes += size;
-            seen = Some(key);
-            records.extend(record.map(|record| (key, record)));
+            page.next = Some(key);
+            if let Some(record) = record {
+                page.records.push((key, record));
+            }
         }
-        Ok(Page {
-            records,
-            next: seen.filter(|_| end.is_some()),
-        })
+
+        // If the store had no more records, the loop has seen the whole rest of the overlay.
+        if last_committed.is_none() {
+            page.next = None;
+        }
+        Ok(page)
     }
 
-    /// Whether the block is here durably.
+    /// Returns whether this node has a durable copy of the block.
     pub fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
         self.store.holds(hash)
     }
 
-    /// The writer of a live version that names the block; `None` if none names it any more.
+    /// Returns the writer of a live version that refers to the missing block, or `None` if its
+    /// record no longer has such a version.
     pub(crate) fn writer_of(&self, missing: &Missing) -> Result<Option<NodeId>, StoreError> {
         let record = self.record(missing.key)?;
-        let naming = |version: &&Version| {
-            version
+        for version in record.versions() {
+            if version
                 .content
                 .blocks()
                 .any(|block| block.hash == missing.hash)
-        };
-        Ok(record
-            .versions()
-            .iter()
-            .find(naming)
-            .map(|version| version.writer))
+            {
+                return Ok(Some(version.writer));
+            }
+        }
+        Ok(None)
     }
 
-    /// Whether a live version names the block, in the store or in the overlay.
+    /// Returns whether a live version refers to the block, in the store or in the overlay.
     pub(crate) fn is_named(&self, hash: ContentHash) -> Result<bool, StoreError> {
-        let mut pending = self
+        let first_committed = self.store.claimants(hash, KeyHash(0), 1)?;
+        if !first_committed.is_empty() {
+            return Ok(true);
+        }
+        let mut pending_blocks = self
             .pending
             .values()
             .flat_map(|pending| pending.record.blocks());
-        Ok(!self.store.claimants(hash, KeyHash(0), 1)?.is_empty()
-            || pending.any(|block| block.hash == hash))
+        Ok(pending_blocks.any(|block| block.hash == hash))
     }
 
-    /// The block that an ack stands for, if it stands for one.
+    /// Returns the block that this node must have before it may send an ack, or `None` if the ack
+    /// needs no block or its version is unknown here.
     pub(crate) fn promised_block(&self, ack: Ack) -> Result<Option<Missing>, StoreError> {
         let key = self.key(ack.id);
-        let block = self
-            .record(key)?
-            .version_or_successor(ack.version)
-            .and_then(|version| ack.block_of(version));
-        Ok(block.map(|block| Missing::new(block, key)))
+        let record = self.record(key)?;
+        let Some(version) = record.version_or_successor(ack.version) else {
+            return Ok(None);
+        };
+        Ok(ack.block_of(version).map(|block| Missing::new(block, key)))
     }
 
-    /// Whether the block is here durably, and is not cache.
+    /// Returns whether this node has a durable copy of the block that is not merely cached.
     pub(crate) fn keeps(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.store.copy(hash)?.is_some_and(|copy| copy.is_kept))
     }
 
-    /// What this node keeps of a block.
+    /// Returns the pieces of a block that this node keeps: the whole copy, if any, and its shards.
     pub(crate) fn pieces(&self, hash: ContentHash) -> Result<Vec<Piece>, StoreError> {
-        let shards = self
-            .store
-            .shards(hash)?
-            .into_iter()
-            .map(|local| Piece::Shard(local.shard));
-        Ok(self
-            .keeps(hash)?
-            .then_some(Piece::Whole)
-            .into_iter()
-            .chain(shards)
-            .collect())
+        let shards = self.store.shards(hash)?;
+        let mut pieces = Vec::new();
+        if self.keeps(hash)? {
+            pieces.push(Piece::Whole);
+        }
+        pieces.extend(shards.into_iter().map(|local| Piece::Shard(local.shard)));
+        Ok(pieces)
     }
 
-    /// Replaces the record `before` of `key` as part of the persist `persist_id`. `own`: the record
-    /// holds a new version of this node's own. Returns the hash of `after`.
+    /// Replaces the record `before` with `after` in the overlay and in the summary, and returns the
+    /// hash of `after`. The change stays in the overlay until `persist_id` is durable.
+    ///
+    /// `is_own_write` says that `after` has a new version that this node has written.
     pub fn put(
         &mut self,
         key: RecordKey,
         before: &Record,
         after: Record,
         persist_id: PersistId,
-        own: bool,
+        is_own_write: bool,
     ) -> StateHash {
         if before.winner().is_some() {
             self.summary.remove(Item {
@@ -347,43 +367,39 @@ impl<S: Store> Records<S> {
                 state,
             });
         }
-        let own = own || self.pending.get(&key).is_some_and(|pending| pending.own);
-        self.pending.insert(
-            key,
-            Pending {
-                record: after,
-                state,
-                persist_id,
-                own,
-            },
-        );
+
+        let pending = Pending {
+            record: after,
+            state,
+            persist_id,
+            has_own_write: is_own_write || self.own_change(key).is_some(),
+        };
+        self.pending.insert(key, pending);
         state
     }
 
-    /// The persist `persist_id` is on disk: its keys are read from the store again, unless a later
-    /// persist carries them too.
+    /// Removes the records of a persist from the overlay, because they are durable now. A record
+    /// that a later persist has changed again stays.
     pub fn on_persisted(&mut self, persist_id: PersistId, keys: &[RecordKey]) {
         for key in keys {
-            if self
-                .pending
-                .get(key)
-                .is_some_and(|pending| pending.persist_id == persist_id)
+            if let Some(pending) = self.pending.get(key)
+                && pending.persist_id == persist_id
             {
                 self.pending.remove(key);
             }
         }
     }
 
-    /// The last persist that carries this node's own change of that record, if it waits for the
-    /// disk.
+    /// Returns the latest persist that carries a record, if the record has a write by this node
+    /// that is not durable yet.
     pub fn own_change(&self, key: RecordKey) -> Option<PersistId> {
         self.pending
             .get(&key)
-            .filter(|pending| pending.own)
+            .filter(|pending| pending.has_own_write)
             .map(|pending| pending.persist_id)
     }
 
-    /// Whether a change of that record waits for the disk.
+    /// Returns whether a record has a change that is not durable yet.
     pub fn is_pending(&self, key: RecordKey) -> bool {
         self.pending.contains_key(&key)
     }

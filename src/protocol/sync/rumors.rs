@@ -12,7 +12,7 @@
 //!    membership changes that do not fit.
 //! 3. A queue holds only the id of a changed member. The member's state is looked up when the call
 //!    is made, so the call never carries a stale state.
-//! 4. After a quiet period, a membership change is sent immediately. Further changes are collected
+//! 4. After a quiet period, a membership change is sent immediately. Further changes are batched
 //!    and sent together to [`FAN_OUT`] peers every [`NEWS_INTERVAL`]. So a thousand nodes that
 //!    start together do not make a separate call for every new member.
 //! 5. The cost of sending depends on how much there is to send, not on how many peers have a queue.
@@ -26,13 +26,13 @@ use crate::model::member::Suspicion;
 use crate::model::time::Instant;
 use crate::wire::{Ack, MAX_FRESH_MEMBERS};
 
-/// How many peers a fresh record is pushed to. The share s of nodes that miss it solves s =
-/// e^(-4(1-s)): about 2 %.
+/// How many peers a fresh record is pushed to. About 2 % of the nodes miss it: their share s
+/// solves `s = e^(-4(1-s))`.
 pub const FAN_OUT: usize = 4;
 /// Most records, claims or suspicions waiting for one peer.
 pub const MAX_QUEUED: usize = 4096;
-/// Records or claims that a comparison brings are pushed on only if there are at most so many. So
-/// the end of a partition causes no storm.
+/// Records or claims that a comparison brings are gossiped further only if there are at most this
+/// many. Otherwise the end of a network partition would cause a storm of rumors.
 pub const MAX_PUSHED_ON: usize = 16;
 
 /// Time between two rounds of news about members. A guess: a tenth of what spreading takes at 1000
@@ -45,7 +45,8 @@ struct Queue {
     acks: BTreeSet<Ack>,
     members: BTreeSet<NodeId>,
     suspicions: BTreeSet<Suspicion>,
-    calling: bool,
+    /// Whether a call to the peer is in flight.
+    is_calling: bool,
 }
 
 impl Queue {
@@ -61,7 +62,7 @@ pub struct RumorQueues {
     /// The peers that have something queued and no call under way.
     ready: BTreeSet<NodeId>,
     news: News,
-    /// When news may go out next.
+    /// No news is sent before this time.
     next_news: Instant,
 }
 
@@ -79,27 +80,27 @@ impl News {
         self.members.is_empty() && self.suspicions.is_empty()
     }
 
-    /// The peers that must not get this news. If it is a single item, these are the nodes that it
-    /// is from and about. If there are several, there are none, because the items have little in
-    /// common.
+    /// Returns the peers that should not be picked to receive this news. For a single item, these
+    /// are the nodes that it is from and about. For several items there are none, because a node
+    /// that knows one item may still need the others.
     pub fn except(&self) -> Vec<NodeId> {
-        let words = self
-            .members
-            .iter()
-            .map(|(about, from)| (*about, None, *from));
-        let words = words.chain(
-            self.suspicions
-                .iter()
-                .map(|(suspicion, from)| (suspicion.id, Some(suspicion.by), *from)),
-        );
-        match (self.members.len() + self.suspicions.len(), words.last()) {
-            (1, Some((about, by, from))) => [Some(about), by, from].into_iter().flatten().collect(),
-            _ => vec![],
+        let mut peers = Vec::new();
+        if self.members.len() + self.suspicions.len() != 1 {
+            return peers;
         }
+        for (member, sender) in &self.members {
+            peers.push(*member);
+            peers.extend(*sender);
+        }
+        for (suspicion, sender) in &self.suspicions {
+            peers.extend([suspicion.id, suspicion.by]);
+            peers.extend(*sender);
+        }
+        peers
     }
 }
 
-/// What the next call to a peer carries, at most.
+/// The contents of the next call to a peer. Records that do not fit into the call are put back.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RumorBatch {
     /// Records to push.
@@ -113,22 +114,23 @@ pub struct RumorBatch {
 }
 
 impl RumorQueues {
-    /// The claim about a member has changed, because `from` said so or this node found out. Some
-    /// peers must be told.
+    /// Adds the changed claim about a member to the news. `from` is the peer that has sent the
+    /// claim, or `None` if this node has changed it.
     pub fn spread_member(&mut self, about: NodeId, from: Option<NodeId>) {
         if self.news.members.len() < MAX_QUEUED {
             self.news.members.entry(about).or_insert(from);
         }
     }
 
-    /// A suspicion was raised or confirmed. Some peers must be told.
+    /// Adds a new or confirmed suspicion to the news. `from` is the peer that has sent it, or
+    /// `None` if it is this node's own.
     pub fn spread_suspicion(&mut self, suspicion: Suspicion, from: Option<NodeId>) {
         if self.news.suspicions.len() < MAX_QUEUED {
             self.news.suspicions.entry(suspicion).or_insert(from);
         }
     }
 
-    /// The news that must go out now, to [`FAN_OUT`] peers.
+    /// Takes the news, if it is due. The caller must queue it for [`FAN_OUT`] peers.
     pub fn due_news(&mut self, now: Instant) -> Option<News> {
         if self.news.is_empty() || now < self.next_news {
             return None;
@@ -151,12 +153,13 @@ impl RumorQueues {
         }
     }
 
-    /// When the next news is due.
+    /// Returns when the next news is due, or `None` if there is none.
     pub fn deadline(&self) -> Option<Instant> {
         (!self.news.is_empty()).then_some(self.next_news)
     }
 
-    /// Queues a record for a peer.
+    /// Queues a record for a peer, optionally with a request for an ack. Does nothing if the peer's
+    /// queue is full.
     pub fn push(&mut self, to: NodeId, key: RecordKey, ack: Option<Ack>) {
         let queue = self.queue(to);
         if queue.keys.len() < MAX_QUEUED {
@@ -165,7 +168,7 @@ impl RumorQueues {
         }
     }
 
-    /// Queues for a peer that the claim about a member has changed.
+    /// Queues the claim about a member for a peer.
     pub fn push_member(&mut self, to: NodeId, about: NodeId) {
         let queue = self.queue(to);
         if queue.members.len() < MAX_QUEUED {
@@ -181,47 +184,41 @@ impl RumorQueues {
         }
     }
 
-    /// The queue of a peer that is about to get something to send.
+    /// Returns the queue of a peer, to which the caller must add something. Marks the peer as
+    /// ready, unless a call to it is in flight.
     fn queue(&mut self, to: NodeId) -> &mut Queue {
         let queue = self.queues.entry(to).or_default();
-        if !queue.calling {
+        if !queue.is_calling {
             self.ready.insert(to);
         }
         queue
     }
 
-    /// The peers to which a call can be made now.
+    /// Returns the peers that have queued rumors and no call in flight.
     pub fn ready(&self) -> Vec<NodeId> {
         self.ready.iter().copied().collect()
     }
 
-    /// Takes the first `limit` records queued for `to`, and claims and suspicions up to their
-    /// bound, and marks the peer as called.
+    /// Takes the contents of the next call from a peer's queue, with at most `limit` records, and
+    /// marks the call as in flight.
     pub fn take(&mut self, to: NodeId, limit: usize) -> RumorBatch {
         self.ready.remove(&to);
         let queue = self.queues.entry(to).or_default();
-        queue.calling = true;
-        let keys: Vec<RecordKey> = std::iter::from_fn(|| queue.keys.pop_first())
-            .take(limit)
-            .collect();
-        // A request for an ack travels with its record, or not at all.
-        let travels = |ack: &Ack| keys.iter().any(|key| key.blob == ack.id);
-        let acks = queue.acks.extract_if(.., travels).collect();
-        let members = std::iter::from_fn(|| queue.members.pop_first())
-            .take(MAX_FRESH_MEMBERS)
-            .collect();
-        let suspicions = std::iter::from_fn(|| queue.suspicions.pop_first())
-            .take(MAX_FRESH_MEMBERS)
-            .collect();
+        queue.is_calling = true;
+
+        let keys = pop_up_to(&mut queue.keys, limit);
+        // A request for an ack travels only together with its record.
+        let has_record = |ack: &Ack| keys.iter().any(|key| key.blob == ack.id);
+        let acks = queue.acks.extract_if(.., has_record).collect();
         RumorBatch {
             keys,
             acks,
-            members,
-            suspicions,
+            members: pop_up_to(&mut queue.members, MAX_FRESH_MEMBERS),
+            suspicions: pop_up_to(&mut queue.suspicions, MAX_FRESH_MEMBERS),
         }
     }
 
-    /// Puts back what did not fit into the call.
+    /// Puts back into the queue what did not fit into the call.
     pub fn put_back(
         &mut self,
         to: NodeId,
@@ -233,12 +230,13 @@ impl RumorQueues {
         queue.acks.extend(acks);
     }
 
-    /// The call to `to` ended. If the peer did not answer, its queue is dropped.
+    /// Records that the call to a peer has ended. If the peer did not answer, drops its queue, and
+    /// leaves the repair to anti-entropy.
     pub fn on_ended(&mut self, to: NodeId, answered: bool) {
         let Some(queue) = self.queues.get_mut(&to) else {
             return;
         };
-        queue.calling = false;
+        queue.is_calling = false;
         if !answered || queue.is_empty() {
             self.queues.remove(&to);
             self.ready.remove(&to);
@@ -247,7 +245,7 @@ impl RumorQueues {
         }
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants.
     pub fn check(&self) {
         assert!(
             self.news.members.len() <= MAX_QUEUED && self.news.suspicions.len() <= MAX_QUEUED,
@@ -256,7 +254,7 @@ impl RumorQueues {
         for (peer, queue) in &self.queues {
             assert_eq!(
                 self.ready.contains(peer),
-                !queue.calling && !queue.is_empty(),
+                !queue.is_calling && !queue.is_empty(),
                 "a peer is ready iff it is idle and has rumors"
             );
         }
@@ -272,6 +270,11 @@ impl RumorQueues {
             );
         }
     }
+}
+
+/// Removes and returns the first `limit` elements of a set.
+fn pop_up_to<T: Ord>(set: &mut BTreeSet<T>, limit: usize) -> Vec<T> {
+    std::iter::from_fn(|| set.pop_first()).take(limit).collect()
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use std::time::Duration;
 use crate::calls::Target;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
-use crate::model::item::{first_key, next_key};
+use crate::model::item::{KeyHash, first_key, next_key};
 use crate::model::record::Record;
 use crate::model::summary::{PARTITIONS, Root, Summary};
 use crate::model::time::Instant;
@@ -37,41 +37,42 @@ use crate::wire::{
     SnapshotRequest,
 };
 
-/// Most peers that are asked at once.
+/// The maximum number of peers that are asked at once.
 pub const MAX_SOURCES: usize = 4;
-/// A peer with fewer records is not worth a snapshot: the roots of its partitions alone weigh as
-/// much as so many records.
-pub const LEAST_RECORDS: u64 = 32;
-/// A node that lacks so many records looks for partitions to take, even if it has most of the
-/// others. A guess: a list of their items alone would be half a megabyte.
-pub const VERY_MANY: u64 = 1 << 14;
-/// Most pages of one snapshot, against peers that send tiny pages. Sixty million records.
+/// A peer with fewer records is not worth a snapshot: the roots of its partitions alone are as
+/// large as this many records.
+pub const MIN_RECORDS: u64 = 32;
+/// A node that lacks this many records looks for partitions to copy, even if it has most records. A
+/// guess: a list of their items alone would be half a megabyte.
+pub const MANY_MISSING: u64 = 1 << 14;
+/// The maximum number of pages in one snapshot, as a guard against peers that send tiny pages. That
+/// is enough for sixty million records.
 pub const MAX_PAGES: u32 = 1 << 16;
-/// A snapshot that gains too little in this time ends, and none begins for as long again. A guess:
-/// twice a call of the longest kind.
+/// A snapshot that makes too little progress in this time ends, and none begins for as long again.
+/// A guess: twice the timeout of the longest kind of call.
 pub const MAX_STALL: Duration = Duration::from_secs(60);
-/// A snapshot goes on if it brings so many new records in [`MAX_STALL`]. If fewer come, the
-/// ordinary reconciliation is as quick, and it asks others too.
+/// A snapshot goes on if it brings this many new records in [`MAX_STALL`]. Below that rate,
+/// ordinary reconciliation is as quick, and it asks other peers too.
 pub const MIN_PROGRESS: usize = 4 * SNAPSHOT_PAGE;
 
-/// How long a peer that is busy is left alone.
+/// How long a busy peer is not asked again.
 const REST: Duration = Duration::from_secs(1);
 
-/// Whether a node with the records of `ours` is a newcomer to one with those of `theirs`.
+/// Returns whether this node has less than half as many records as a peer, unless the peer has
+/// hardly any.
 pub fn is_newcomer(ours: Root, theirs: Root) -> bool {
-    theirs.count >= LEAST_RECORDS && ours.count < theirs.count / 2
+    theirs.count >= MIN_RECORDS && ours.count < theirs.count / 2
 }
 
-/// Whether a node with the records of `ours` looks for partitions to take from one with those of
-/// `theirs`.
-pub fn may_take(ours: Root, theirs: Root) -> bool {
-    is_newcomer(ours, theirs) || theirs.count.saturating_sub(ours.count) >= VERY_MANY
+/// Returns whether this node lacks so many of a peer's records that a snapshot may be worthwhile.
+pub fn is_far_behind(ours: Root, theirs: Root) -> bool {
+    is_newcomer(ours, theirs) || theirs.count.saturating_sub(ours.count) >= MANY_MISSING
 }
 
 /// A range of record keys to request: from just after one record to the end of a partition.
 type KeyRange = SnapshotRequest;
 
-/// A question to a peer.
+/// What a snapshot requests from a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Question {
     /// The roots of its partitions.
@@ -81,7 +82,7 @@ pub enum Question {
 }
 
 impl Question {
-    /// The question as a call.
+    /// Converts the question to its wire request.
     pub fn request(self) -> Request {
         match self {
             Self::Partitions => Request::Partitions(PartitionsRequest {}),
@@ -90,68 +91,84 @@ impl Question {
     }
 }
 
+/// A peer from which records are copied.
 #[derive(Debug)]
 struct Source {
     target: Target,
+    /// The request that is in flight.
     asked: Option<Question>,
+    /// The peer was busy, and is not asked before this time.
     rests_until: Option<Instant>,
 }
 
+impl Source {
+    /// Returns the range whose page is in flight, if there is one.
+    fn requested_range(&self) -> Option<KeyRange> {
+        match self.asked {
+            Some(Question::Page(range)) => Some(range),
+            Some(Question::Partitions) | None => None,
+        }
+    }
+}
+
+/// The state of a snapshot that is under way.
 #[derive(Debug)]
-struct Taking {
-    /// How many records the first peer has.
+struct ActiveSnapshot {
+    /// How many records the first source has.
     records: u64,
-    /// What is still to take, in order; `None` until the roots of a peer's partitions are here.
-    todo: Option<VecDeque<KeyRange>>,
+    /// The ranges that have yet to be requested, in order; `None` until a source has sent the roots
+    /// of its partitions.
+    ranges: Option<VecDeque<KeyRange>>,
     sources: BTreeMap<NodeId, Source>,
-    pages: u32,
-    /// When it had last gained enough, and how many new records came since then.
-    moved: Instant,
-    gained: usize,
+    pages_requested: u32,
+    /// When the snapshot began, or last reached [`MIN_PROGRESS`].
+    last_progress: Instant,
+    /// How many new records have arrived since `last_progress`.
+    new_records: usize,
 }
 
 /// The snapshot that this node takes.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    taking: Option<Taking>,
+    active: Option<ActiveSnapshot>,
     /// No snapshot begins before this time.
     not_before: Instant,
 }
 
 impl Snapshot {
-    /// Whether a snapshot is under way.
+    /// Returns whether a snapshot is under way.
     pub fn is_under_way(&self) -> bool {
-        self.taking.is_some()
+        self.active.is_some()
     }
 
-    /// Begins a snapshot with a peer that has `records`, unless one is under way or the last one
-    /// stalled a while ago.
+    /// Begins a snapshot from a peer that has `records` records. Returns `false` if one is under
+    /// way, or if a recent one has stalled or found nothing to copy.
     pub fn begin(&mut self, peer: Target, records: u64, now: Instant) -> bool {
-        if self.taking.is_some() || now < self.not_before {
+        if self.active.is_some() || now < self.not_before {
             return false;
         }
-        self.taking = Some(Taking {
+        self.active = Some(ActiveSnapshot {
             records,
-            todo: None,
+            ranges: None,
             sources: BTreeMap::new(),
-            pages: 0,
-            moved: now,
-            gained: 0,
+            pages_requested: 0,
+            last_progress: now,
+            new_records: 0,
         });
         self.join(peer, records);
         true
     }
 
-    /// Another peer was found. It is asked as well if it has about as many records as the first,
-    /// and if there is room.
+    /// Adds a peer as a source of the snapshot under way, if it has about as many records as the
+    /// first source, and if there is room.
     pub fn join(&mut self, peer: Target, records: u64) {
-        let (Some(taking), Some(id)) = (&mut self.taking, peer.id) else {
+        let (Some(active), Some(id)) = (&mut self.active, peer.id) else {
             return;
         };
         // Writes go on meanwhile, so one peer may lag a little behind the other.
-        let enough = records >= taking.records - taking.records / 64;
-        if enough && taking.sources.len() < MAX_SOURCES {
-            taking.sources.entry(id).or_insert(Source {
+        let tolerated_lag = active.records / 64;
+        if records >= active.records - tolerated_lag && active.sources.len() < MAX_SOURCES {
+            active.sources.entry(id).or_insert(Source {
                 target: peer,
                 asked: None,
                 rests_until: None,
@@ -159,242 +176,256 @@ impl Snapshot {
         }
     }
 
-    /// How many records the pages under way may bring.
+    /// Returns how many records the pages in flight may bring.
     pub fn reserved(&self) -> usize {
-        let pages = self
-            .taking
-            .iter()
-            .flat_map(|taking| taking.sources.values());
-        pages
-            .filter(|source| matches!(source.asked, Some(Question::Page(_))))
-            .count()
-            * SNAPSHOT_PAGE
+        let Some(active) = &self.active else {
+            return 0;
+        };
+        let pages = active.sources.values().filter_map(Source::requested_range);
+        pages.count() * SNAPSHOT_PAGE
     }
 
-    /// The next call to make, if there is one. `room` is how many records fit besides
-    /// [`Self::reserved`].
+    /// Assigns the next request to an idle source, and returns both. Returns `None` if no request
+    /// can be made now. `room` is how many records fit into the overlay besides [`Self::reserved`].
     pub fn next(&mut self, now: Instant, room: usize) -> Option<(Target, Question)> {
-        let taking = self.taking.as_mut()?;
-        let asking = taking
+        let active = self.active.as_mut()?;
+        for source in active.sources.values_mut() {
+            if source.rests_until.is_some_and(|until| until <= now) {
+                source.rests_until = None;
+            }
+        }
+        let awaits_partitions = active
             .sources
             .values()
             .any(|source| source.asked == Some(Question::Partitions));
-        for source in taking.sources.values_mut() {
-            source.rests_until = source.rests_until.filter(|until| *until > now);
-        }
-        let free = |source: &&mut Source| source.asked.is_none() && source.rests_until.is_none();
-        let source = taking.sources.values_mut().find(free)?;
-        let question = match &mut taking.todo {
-            None if asking => return None,
-            None => Question::Partitions,
-            Some(_) if room < SNAPSHOT_PAGE || taking.pages >= MAX_PAGES => return None,
-            Some(todo) => Question::Page(todo.pop_front()?),
+        let source = active
+            .sources
+            .values_mut()
+            .find(|source| source.asked.is_none() && source.rests_until.is_none())?;
+
+        let question = if let Some(ranges) = &mut active.ranges {
+            if room < SNAPSHOT_PAGE || active.pages_requested >= MAX_PAGES {
+                return None;
+            }
+            let range = ranges.pop_front()?;
+            active.pages_requested += 1;
+            Question::Page(range)
+        } else if awaits_partitions {
+            return None;
+        } else {
+            Question::Partitions
         };
-        taking.pages += u32::from(question != Question::Partitions);
         source.asked = Some(question);
         Some((source.target.clone(), question))
     }
 
-    /// A peer sent the roots of its partitions. Those of which less than half is in `ours` are to
-    /// be taken. Returns how many partitions are equal.
+    /// Plans the ranges to copy, from the roots of a source's partitions. Returns how many
+    /// partitions are equal on both sides, for the statistics.
     pub fn on_partitions(&mut self, peer: NodeId, roots: &[Root], ours: &Summary) -> u64 {
-        let Some(taking) = &mut self.taking else {
+        let Some(active) = &mut self.active else {
             return 0;
         };
-        let Some(source) = taking
-            .sources
-            .get_mut(&peer)
-            .filter(|source| source.asked == Some(Question::Partitions))
-        else {
+        let Some(source) = active.sources.get_mut(&peer) else {
             return 0;
         };
+        if source.asked != Some(Question::Partitions) {
+            return 0;
+        }
         source.asked = None;
-        let (ranges, equal) = plan(roots, ours.partitions());
-        taking.todo = Some(ranges);
-        equal
+        let (ranges, equal_partitions) = plan(roots, ours.partitions());
+        active.ranges = Some(ranges);
+        equal_partitions
     }
 
-    /// A page came. `next` is the last record that it covers, if its range goes on; `new` is how
-    /// many of its records changed something here.
-    pub fn on_page(&mut self, peer: NodeId, next: Option<BlobId>, new: usize, now: Instant) {
-        let Some(taking) = &mut self.taking else {
+    /// Records that a page has arrived, and has changed `changed` records here. If the page's range
+    /// goes on, `next` is the last record of the page, and the rest of the range is requested next.
+    pub fn on_page(&mut self, peer: NodeId, next: Option<BlobId>, changed: usize, now: Instant) {
+        let Some(active) = &mut self.active else {
             return;
         };
-        taking.gained += new;
-        if taking.gained >= MIN_PROGRESS {
-            (taking.moved, taking.gained) = (now, 0);
+        active.new_records += changed;
+        if active.new_records >= MIN_PROGRESS {
+            active.last_progress = now;
+            active.new_records = 0;
         }
-        let Some(Question::Page(range)) = taking
-            .sources
-            .get_mut(&peer)
-            .and_then(|source| source.asked.take())
-        else {
+
+        let Some(source) = active.sources.get_mut(&peer) else {
             return;
         };
-        if let (Some(after), Some(todo)) = (next, &mut taking.todo) {
-            todo.push_front(KeyRange {
-                after: Some(after),
+        let Some(Question::Page(range)) = source.asked.take() else {
+            return;
+        };
+        if next.is_some()
+            && let Some(ranges) = &mut active.ranges
+        {
+            ranges.push_front(KeyRange {
+                after: next,
                 ..range
             });
         }
     }
 
-    /// The question that a peer has not answered yet.
+    /// Returns the request to a peer that is in flight.
     pub fn asked(&self, peer: NodeId) -> Option<Question> {
-        self.taking.as_ref()?.sources.get(&peer)?.asked
+        self.active.as_ref()?.sources.get(&peer)?.asked
     }
 
-    /// A peer gave nothing, so its range is given back. A peer that is `busy` is asked again after
-    /// a rest, any other one only when an exchange finds it again.
-    pub fn on_failed(&mut self, peer: NodeId, busy: bool, now: Instant) {
-        let Some(taking) = &mut self.taking else {
+    /// Records that a request has failed, and queues its range again. A peer that `is_busy` is
+    /// asked again after a rest. Any other peer stops being a source until an exchange finds it
+    /// again.
+    pub fn on_failed(&mut self, peer: NodeId, is_busy: bool, now: Instant) {
+        let Some(active) = &mut self.active else {
             return;
         };
-        let Some(source) = taking.sources.get_mut(&peer) else {
+        let Some(source) = active.sources.get_mut(&peer) else {
             return;
         };
-        let asked = source.asked.take();
-        source.rests_until = Some(now + REST);
-        if !busy {
-            taking.sources.remove(&peer);
+        if let Some(range) = source.requested_range()
+            && let Some(ranges) = &mut active.ranges
+        {
+            ranges.push_front(range);
         }
-        if let (Some(Question::Page(range)), Some(todo)) = (asked, &mut taking.todo) {
-            todo.push_front(range);
+        if is_busy {
+            source.asked = None;
+            source.rests_until = Some(now + REST);
+        } else {
+            active.sources.remove(&peer);
         }
     }
 
-    /// Ends the snapshot if nothing of it is left to do, or nothing can be done. If everything was
-    /// taken, returns one of the peers that gave it.
+    /// Ends the snapshot if it is complete, has stalled, or has no source left. Returns one of its
+    /// sources if it is complete, and `None` in all other cases.
     pub fn end(&mut self, now: Instant) -> Option<NodeId> {
-        let taking = self.taking.as_ref()?;
-        let idle = taking.sources.values().all(|source| source.asked.is_none());
-        let through =
-            taking.todo.as_ref().is_some_and(VecDeque::is_empty) || taking.pages >= MAX_PAGES;
-        let giver = taking.sources.keys().next().copied();
-        let complete = idle && through;
-        let stalled = !complete && now >= taking.moved + MAX_STALL;
-        if giver.is_some() && !complete && !stalled {
+        let active = self.active.as_ref()?;
+        let is_idle = active.sources.values().all(|source| source.asked.is_none());
+        let has_requested_all = active.ranges.as_ref().is_some_and(VecDeque::is_empty)
+            || active.pages_requested >= MAX_PAGES;
+        let is_complete = is_idle && has_requested_all;
+        let is_stalled = !is_complete && now >= active.last_progress + MAX_STALL;
+        let any_source = active.sources.keys().next().copied();
+        let should_end = is_complete || is_stalled || any_source.is_none();
+        if !should_end {
             return None;
         }
-        // If there was nothing to take, that will not change for a while: a node that lacks many
-        // records here and there reconciles.
-        if stalled || taking.pages == 0 && through {
+
+        // If there was nothing to copy, the missing records are scattered over the partitions. As
+        // after a stall, reconciliation gets some time before the next attempt.
+        let had_nothing_to_copy = has_requested_all && active.pages_requested == 0;
+        if is_stalled || had_nothing_to_copy {
             self.not_before = now + MAX_STALL;
         }
-        self.taking = None;
-        giver.filter(|_| complete)
+        self.active = None;
+        if is_complete { any_source } else { None }
     }
 
-    /// The next time at which something becomes due here without an answer.
+    /// Returns when the rest of a source ends or the snapshot stalls, whichever comes first.
     pub fn deadline(&self) -> Option<Instant> {
-        let taking = self.taking.as_ref()?;
-        taking
+        let active = self.active.as_ref()?;
+        let stalls_at = active.last_progress + MAX_STALL;
+        let rest_ends = active
             .sources
             .values()
-            .filter_map(|source| source.rests_until)
-            .chain([taking.moved + MAX_STALL])
-            .min()
+            .filter_map(|source| source.rests_until);
+        rest_ends.chain([stalls_at]).min()
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants.
     pub fn check(&self) {
-        let Some(taking) = &self.taking else { return };
+        let Some(active) = &self.active else { return };
         assert!(
-            taking.sources.len() <= MAX_SOURCES,
+            active.sources.len() <= MAX_SOURCES,
             "a snapshot must use at most MAX_SOURCES peers"
         );
-        let under_way = taking
-            .sources
-            .values()
-            .filter_map(|source| match source.asked {
-                Some(Question::Page(range)) => Some(range),
-                Some(Question::Partitions) | None => None,
-            });
-        let mut ranges: Vec<KeyRange> = taking
-            .todo
-            .iter()
-            .flatten()
-            .copied()
-            .chain(under_way)
-            .collect();
+        let mut ranges: Vec<KeyRange> = Vec::new();
+        if let Some(queued) = &active.ranges {
+            ranges.extend(queued);
+        }
+        ranges.extend(active.sources.values().filter_map(Source::requested_range));
         ranges.sort_unstable_by_key(|range| range.first);
         assert!(
-            ranges.is_sorted_by(|a, b| a.last < b.first),
+            ranges.is_sorted_by(|earlier, later| earlier.last < later.first),
             "the key ranges of a snapshot must be disjoint"
         );
     }
 }
 
-/// Cuts the partitions of which less than half is here into ranges, each of as many partitions as
-/// fill a page. Also returns how many partitions are equal.
+/// Selects the partitions in which this node has less than half of the peer's records, and joins
+/// neighbouring ones into ranges of up to a page. Returns the ranges, and the number of non-empty
+/// partitions that are equal on both sides.
 fn plan(theirs: &[Root], ours: &[Root; PARTITIONS]) -> (VecDeque<KeyRange>, u64) {
     let mut ranges: VecDeque<KeyRange> = VecDeque::new();
-    // How many records the current range has; `None` if the next partition begins a new one.
-    let mut filled: Option<u64> = None;
-    let mut equal = 0;
+    // How many records the last range has; `None` if that range must not grow.
+    let mut last_range_size: Option<u64> = None;
+    let mut equal_partitions = 0;
     for (partition, (theirs, ours)) in (0..=u8::MAX).zip(theirs.iter().zip(ours)) {
+        // An empty partition costs nothing, so a range may span it.
         if theirs.count == 0 {
             continue;
         }
-        if ours.count >= theirs.count.div_ceil(2) {
-            equal += u64::from(theirs == ours);
-            filled = None;
+        let has_half = ours.count >= theirs.count.div_ceil(2);
+        if has_half {
+            if theirs == ours {
+                equal_partitions += 1;
+            }
+            last_range_size = None;
             continue;
         }
-        let grown = filled
-            .map(|filled| filled.saturating_add(theirs.count))
-            .filter(|grown| *grown <= SNAPSHOT_PAGE as u64);
-        match (grown, ranges.back_mut()) {
-            (Some(_), Some(range)) => range.last = partition,
-            (None, _) | (_, None) => ranges.push_back(KeyRange {
+
+        if let Some(size) = last_range_size
+            && size.saturating_add(theirs.count) <= SNAPSHOT_PAGE as u64
+            && let Some(range) = ranges.back_mut()
+        {
+            range.last = partition;
+            last_range_size = Some(size + theirs.count);
+        } else {
+            ranges.push_back(KeyRange {
                 first: partition,
                 last: partition,
                 after: None,
-            }),
+            });
+            last_range_size = Some(theirs.count);
         }
-        filled = Some(grown.unwrap_or(theirs.count));
     }
-    (ranges, equal)
+    (ranges, equal_partitions)
 }
 
-/// A page of a node's records.
+/// Answers a peer's request for a page of a snapshot.
 pub fn page_of<S: Store>(
     request: &SnapshotRequest,
     records: &Records<S>,
 ) -> Result<SnapshotAnswer, StoreError> {
-    let first = first_key(crate::model::item::KeyHash::first_of(request.first));
-    let start = request.after.map_or(Some(first), |after| {
-        next_key(records.key(after)).map(|next| next.max(first))
+    let mut start = first_key(KeyHash::first_of(request.first));
+    if let Some(after) = request.after {
+        let Some(following) = next_key(records.key(after)) else {
+            // No key can follow the greatest possible one.
+            return Ok(SnapshotAnswer {
+                give: vec![],
+                next: None,
+                complete: None,
+            });
+        };
+        start = start.max(following);
+    }
+
+    let mut page = records.page(start, request.last, SNAPSHOT_PAGE, RECORDS_BUDGET)?;
+    if is_planted(Bug::SnapshotWithoutTombstones) {
+        page.records.retain(|(_, record)| !is_deleted(record));
+    }
+    let entries = page.records.into_iter().map(|(key, versions)| RecordEntry {
+        id: key.blob,
+        versions,
     });
-    let Some(start) = start else {
-        return Ok(SnapshotAnswer {
-            give: vec![],
-            next: None,
-            complete: None,
-        });
-    };
-    let page = records.page(start, request.last, SNAPSHOT_PAGE, RECORDS_BUDGET)?;
-    let is_left_out = |record: &Record| {
-        is_planted(Bug::SnapshotWithoutTombstones)
-            && record
-                .winner()
-                .is_some_and(|winner| winner.content == Content::Tombstone)
-    };
-    let given = page
-        .records
-        .into_iter()
-        .filter(|(_, record)| !is_left_out(record));
-    let give = given
-        .map(|(key, versions)| RecordEntry {
-            id: key.blob,
-            versions,
-        })
-        .collect();
     Ok(SnapshotAnswer {
-        give,
+        give: entries.collect(),
         next: page.next.map(|key| key.blob),
         complete: None,
     })
+}
+
+fn is_deleted(record: &Record) -> bool {
+    record
+        .winner()
+        .is_some_and(|winner| winner.content == Content::Tombstone)
 }
 
 #[cfg(test)]
@@ -488,31 +519,57 @@ mod tests {
             let mut taken = BTreeSet::new();
             for range in &ranges {
                 let partitions: Vec<u8> = (range.first..=range.last).collect();
-                let sum: u64 = partitions.iter().map(|partition| sizes[usize::from(*partition)].0).sum();
-                prop_assert!(partitions.len() == 1 || sum <= SNAPSHOT_PAGE as u64, "a range of several is one page");
+                let sum: u64 = partitions
+                    .iter()
+                    .map(|partition| sizes[usize::from(*partition)].0)
+                    .sum();
+                prop_assert!(
+                    partitions.len() == 1 || sum <= SNAPSHOT_PAGE as u64,
+                    "a range of several is one page"
+                );
                 for partition in partitions {
                     prop_assert!(taken.insert(partition), "taken twice");
                 }
             }
             for ((partition, theirs), ours) in (0..=u8::MAX).zip(&theirs).zip(&ours) {
                 // One that is empty there costs nothing.
-                prop_assert!(theirs.count == 0 || taken.contains(&partition) == (ours.count * 2 < theirs.count));
+                prop_assert!(
+                    theirs.count == 0
+                        || taken.contains(&partition) == (ours.count * 2 < theirs.count)
+                );
             }
-            prop_assert_eq!(equal, theirs.iter().zip(&ours).filter(|(theirs, ours)| theirs.count > 0 && theirs == ours).count() as u64);
+            prop_assert_eq!(
+                equal,
+                theirs
+                    .iter()
+                    .zip(&ours)
+                    .filter(|(theirs, ours)| theirs.count > 0 && theirs == ours)
+                    .count() as u64
+            );
             if is_newcomer(total(&ours), total(&theirs)) {
-                prop_assert!(!ranges.is_empty(), "a newcomer always has something to take");
+                prop_assert!(
+                    !ranges.is_empty(),
+                    "a newcomer always has something to take"
+                );
             }
         }
 
         #[test]
         fn pages_give_every_record_once_that_may_leave(
-            kinds in prop::collection::vec(0..4u8, 0..200), limit in 1..40usize, budget in 1..100_000usize
+            kinds in prop::collection::vec(0..4u8, 0..200),
+            limit in 1..40usize,
+            budget in 1..100_000usize
         ) {
-            let mut records = Records::open(MemoryStore::default(), ItemHasher::new("test")).expect("a map");
+            let mut records =
+                Records::open(MemoryStore::default(), ItemHasher::new("test")).expect("a map");
             let mut expected = BTreeSet::new();
             for (n, kind) in (0..).zip(kinds) {
                 let key = records.key(blob(n));
-                let content = if kind == 0 { Content::Tombstone } else { payload(1) };
+                let content = if kind == 0 {
+                    Content::Tombstone
+                } else {
+                    payload(1)
+                };
                 let record = Record::from(vec![write(&Record::default(), node(1), 5, content)]);
                 let own = kind == 1;
                 let state = records.put(key, &Record::default(), record.clone(), PersistId(n), own);
@@ -564,8 +621,8 @@ mod tests {
 
     #[test]
     fn only_who_has_less_than_half_takes_a_snapshot() {
-        assert!(is_newcomer(root(0), root(LEAST_RECORDS)));
-        assert!(!is_newcomer(root(0), root(LEAST_RECORDS - 1)));
+        assert!(is_newcomer(root(0), root(MIN_RECORDS)));
+        assert!(!is_newcomer(root(0), root(MIN_RECORDS - 1)));
         assert!(is_newcomer(root(499), root(1000)));
         assert!(!is_newcomer(root(500), root(1000)));
     }
@@ -574,7 +631,9 @@ mod tests {
     fn who_lacks_very_many_here_and_there_reconciles() {
         let theirs = full(300);
         let ours = full(200);
-        assert!(may_take(ours.root(), theirs.root()) && !is_newcomer(ours.root(), theirs.root()));
+        assert!(
+            is_far_behind(ours.root(), theirs.root()) && !is_newcomer(ours.root(), theirs.root())
+        );
         let mut snapshot = begun(&theirs, &ours);
         assert_eq!(
             asked(&mut snapshot, Instant(0)),

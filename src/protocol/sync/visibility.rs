@@ -30,30 +30,33 @@ use crate::wire::{MAX_RECORDS, RECORDS_BUDGET, RecordEntry, Request, Show};
 
 /// How long a client waits at most.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Most members to which a node shows a record.
+/// The maximum number of members to which a node pushes a record for a waiting client.
 const MAX_MEMBERS: usize = 32;
-/// Most calls of others that wait here. Each member makes one at a time.
+/// The maximum number of peers' calls that wait here. Each member makes one at a time.
 const MAX_CALLS: usize = 2 * MAX_MEMBERS;
-/// Most of these calls from one node, or from all nodes of a guest.
-const MAX_CALLS_OF_ONE: usize = 4;
-/// Most clients that wait: eight requests that delete a thousand keys each.
+/// The maximum number of waiting calls from one node, or from all nodes of a guest.
+const MAX_CALLS_PER_ACCOUNT: usize = 4;
+/// The maximum number of waiting clients: eight requests that delete a thousand keys each.
 const MAX_WAITING: usize = 8192;
 
+/// A client that waits until other members can serve a record.
 #[derive(Debug)]
 struct Wait {
     call: ClientCall,
     key: RecordKey,
     until: Instant,
     /// How many members have not answered yet.
-    open: usize,
-    /// Whether all the others serve the record.
-    is_served: bool,
+    unanswered: usize,
+    /// False once a member has been left out, or its call has failed.
+    is_visible_everywhere: bool,
 }
 
-/// The numbers of the waits that concern one member.
+/// The waits that concern one member, by their numbers.
 #[derive(Debug, Default)]
 struct PeerQueue {
+    /// The waits whose records have yet to be sent.
     queued: BTreeSet<u64>,
+    /// The waits whose records are in the call that is in flight.
     sent: Vec<u64>,
 }
 
@@ -70,83 +73,84 @@ struct WaitingCall {
 /// The clients and the peers that wait.
 #[derive(Debug, Default)]
 pub(super) struct Visibility {
-    /// Numbered in the order in which they came, and so in which they end.
+    /// Numbered in the order of their arrival, which is also the order of their timeouts.
     waits: BTreeMap<u64, Wait>,
-    lines: BTreeMap<NodeId, PeerQueue>,
-    last: u64,
+    queues: BTreeMap<NodeId, PeerQueue>,
+    /// The number of the latest wait.
+    last_number: u64,
     /// At most [`MAX_CALLS`], the oldest first.
     calls: Vec<WaitingCall>,
 }
 
 impl Visibility {
-    /// A client waits until these members serve a record. `are_all` says whether no member is left
-    /// out.
-    fn wait(
-        &mut self,
-        call: ClientCall,
-        key: RecordKey,
-        members: &[NodeId],
-        are_all: bool,
-        now: Instant,
-        out: &mut Outbox,
-    ) {
-        if members.is_empty() || self.waits.len() >= MAX_WAITING {
-            return out.push(Output::Reply(
-                call,
-                Reply::Visible(members.is_empty() && are_all),
-            ));
-        }
-        self.last += 1;
-        self.waits.insert(
-            self.last,
-            Wait {
-                call,
-                key,
-                until: now + VISIBILITY_TIMEOUT,
-                open: members.len(),
-                is_served: are_all,
-            },
-        );
+    /// Registers a wait, and queues its record for each of `members`.
+    fn add_wait(&mut self, wait: Wait, members: &[NodeId]) {
+        self.last_number += 1;
+        self.waits.insert(self.last_number, wait);
         for member in members {
-            self.lines
-                .entry(*member)
-                .or_default()
-                .queued
-                .insert(self.last);
+            let queue = self.queues.entry(*member).or_default();
+            queue.queued.insert(self.last_number);
         }
     }
 
-    /// The members to call now.
+    /// Drops the empty queues, and returns the members that have queued records and no call in
+    /// flight.
     fn ready(&mut self) -> Vec<NodeId> {
-        self.lines
-            .retain(|_, line| !line.queued.is_empty() || !line.sent.is_empty());
-        self.lines
+        self.queues
+            .retain(|_, queue| !queue.queued.is_empty() || !queue.sent.is_empty());
+        self.queues
             .iter()
-            .filter(|(_, line)| line.sent.is_empty())
+            .filter(|(_, queue)| queue.sent.is_empty())
             .map(|(member, _)| *member)
             .collect()
     }
 
-    /// Takes the next record for the call to a member.
-    fn take(&mut self, member: NodeId) -> Option<RecordKey> {
-        let line = self.lines.get_mut(&member)?;
-        let number = line.queued.pop_first()?;
-        line.sent.push(number);
+    /// Marks the next wait in a member's queue as sent, and returns the key of its record.
+    fn take_key(&mut self, member: NodeId) -> Option<RecordKey> {
+        let queue = self.queues.get_mut(&member)?;
+        let number = queue.queued.pop_first()?;
+        queue.sent.push(number);
         self.waits.get(&number).map(|wait| wait.key)
     }
 
-    /// When the first wait times out.
+    /// Takes the records for the next call from a member's queue, until the message is full.
+    fn take_records(
+        &mut self,
+        member: NodeId,
+        store: &impl Store,
+    ) -> Result<Vec<RecordEntry>, StoreError> {
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        while records.len() < MAX_RECORDS
+            && bytes < RECORDS_BUDGET
+            && let Some(key) = self.take_key(member)
+        {
+            // Unlike the overlay, the store has only durable writes, and those include every write
+            // that was acknowledged.
+            if let Some(versions) = store.record(key)? {
+                bytes += record_size(&versions);
+                records.push(RecordEntry {
+                    id: key.blob,
+                    versions,
+                });
+            }
+        }
+        Ok(records)
+    }
+
+    /// Returns when the first wait of a client or a peer times out.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let of_clients = self.waits.values().next().map(|wait| wait.until);
-        of_clients
-            .into_iter()
-            .chain(self.calls.first().map(|call| call.until))
-            .min()
+        let first_client = self.waits.values().next().map(|wait| wait.until);
+        let first_peer = self.calls.first().map(|call| call.until);
+        let timeouts = [first_client, first_peer];
+        timeouts.into_iter().flatten().min()
     }
 }
 
 impl RecordSync {
-    /// A client waits until the live members serve a record.
+    /// Lets a client wait until the live, trusted members can serve a record. The reply says
+    /// whether all of them can. It comes at once if there is no member to wait for, or too many
+    /// clients wait.
     pub(crate) fn on_make_visible(
         &mut self,
         members: &mut Membership,
@@ -155,8 +159,9 @@ impl RecordSync {
         now: Instant,
         out: &mut Outbox,
     ) {
-        let others = members.others().map(|(member, _)| member.id);
-        let live: Vec<NodeId> = others
+        let live: Vec<NodeId> = members
+            .others()
+            .map(|(member, _)| member.id)
             .filter(|id| members.is_live(*id) && members.trusts(*id))
             .collect();
         let awaited: Vec<NodeId> = live
@@ -168,102 +173,96 @@ impl RecordSync {
         for id in &awaited {
             members.watch(*id, now);
         }
-        self.visibility
-            .wait(call, key, &awaited, awaited.len() == live.len(), now, out);
+
+        if awaited.is_empty() || self.visibility.waits.len() >= MAX_WAITING {
+            // Without waiting, the record is visible everywhere only if this node is alone.
+            out.push(Output::Reply(call, Reply::Visible(live.is_empty())));
+            return;
+        }
+        let wait = Wait {
+            call,
+            key,
+            until: now + VISIBILITY_TIMEOUT,
+            unanswered: awaited.len(),
+            is_visible_everywhere: awaited.len() == live.len(),
+        };
+        self.visibility.add_wait(wait, &awaited);
     }
 
-    /// Calls the members for which clients wait.
+    /// Pushes the records for which clients wait to each member that has no such call in flight.
     pub(crate) fn show_records(
         &mut self,
         cx: &mut Context<'_, impl Store>,
     ) -> Result<(), StoreError> {
         for member in self.visibility.ready() {
-            let mut records = Vec::new();
-            let mut bytes = 0;
-            while records.len() < MAX_RECORDS
-                && bytes < RECORDS_BUDGET
-                && let Some(key) = self.visibility.take(member)
-            {
-                // The store has every write that was acknowledged, and none that must not leave
-                // yet.
-                let Some(versions) = cx.records.store().record(key)? else {
-                    continue;
-                };
-                bytes += record_size(&versions);
-                records.push(RecordEntry {
-                    id: key.blob,
-                    versions,
-                });
-            }
-            match cx.members.target(member) {
-                Some(target) => cx.effects.push(Effect::Call(
-                    target,
-                    Request::Show(Show { records }),
-                    member,
-                    SyncPurpose::Show,
-                )),
-                None => self.on_show_ended(cx, member, false),
-            }
+            let records = self.visibility.take_records(member, cx.records.store())?;
+            let Some(target) = cx.members.target(member) else {
+                self.on_show_ended(cx, member, false);
+                continue;
+            };
+            let request = Request::Show(Show { records });
+            cx.effects
+                .push(Effect::Call(target, request, member, SyncPurpose::Show));
         }
         Ok(())
     }
 
-    /// The call to a member has ended.
+    /// Records the end of a push to a member, and replies to the clients that were waiting only for
+    /// that member. `has_succeeded` means that the member can now serve the pushed records.
     pub(crate) fn on_show_ended(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         member: NodeId,
-        serves: bool,
+        has_succeeded: bool,
     ) {
-        let Visibility { waits, lines, .. } = &mut self.visibility;
-        for number in lines
-            .get_mut(&member)
-            .map(|line| std::mem::take(&mut line.sent))
-            .unwrap_or_default()
-        {
+        let Visibility { waits, queues, .. } = &mut self.visibility;
+        let Some(queue) = queues.get_mut(&member) else {
+            return;
+        };
+        for number in std::mem::take(&mut queue.sent) {
+            // The wait may have timed out meanwhile.
             let Some(wait) = waits.get_mut(&number) else {
                 continue;
             };
-            wait.open -= 1;
-            wait.is_served &= serves;
-            if wait.open == 0 {
-                cx.effects.push(Effect::Output(Output::Reply(
-                    wait.call,
-                    Reply::Visible(wait.is_served),
-                )));
+            wait.unanswered -= 1;
+            if !has_succeeded {
+                wait.is_visible_everywhere = false;
+            }
+            if wait.unanswered == 0 {
+                let reply = Reply::Visible(wait.is_visible_everywhere);
+                cx.effects
+                    .push(Effect::Output(Output::Reply(wait.call, reply)));
                 waits.remove(&number);
             }
         }
     }
 
-    /// Answers the clients whose timeout has ended by then.
+    /// Replies to the clients whose wait has timed out by `now` that their record is not visible
+    /// everywhere.
     pub(crate) fn end_client_waits(&mut self, now: Instant, out: &mut Outbox) {
-        while let Some(first) = self
-            .visibility
-            .waits
-            .first_entry()
-            .filter(|first| first.get().until <= now)
+        let Visibility { waits, queues, .. } = &mut self.visibility;
+        while let Some(oldest) = waits.first_entry()
+            && oldest.get().until <= now
         {
-            let (number, wait) = first.remove_entry();
-            for line in self.visibility.lines.values_mut() {
-                line.queued.remove(&number);
+            let (number, wait) = oldest.remove_entry();
+            for queue in queues.values_mut() {
+                queue.queued.remove(&number);
             }
             out.push(Output::Reply(wait.call, Reply::Visible(false)));
         }
     }
 
-    /// Answers the clients and the peers whose timeout has ended by then.
+    /// Answers the clients and the peers whose wait has timed out by `now`. The peers are refused
+    /// as busy.
     pub(crate) fn end_waits(&mut self, now: Instant, out: &mut Outbox) {
         self.end_client_waits(now, out);
-        let ended = self
-            .visibility
-            .calls
-            .extract_if(.., |waiting| waiting.until <= now);
-        out.extend(ended.map(|waiting| Output::Answer(waiting.call, Err(BUSY))));
+        let calls = &mut self.visibility.calls;
+        let timed_out = calls.extract_if(.., |waiting| waiting.until <= now);
+        out.extend(timed_out.map(|waiting| Output::Answer(waiting.call, Err(BUSY))));
     }
 
-    /// Lets a peer's call wait until the store covers these records. Returns false if too many
-    /// calls wait.
+    /// Lets a peer's call wait until the store covers the records that it has pushed. Returns
+    /// `false` if too many calls are waiting, in total or from the peer's account.
     pub(crate) fn await_shown(
         &mut self,
         call: PeerCall,
@@ -272,24 +271,24 @@ impl RecordSync {
         now: Instant,
     ) -> bool {
         let calls = &mut self.visibility.calls;
-        let has_room = calls.len() < MAX_CALLS
-            && calls
-                .iter()
-                .filter(|waiting| waiting.account == account)
-                .count()
-                < MAX_CALLS_OF_ONE;
-        if has_room {
-            calls.push(WaitingCall {
-                call,
-                account,
-                until: now + VISIBILITY_TIMEOUT,
-                lacking,
-            });
+        let calls_of_account = calls
+            .iter()
+            .filter(|waiting| waiting.account == account)
+            .count();
+        if calls.len() >= MAX_CALLS || calls_of_account >= MAX_CALLS_PER_ACCOUNT {
+            return false;
         }
-        has_room
+        calls.push(WaitingCall {
+            call,
+            account,
+            until: now + VISIBILITY_TIMEOUT,
+            lacking,
+        });
+        true
     }
 
-    /// Looks these records up in the store, for the calls that wait for them.
+    /// Looks up `keys` in the store. A peer's call stops waiting for a record once the store covers
+    /// all versions that the peer has pushed.
     pub(crate) fn check_shown(
         &mut self,
         store: &impl Store,
@@ -297,16 +296,15 @@ impl RecordSync {
     ) -> Result<(), StoreError> {
         for waiting in &mut self.visibility.calls {
             for key in keys {
-                let Some(shown) = waiting.lacking.get(key) else {
+                let Some(pushed) = waiting.lacking.get(key) else {
                     continue;
                 };
                 let stored = store.record(*key)?.unwrap_or_default();
-                if shown
+                let is_covered = pushed
                     .versions()
                     .iter()
-                    .all(|version| stored.covers(version))
-                    || is_planted(Bug::VisibleEarly)
-                {
+                    .all(|version| stored.covers(version));
+                if is_covered || is_planted(Bug::VisibleEarly) {
                     waiting.lacking.remove(key);
                 }
             }
@@ -314,7 +312,8 @@ impl RecordSync {
         Ok(())
     }
 
-    /// Takes the calls that lack nothing any more.
+    /// Removes and returns the peers' calls whose records are all in the store. The caller must
+    /// answer them.
     pub(crate) fn take_covered_calls(&mut self) -> Vec<PeerCall> {
         self.visibility
             .calls

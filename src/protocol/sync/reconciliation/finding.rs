@@ -1,20 +1,20 @@
 //! The initiator's side of set reconciliation: finds the records that differ, by choosing the next
 //! request and decoding the answers. A sketch is an invertible Bloom lookup table, which is sent as
-//! a sequence of cells. A partition is one of 256 parts of the record set.
+//! a sequence of cells. A partition is one of 256 ranges of the record set.
 //!
 //! 1. The search starts with the sketches of the whole sets. This node copies its own sketch when
 //!    the peer's first cells arrive, and compares all further cells with that copy, so concurrent
 //!    writes do not disturb the decoding.
 //! 2. The sketch of a partition is computed on request and never extended. If it has too few cells
 //!    to decode, a longer sketch is requested from scratch.
-//! 3. Each request leads only to more detailed requests about the same part of the set. The most
+//! 3. Each request leads only to more detailed requests about the same range of the set. The most
 //!    detailed request lists the digests of all records, and leads only to the next page of that
 //!    list. So the search terminates.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::MAX_CALLS_AT_ONCE;
-use super::serving::{MAX_SCANNED, scan_all, sketch_of};
+use super::serving::{MAX_SCANNED, common_end, scan_all, sketch_of};
 use crate::io::Counters;
 use crate::model::error::StoreError;
 use crate::model::item::{Item, KeyHash};
@@ -27,15 +27,19 @@ use crate::wire::{
     PartitionsRequest, Request, SketchesRequest,
 };
 
-/// How many cells there are at least after a second call: enough for a good estimate, and for 150
+/// The minimum number of cells after the second call: enough for a good estimate, and to decode 150
 /// differences.
 const SECOND_CELLS: usize = 256;
 /// If the estimate exceeds this many differences, the node stops asking for cells of the whole set
-/// and turns to sketches of partitions. This is a quarter more than decode, because partitions cost
-/// half as much again for each difference, and estimates err.
+/// and turns to sketches of partitions. This is a quarter more than the whole sketch can decode,
+/// because partitions cost half as much again for each difference, and estimates are imprecise.
 const TOO_MANY: usize = 3500;
+/// The size of a cell in a message, in bytes.
+const CELL_BYTES: u64 = 26;
+/// The size of an item in a message, in bytes.
+const ITEM_BYTES: u64 = 16;
 
-/// A question about the difference.
+/// A request for information about the peer's set of records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Search {
     pub(super) kind: SearchKind,
@@ -49,112 +53,120 @@ pub(super) enum SearchKind {
     Cells { to: usize },
     /// The roots of the partitions.
     Partitions,
-    /// Sketches of partitions, of so many cells each.
+    /// Sketches of partitions, each of this many cells.
     Sketches { cells: usize },
-    /// The items of partitions from a key hash on.
+    /// The items of partitions, from this key hash on.
     Items { from: u64 },
 }
 
-/// What is known of a difference, and what to ask next.
+/// The state of the search for the records in which this node and a peer differ.
 #[derive(Debug)]
 pub(super) struct Finding {
     /// The number under which the peer keeps its sketch.
     number: u32,
     /// This node's own sketch, as it was when the first cells came; `None` when it is of no more
     /// use.
-    frozen: Option<Sketch>,
+    our_sketch: Option<Sketch>,
     decoder: Decoder,
+    /// The requests that have yet to be made.
     searches: VecDeque<Search>,
-    /// The larger of both sides' number of items in each partition.
+    /// The number of items in each partition, on the side that has more.
     sizes: Vec<u64>,
-    given_up: bool,
+    has_given_up: bool,
 }
 
-type Found = Vec<(KeyHash, Side)>;
+/// The key hash of each item that only one side has, and that side.
+type Differences = Vec<(KeyHash, Side)>;
 
 impl Finding {
+    /// Begins a search, and copies this node's sketch. The peer keeps its own under `number`.
     pub(super) fn new(theirs: Root, number: u32, ours: &Summary) -> Self {
         let surplus = i128::from(theirs.count) - i128::from(ours.root().count);
-        let decoder = Decoder::new(ours.sketch().hasher().clone(), surplus);
-        let frozen = Some(ours.sketch().clone());
         Self {
             number,
-            frozen,
-            decoder,
+            our_sketch: Some(ours.sketch().clone()),
+            decoder: Decoder::new(ours.sketch().hasher().clone(), surplus),
             searches: VecDeque::new(),
             sizes: vec![],
-            given_up: false,
+            has_given_up: false,
         }
     }
 
-    /// Freezes this node's own side anew. No correct node does this; it is one of the bugs of
+    /// Replaces the copy of this node's sketch. No correct node does this; it is one of the bugs of
     /// [`crate::planted`].
-    pub(super) fn freeze_anew(&mut self, ours: &Summary) {
-        self.frozen = self.frozen.take().map(|_| ours.sketch().clone());
+    pub(super) fn copy_sketch_again(&mut self, ours: &Summary) {
+        if self.our_sketch.is_some() {
+            self.our_sketch = Some(ours.sketch().clone());
+        }
     }
 
-    /// How many cells of the whole set have come.
-    pub(super) fn length(&self) -> usize {
+    /// Returns how many cells of the peer's whole set have arrived.
+    pub(super) fn cells_received(&self) -> usize {
         self.decoder.length()
     }
 
-    /// Whether there is no further question, for now.
+    /// Returns whether no request is queued. An answer that is still in flight may queue more.
     pub(super) fn is_over(&self) -> bool {
         self.searches.is_empty()
     }
 
-    /// Stops asking.
+    /// Drops all queued requests, and queues no further ones.
     pub(super) fn give_up(&mut self) {
-        self.given_up = true;
+        self.has_given_up = true;
         self.searches.clear();
     }
 
-    fn search(&mut self, kind: SearchKind, partitions: Vec<u8>) {
-        if !self.given_up {
+    fn queue_search(&mut self, kind: SearchKind, partitions: Vec<u8>) {
+        if !self.has_given_up {
             self.searches.push_back(Search { kind, partitions });
         }
     }
 
-    /// The next question. Partitions with the same question are asked for together: as many as the
-    /// peer can read at once and one answer can carry, but so few that the calls which may run side
-    /// by side share the work.
+    /// Takes the next request from the queue. Combines it with the following requests of the same
+    /// kind, as long as their partitions fit into one call.
     pub(super) fn next(&mut self) -> Option<Search> {
         let mut search = self.searches.pop_front()?;
-        let (cells, most_read) = match search.kind {
-            SearchKind::Sketches { cells } => (cells, MAX_SCANNED),
-            SearchKind::Cells { .. } | SearchKind::Partitions | SearchKind::Items { .. } => {
-                (0, MAX_ITEMS)
-            }
-        };
-        while let Some(other) = self
-            .searches
-            .front()
-            .filter(|other| other.kind == search.kind)
+        while let Some(following) = self.searches.front()
+            && following.kind == search.kind
         {
-            let mut partitions = [search.partitions.as_slice(), &other.partitions].concat();
-            let read: u64 = partitions
-                .iter()
-                .map(|partition| self.size(*partition))
-                .sum();
-            let share = PARTITIONS / MAX_CALLS_AT_ONCE;
-            if partitions.len() > share
-                || read > most_read as u64
-                || partitions.len() * cells > MAX_CELLS_SENT
-            {
+            let mut combined = [search.partitions.as_slice(), &following.partitions].concat();
+            if !self.fits_one_call(search.kind, &combined) {
                 break;
             }
             self.searches.pop_front();
-            partitions.sort_unstable();
-            search.partitions = partitions;
+            combined.sort_unstable();
+            search.partitions = combined;
         }
         Some(search)
     }
 
+    /// Returns whether the peer can read these partitions at once, and fit its answer into one
+    /// message.
+    fn fits_one_call(&self, kind: SearchKind, partitions: &[u8]) -> bool {
+        // The calls that may be in flight together should share the work.
+        if partitions.len() > PARTITIONS / MAX_CALLS_AT_ONCE {
+            return false;
+        }
+        let items: u64 = partitions
+            .iter()
+            .map(|partition| self.size(*partition))
+            .sum();
+        match kind {
+            SearchKind::Sketches { cells } => {
+                items <= MAX_SCANNED as u64 && partitions.len() * cells <= MAX_CELLS_SENT
+            }
+            SearchKind::Cells { .. } | SearchKind::Partitions | SearchKind::Items { .. } => {
+                items <= MAX_ITEMS as u64
+            }
+        }
+    }
+
+    /// Returns the number of items in a partition, on the side that has more.
     fn size(&self, partition: u8) -> u64 {
         self.sizes.get(usize::from(partition)).copied().unwrap_or(0)
     }
 
-    /// The question as a call.
+    /// Builds the wire request for a search.
     pub(super) fn request(&self, search: &Search) -> Request {
         let partitions = search.partitions.clone();
         match search.kind {
@@ -169,185 +181,206 @@ impl Finding {
             }
             SearchKind::Items { from } => Request::Items(ItemsRequest {
                 partitions,
-                from: Some(from).filter(|from| *from > 0),
+                from: (from > 0).then_some(from),
             }),
         }
     }
 
-    /// The next cells of the peer's whole set have come.
-    pub(super) fn on_cells(&mut self, theirs: &[Cell], counters: &mut Counters) -> Found {
-        let Some(frozen) = &self.frozen else {
+    /// Feeds the next cells of the peer's whole set to the decoder, and returns the differences if
+    /// they decode. Otherwise returns none, and queues a request for more cells or for the
+    /// partitions.
+    pub(super) fn on_cells(&mut self, theirs: &[Cell], counters: &mut Counters) -> Differences {
+        let Some(our_sketch) = &self.our_sketch else {
             return vec![];
         };
-        let ours = frozen
+        let ours = our_sketch
             .cells()
             .get(self.decoder.length()..)
             .unwrap_or_default();
         match self.decoder.extend(theirs, ours) {
             Progress::Complete => {
-                self.frozen = None;
-                return keys(&self.decoder);
+                self.our_sketch = None;
+                return decoded_differences(&self.decoder);
             }
             Progress::Contradiction => {
                 counters.decode_failures += 1;
-                self.fall_back(counters);
+                self.fall_back_to_partitions(counters);
             }
-            Progress::Incomplete => match self.more_cells() {
-                Some(to) => self.search(SearchKind::Cells { to }, vec![]),
-                None => self.fall_back(counters),
+            Progress::Incomplete => match self.next_cell_count() {
+                Some(to) => self.queue_search(SearchKind::Cells { to }, vec![]),
+                None => self.fall_back_to_partitions(counters),
             },
         }
         vec![]
     }
 
-    /// How many cells there should be after the next call; `None` if the difference is too large
-    /// for those that the peer keeps.
-    fn more_cells(&self) -> Option<usize> {
-        let length = self.decoder.length();
+    /// Returns how many cells this node should have in total after the next call, or `None` if the
+    /// difference is too large for the peer's sketch.
+    fn next_cell_count(&self) -> Option<usize> {
+        let received = self.decoder.length();
         let estimate = self.decoder.estimate();
-        if length <= FIRST_CELLS {
-            // The first estimate errs by a quarter, so three quarters of it are hardly ever too
-            // much.
-            let to = if estimate > TOO_MANY {
+        if received <= FIRST_CELLS {
+            // The first estimate can be off by a quarter. If it is huge, only get a better one.
+            // Otherwise three quarters of it are hardly ever too many cells.
+            let count = if estimate > TOO_MANY {
                 SECOND_CELLS
             } else {
                 (estimate * 3 / 4).max(SECOND_CELLS)
             };
-            return Some(to.min(MAX_CELLS));
+            return Some(count.min(MAX_CELLS));
         }
-        // At least an eighth more: if the cells planned by a good estimate did not decode, few are
+        if estimate > TOO_MANY || received >= MAX_CELLS {
+            return None;
+        }
+        // Ask for at least an eighth more. If the cells for a good estimate did not decode, few are
         // missing.
-        let to = cells_for(estimate).max(length * 9 / 8).min(MAX_CELLS);
-        (estimate <= TOO_MANY && length < MAX_CELLS).then_some(to)
+        Some(cells_for(estimate).max(received * 9 / 8).min(MAX_CELLS))
     }
 
-    fn fall_back(&mut self, counters: &mut Counters) {
+    /// Abandons the sketch of the whole set, and queues a request for the roots of the partitions.
+    fn fall_back_to_partitions(&mut self, counters: &mut Counters) {
         counters.fallbacks += 1;
-        self.frozen = None;
-        self.search(SearchKind::Partitions, vec![]);
+        self.our_sketch = None;
+        self.queue_search(SearchKind::Partitions, vec![]);
     }
 
-    /// The roots of the peer's partitions have come. Sketches of those that differ are asked for,
-    /// with a length that follows from the estimate for the whole set.
+    /// Compares the roots of the peer's partitions with this node's, and queues a request for each
+    /// partition that differs. The length of its sketch follows from the estimate for the whole
+    /// set.
     pub(super) fn on_partitions(&mut self, theirs: &[Root], ours: &[Root; PARTITIONS]) {
         self.sizes = theirs
             .iter()
             .zip(ours)
             .map(|(theirs, ours)| theirs.count.max(ours.count))
             .collect();
-        let differ: Vec<u8> = (0..=u8::MAX)
-            .filter(|n| theirs.get(usize::from(*n)) != ours.get(usize::from(*n)))
+        let differing: Vec<u8> = (0..=u8::MAX)
+            .filter(|partition| {
+                let index = usize::from(*partition);
+                theirs.get(index) != ours.get(index)
+            })
             .collect();
-        // The keys are hashes, so differences fall on partitions at random. Two standard deviations
-        // more than the mean fit most of them.
-        let mean = self.decoder.estimate() / differ.len().max(1);
-        let cells = cells_for(mean.saturating_add(2 * mean.isqrt()));
-        for partition in differ {
+
+        // The keys are hashes, so differences fall on partitions at random. The mean plus two
+        // standard deviations is enough for most partitions.
+        let mean = self.decoder.estimate() / differing.len().max(1);
+        let standard_deviation = mean.isqrt();
+        let cells = cells_for(mean.saturating_add(2 * standard_deviation));
+        for partition in differing {
             self.search_partition(partition, cells);
         }
     }
 
-    /// Asks for a sketch of a partition, or for its items if they cost no more.
+    /// Queues a request for a partition's sketch of `cells` cells. Requests the partition's items
+    /// instead if those are no larger, or if the peer could not make the sketch.
     fn search_partition(&mut self, partition: u8, cells: usize) {
-        let size = self.size(partition);
-        let of_cells = 26 * cells as u64;
-        let of_items = 16 * size;
-        let by_items = cells > MAX_CELLS || size > MAX_SCANNED as u64 || of_cells >= of_items;
-        let kind = if by_items {
-            SearchKind::Items { from: 0 }
-        } else {
+        let items = self.size(partition);
+        let is_sketch_possible = cells <= MAX_CELLS && items <= MAX_SCANNED as u64;
+        let sketch_bytes = CELL_BYTES * cells as u64;
+        let list_bytes = ITEM_BYTES * items;
+        let kind = if is_sketch_possible && sketch_bytes < list_bytes {
             SearchKind::Sketches { cells }
+        } else {
+            SearchKind::Items { from: 0 }
         };
-        self.search(kind, vec![partition]);
+        self.queue_search(kind, vec![partition]);
     }
 
-    /// Sketches of the first of those partitions have come.
+    /// Decodes the peer's sketches of `partitions`, and returns the differences. Queues a new
+    /// request for each partition that does not decode, or that the peer has left out.
+    ///
+    /// `their_cells` holds sketches of `length` cells each, for a prefix of `partitions`.
     pub(super) fn on_sketches<S: Store>(
         &mut self,
         partitions: &[u8],
         length: usize,
-        theirs: &[Cell],
+        their_cells: &[Cell],
         records: &Records<S>,
         counters: &mut Counters,
-    ) -> Result<Found, StoreError> {
-        let mut found = vec![];
-        let mut sketches = theirs.chunks_exact(length);
-        for (n, partition) in partitions.iter().enumerate() {
-            let Some(theirs) = sketches.next() else {
-                // The peer could not read this partition at once. If it is the first one, the peer
-                // never can.
-                let kind = if n == 0 {
+    ) -> Result<Differences, StoreError> {
+        let mut differences = vec![];
+        let mut their_sketches = their_cells.chunks_exact(length);
+        for (index, &partition) in partitions.iter().enumerate() {
+            let Some(theirs) = their_sketches.next() else {
+                // The peer has reached its limit of items for one answer. If it did so in the first
+                // partition, that partition is too large for a sketch.
+                let kind = if index == 0 {
                     SearchKind::Items { from: 0 }
                 } else {
                     SearchKind::Sketches { cells: length }
                 };
-                self.search(kind, vec![*partition]);
+                self.queue_search(kind, vec![partition]);
                 continue;
             };
-            let ours = sketch_of(*partition, length, records)?;
+
+            let ours = sketch_of(partition, length, records)?;
             let mut decoder = Decoder::new(ours.hasher().clone(), surplus(theirs, ours.cells()));
             match decoder.extend(theirs, ours.cells()) {
-                Progress::Complete => found.extend(keys(&decoder)),
-                Progress::Incomplete => self.search_partition(
-                    *partition,
-                    cells_for(decoder.estimate()).max(length * 3 / 2),
-                ),
+                Progress::Complete => differences.extend(decoded_differences(&decoder)),
+                Progress::Incomplete => {
+                    let longer = cells_for(decoder.estimate()).max(length * 3 / 2);
+                    self.search_partition(partition, longer);
+                }
                 Progress::Contradiction => {
                     counters.decode_failures += 1;
-                    self.search(SearchKind::Items { from: 0 }, vec![*partition]);
+                    self.queue_search(SearchKind::Items { from: 0 }, vec![partition]);
                 }
             }
         }
-        Ok(found)
+        Ok(differences)
     }
 
-    /// A page of the items of partitions has come. It is compared with this node's own items, up to
-    /// where both are known.
+    /// Compares a page of the peer's items with the same page of this node's, and returns the
+    /// differences. Queues a request for the next page, if there is one.
     pub(super) fn on_items<S: Store>(
         &mut self,
         partitions: &[u8],
         from: u64,
-        answer: &ItemsAnswer,
+        their_page: &ItemsAnswer,
         records: &Records<S>,
         counters: &mut Counters,
-    ) -> Result<Found, StoreError> {
-        counters.items_compared += answer.items.len() as u64;
-        let ours = scan_all(partitions, KeyHash(from), records)?;
-        let next = [answer.next, ours.next].into_iter().flatten().min();
-        let in_page = |item: &&Item| {
-            item.key.0 >= from
-                && next.is_none_or(|next| item.key.0 < next)
-                && partitions.binary_search(&item.key.partition()).is_ok()
-        };
-        let theirs: BTreeSet<Item> = answer.items.iter().filter(in_page).copied().collect();
-        let ours: BTreeSet<Item> = ours.items.iter().filter(in_page).copied().collect();
-        // A page that does not advance would be asked for again and again.
-        if let Some(next) = next.filter(|next| *next > from) {
-            let partitions = partitions
-                .iter()
-                .filter(|partition| **partition >= KeyHash(next).partition())
-                .copied()
-                .collect();
-            self.search(SearchKind::Items { from: next }, partitions);
+    ) -> Result<Differences, StoreError> {
+        counters.items_compared += their_page.items.len() as u64;
+        let our_page = scan_all(partitions, KeyHash(from), records)?;
+        let end = common_end(their_page, &our_page);
+
+        // A page that does not advance would be requested forever.
+        if let Some(end) = end
+            && end > from
+        {
+            let mut remaining = partitions.to_vec();
+            remaining.retain(|partition| *partition >= KeyHash(end).partition());
+            self.queue_search(SearchKind::Items { from: end }, remaining);
         }
-        let lacking = theirs
+
+        let is_in_page = |item: &Item| {
+            let is_in_range = item.key.0 >= from && end.is_none_or(|end| item.key.0 < end);
+            is_in_range && partitions.binary_search(&item.key.partition()).is_ok()
+        };
+        let theirs: BTreeSet<Item> = their_page
+            .items
+            .iter()
+            .copied()
+            .filter(is_in_page)
+            .collect();
+        let ours: BTreeSet<Item> = our_page.items.iter().copied().filter(is_in_page).collect();
+        let only_theirs = theirs
             .difference(&ours)
             .map(|item| (item.key, Side::Theirs));
-        Ok(lacking
-            .chain(ours.difference(&theirs).map(|item| (item.key, Side::Ours)))
-            .collect())
+        let only_ours = ours.difference(&theirs).map(|item| (item.key, Side::Ours));
+        Ok(only_theirs.chain(only_ours).collect())
     }
 }
 
-fn keys(decoder: &Decoder) -> Found {
+/// Returns the differences that a decoder has found.
+fn decoded_differences(decoder: &Decoder) -> Differences {
     decoder
         .found()
         .map(|(bits, side)| (Item::from_bits(bits).key, side))
         .collect()
 }
 
-/// How many more items the peer has. The first cell tells, because it holds all items; partitions
-/// are small enough for its 16 bits.
+/// Returns how many more items the peer's sketch has than this node's. The first cell of a sketch
+/// counts all items, and partitions are small enough for its 16 bits.
 fn surplus(theirs: &[Cell], ours: &[Cell]) -> i128 {
     let count = |cells: &[Cell]| cells.first().map_or(0, |cell| cell.count);
     i128::from(count(theirs).wrapping_sub(count(ours)).cast_signed())

@@ -35,8 +35,8 @@ use crate::wire::{
 
 /// Most reconciliations served at once. Each keeps a sketch of 128 KiB.
 pub const MAX_SERVED: usize = 4;
-/// If a peer does not use its session for so long, another peer may take it. A call and its answer
-/// travel in less.
+/// If a peer does not use its session for this long, another peer may take it. A round trip takes
+/// less time.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most items read for one answer: about 50 ms of a core's time.
 pub(super) const MAX_SCANNED: usize = 65_536;
@@ -48,122 +48,123 @@ pub const BUSY: Refusal = Refusal::Busy { retry_after: 1 };
 
 #[derive(Debug)]
 struct PeerSession {
+    /// The number by which the peer refers to `sketch`.
     number: u32,
-    /// Whether this node had met the peer when it came.
-    met: bool,
+    /// Whether the peer was a verified member when the session began.
+    is_verified: bool,
     /// The sketch as it was when the session began; `None` if the peer needs none.
     sketch: Option<Sketch>,
-    used: Instant,
+    last_used: Instant,
 }
 
-/// The peers that reconcile with this node.
+/// The sessions of the peers that reconcile with this node.
 #[derive(Debug, Default)]
 pub struct Served {
     sessions: BTreeMap<NodeId, PeerSession>,
 }
 
 impl Served {
-    /// A peer begins. If a session is free, a copy of the sketch is kept for the peer under that
-    /// number. Returns whether there was one.
+    /// Opens a session that keeps a copy of `sketch` under `number`, in place of the peer's earlier
+    /// session. Returns `false` if there is no room for it.
     pub fn open(
         &mut self,
-        (peer, met): (NodeId, bool),
+        peer: NodeId,
+        is_verified: bool,
         number: u32,
         sketch: &Sketch,
         now: Instant,
     ) -> bool {
         self.close(peer);
-        let free = self.make_room(met, now);
-        if free {
-            self.sessions.insert(
-                peer,
-                PeerSession {
-                    number,
-                    met,
-                    sketch: Some(sketch.clone()),
-                    used: now,
-                },
-            );
+        if !self.make_room(is_verified, now) {
+            return false;
         }
-        free
+        let session = PeerSession {
+            number,
+            is_verified,
+            sketch: Some(sketch.clone()),
+            last_used: now,
+        };
+        self.sessions.insert(peer, session);
+        true
     }
 
-    /// A peer goes on, or asks for something that needs no kept sketch.
-    pub fn enter(&mut self, (peer, met): (NodeId, bool), now: Instant) -> Result<(), Refusal> {
+    /// Keeps a peer's session alive, or opens one without a sketch. Refuses the peer as busy if
+    /// there is no room.
+    pub fn enter(&mut self, peer: NodeId, is_verified: bool, now: Instant) -> Result<(), Refusal> {
         if let Some(session) = self.sessions.get_mut(&peer) {
-            session.used = now;
+            session.last_used = now;
             return Ok(());
         }
-        if !self.make_room(met, now) {
+        if !self.make_room(is_verified, now) {
             return Err(BUSY);
         }
-        self.sessions.insert(
-            peer,
-            PeerSession {
-                number: 0,
-                met,
-                sketch: None,
-                used: now,
-            },
-        );
+        let session = PeerSession {
+            number: 0,
+            is_verified,
+            sketch: None,
+            last_used: now,
+        };
+        self.sessions.insert(peer, session);
         Ok(())
     }
 
-    /// Cells of the sketch kept under that number.
+    /// Returns the requested cells of the sketch in a peer's session. Refuses the peer as busy if
+    /// that sketch is gone, or does not have those cells.
     pub fn cells(
         &mut self,
         peer: NodeId,
         request: &CellsRequest,
         now: Instant,
     ) -> Result<CellsAnswer, Refusal> {
-        let session = self
-            .sessions
-            .get_mut(&peer)
-            .filter(|session| session.number == request.sketch)
-            .ok_or(BUSY)?;
-        session.used = now;
-        let cells = session
-            .sketch
-            .as_ref()
-            .and_then(|sketch| sketch.cells().get(request.from..request.to))
-            .ok_or(BUSY)?;
+        let session = self.sessions.get_mut(&peer).ok_or(BUSY)?;
+        if session.number != request.sketch {
+            return Err(BUSY);
+        }
+        session.last_used = now;
+        let sketch = session.sketch.as_ref().ok_or(BUSY)?;
+        let cells = sketch.cells().get(request.from..request.to).ok_or(BUSY)?;
         Ok(CellsAnswer {
             cells: cells.to_vec(),
         })
     }
 
-    /// A peer is done.
+    /// Ends a peer's session.
     pub fn close(&mut self, peer: NodeId) {
         self.sessions.remove(&peer);
     }
 
-    fn make_room(&mut self, met: bool, now: Instant) -> bool {
-        // A stranger can take a session only from another stranger.
-        let of_its_kind = |session: &PeerSession| met || !session.met;
-        let most = if met { MAX_SERVED } else { MAX_SERVED / 2 };
-        let is_full = |sessions: &BTreeMap<NodeId, PeerSession>| {
-            sessions.len() >= MAX_SERVED
-                || sessions
-                    .values()
-                    .filter(|session| of_its_kind(session))
-                    .count()
-                    >= most
-        };
-        if is_full(&self.sessions) {
-            let longest = self
-                .sessions
-                .iter()
-                .filter(|(_, session)| of_its_kind(session))
-                .min_by_key(|(_, session)| session.used);
-            let idle = longest
-                .filter(|(_, session)| now.since(session.used) >= IDLE_TIMEOUT)
-                .map(|(peer, _)| *peer);
-            idle.into_iter().for_each(|peer| self.close(peer));
+    /// Returns whether there is room for a new session. If necessary, ends the least recently used
+    /// session, provided that it has been idle for [`IDLE_TIMEOUT`].
+    fn make_room(&mut self, is_verified: bool, now: Instant) -> bool {
+        if self.has_room(is_verified) {
+            return true;
         }
-        !is_full(&self.sessions)
+        // An unverified peer can take a session only from another unverified peer.
+        let least_recently_used = self
+            .sessions
+            .iter()
+            .filter(|(_, session)| is_verified || !session.is_verified)
+            .min_by_key(|(_, session)| session.last_used);
+        if let Some((&peer, session)) = least_recently_used
+            && now.since(session.last_used) >= IDLE_TIMEOUT
+        {
+            self.close(peer);
+        }
+        self.has_room(is_verified)
     }
 
-    /// Asserts what must hold at all times.
+    /// Returns whether a session is free for a peer. Unverified peers may use only half of the
+    /// sessions.
+    fn has_room(&self, is_verified: bool) -> bool {
+        let unverified_sessions = self
+            .sessions
+            .values()
+            .filter(|session| !session.is_verified)
+            .count();
+        self.sessions.len() < MAX_SERVED && (is_verified || unverified_sessions < MAX_SERVED / 2)
+    }
+
+    /// Asserts the invariants.
     pub fn check(&self) {
         assert!(
             self.sessions.len() <= MAX_SERVED,
@@ -172,86 +173,80 @@ impl Served {
     }
 }
 
-/// Sketches of the first of the partitions asked for, as many as may be read at once.
+/// Computes the sketches of the requested partitions, in order. Stops before the partition that
+/// would exceed the limit of items to read for one answer.
 pub fn sketches_of<S: Store>(
     request: &SketchesRequest,
     records: &Records<S>,
 ) -> Result<SketchesAnswer, StoreError> {
+    let roots = records.summary().partitions();
     let mut cells: Vec<Cell> = Vec::new();
     let mut scanned: u64 = 0;
-    for partition in &request.partitions {
-        scanned =
-            scanned.saturating_add(records.summary().partitions()[usize::from(*partition)].count);
+    for &partition in &request.partitions {
+        scanned = scanned.saturating_add(roots[usize::from(partition)].count);
         if scanned > MAX_SCANNED as u64 {
             break;
         }
-        cells.extend(sketch_of(*partition, request.cells, records)?.cells());
+        cells.extend(sketch_of(partition, request.cells, records)?.cells());
     }
     Ok(SketchesAnswer { cells })
 }
 
-/// A sketch of one partition as it is now.
+/// Computes a sketch of `length` cells from the current items of one partition.
 pub(super) fn sketch_of<S: Store>(
     partition: u8,
     length: usize,
     records: &Records<S>,
 ) -> Result<Sketch, StoreError> {
     let mut sketch = Sketch::new(records.summary().sketch().hasher().clone(), length);
-    for item in scan(KeyHash::first_of(partition), partition, usize::MAX, records)?.items {
+    let page = scan(KeyHash::first_of(partition), partition, usize::MAX, records)?;
+    for item in page.items {
         sketch.insert(item.bits());
     }
     Ok(sketch)
 }
 
-/// A page of the items of those partitions.
+/// Answers a request for the items of some partitions with one sorted page.
 pub fn items_of<S: Store>(
     request: &ItemsRequest,
     records: &Records<S>,
 ) -> Result<ItemsAnswer, StoreError> {
-    let mut answer = scan_all(
-        &request.partitions,
-        KeyHash(request.from.unwrap_or(0)),
-        records,
-    )?;
+    let from = KeyHash(request.from.unwrap_or(0));
+    let mut answer = scan_all(&request.partitions, from, records)?;
     answer.items.sort_unstable();
     Ok(answer)
 }
 
-/// The items of those partitions from `from` on, as many as a message may carry.
+/// Returns the key hash below which two pages of items can be compared: where the shorter page
+/// ends. Returns `None` if both are last pages.
+pub(crate) fn common_end(theirs: &ItemsAnswer, ours: &ItemsAnswer) -> Option<u64> {
+    [theirs.next, ours.next].into_iter().flatten().min()
+}
+
+/// Reads the items of `partitions` from the key hash `from` on, as many as fit into a message.
 pub(super) fn scan_all<S: Store>(
     partitions: &[u8],
     from: KeyHash,
     records: &Records<S>,
 ) -> Result<ItemsAnswer, StoreError> {
     let mut items = Vec::new();
-    for partition in partitions
-        .iter()
-        .filter(|partition| **partition >= from.partition())
-    {
+    for &partition in partitions {
+        if partition < from.partition() {
+            continue;
+        }
+        let start = KeyHash::first_of(partition).max(from);
         let limit = wire::MAX_ITEMS.saturating_sub(items.len());
-        let found = scan(
-            KeyHash::first_of(*partition).max(from),
-            *partition,
-            limit,
-            records,
-        )?;
-        items.extend(found.items);
-        if found.next.is_some() {
-            return Ok(ItemsAnswer {
-                items,
-                next: found.next,
-                complete: None,
-            });
+        let page = scan(start, partition, limit, records)?;
+        items.extend(page.items);
+        if page.next.is_some() {
+            return Ok(items_page(items, page.next));
         }
     }
-    Ok(ItemsAnswer {
-        items,
-        next: None,
-        complete: None,
-    })
+    Ok(items_page(items, None))
 }
 
-/// The items of one partition from `from` on, which lies in it; `limit` at most.
+/// Reads about `limit` items of one partition, from the key hash `from` on, which must be in that
+/// partition.
 fn scan<S: Store>(
     from: KeyHash,
     partition: u8,
@@ -259,43 +254,41 @@ fn scan<S: Store>(
     records: &Records<S>,
 ) -> Result<ItemsAnswer, StoreError> {
     let mut items: Vec<Item> = Vec::new();
-    let mut start = Some(first_key(from));
-    while let Some(key) = start {
-        let page = records.items(key, SCAN_PAGE)?;
-        start = if page.len() < SCAN_PAGE {
+    let mut cursor = Some(first_key(from));
+    while let Some(start) = cursor {
+        let batch = records.items(start, SCAN_PAGE)?;
+        cursor = if batch.len() < SCAN_PAGE {
             None
         } else {
-            page.last().and_then(|(key, _)| next_key(*key))
+            batch.last().and_then(|(key, _)| next_key(*key))
         };
-        for (_, item) in page {
+        for (_, item) in batch {
             if item.key.partition() != partition {
-                return Ok(ItemsAnswer {
-                    items,
-                    next: None,
-                    complete: None,
-                });
+                return Ok(items_page(items, None));
             }
-            // Items of one key hash stay together. Otherwise the next page would begin in their
-            // middle.
-            if items.len() >= limit && items.last().is_none_or(|last| last.key != item.key) {
-                return Ok(ItemsAnswer {
-                    items,
-                    next: Some(item.key.0),
-                    complete: None,
-                });
+            // The next page begins at a key hash, so items with the same hash must stay together.
+            let shares_hash = items.last().is_some_and(|last| last.key == item.key);
+            if items.len() >= limit && !shares_hash {
+                return Ok(items_page(items, Some(item.key.0)));
             }
             items.push(item);
         }
     }
-    Ok(ItemsAnswer {
-        items,
-        next: None,
-        complete: None,
-    })
+    Ok(items_page(items, None))
 }
 
-/// Takes records from the front of `keys` until a message is full. Skips those that may not leave
-/// yet.
+/// Wraps a page of items. `next` is the key hash at which the following page begins, if there is
+/// one.
+fn items_page(items: Vec<Item>, next: Option<u64>) -> ItemsAnswer {
+    ItemsAnswer {
+        items,
+        next,
+        complete: None,
+    }
+}
+
+/// Takes keys from the front of `keys` and returns their records, until a message is full. Drops
+/// the keys of records that may not be sent to peers yet.
 pub fn fill<S: Store>(
     keys: &mut VecDeque<RecordKey>,
     records: &Records<S>,
@@ -304,52 +297,39 @@ pub fn fill<S: Store>(
     let mut bytes = 0;
     while let Some(key) = keys.front() {
         if let Some(record) = records.shareable(*key)? {
-            let entry = RecordEntry {
-                id: key.blob,
-                versions: record,
-            };
-            bytes += record_size(&entry.versions);
-            if entries.len() == wire::MAX_RECORDS
-                || bytes > wire::RECORDS_BUDGET && !entries.is_empty()
-            {
+            bytes += record_size(&record);
+            // The first record is sent even if it exceeds the budget by itself.
+            let is_over_budget = bytes > wire::RECORDS_BUDGET && !entries.is_empty();
+            if entries.len() == wire::MAX_RECORDS || is_over_budget {
                 break;
             }
-            entries.push(entry);
+            entries.push(RecordEntry {
+                id: key.blob,
+                versions: record,
+            });
         }
         keys.pop_front();
     }
     Ok(entries)
 }
 
-/// The records of those key hashes as they are now: as many as fit into a message, in the order
-/// asked.
+/// Returns the current records with these key hashes, in order, as many as fit into a message. The
+/// answer says how many of the hashes it covers.
 pub fn records_of<S: Store>(
-    ask: &[KeyHash],
+    hashes: &[KeyHash],
     records: &Records<S>,
 ) -> Result<RecordsAnswer, StoreError> {
     let mut give = Vec::new();
     let mut bytes = 0;
     let mut seen = 0;
-    for hash in ask.iter().take(wire::MAX_RECORDS) {
-        let mut entries = Vec::new();
-        for key in records.keys(*hash)? {
-            // A hot key always has a change that may not leave yet. A node that catches up needs
-            // the state before it.
-            let record = records
-                .shareable(key)?
-                .map_or_else(|| records.store().record(key), |record| Ok(Some(record)))?;
-            entries.extend(record.map(|versions| RecordEntry {
-                id: key.blob,
-                versions,
-            }));
+    for hash in hashes.iter().take(wire::MAX_RECORDS) {
+        let entries = entries_with_hash(*hash, records)?;
+        for entry in &entries {
+            bytes += record_size(&entry.versions);
         }
-        bytes += entries
-            .iter()
-            .map(|entry| record_size(&entry.versions))
-            .sum::<usize>();
-        if give.len() + entries.len() > wire::MAX_RECORDS
-            || bytes > wire::RECORDS_BUDGET && !give.is_empty()
-        {
+        // The first records are sent even if they exceed the budget by themselves.
+        let is_over_budget = bytes > wire::RECORDS_BUDGET && !give.is_empty();
+        if give.len() + entries.len() > wire::MAX_RECORDS || is_over_budget {
             break;
         }
         give.extend(entries);
@@ -360,6 +340,29 @@ pub fn records_of<S: Store>(
         seen,
         complete: None,
     })
+}
+
+/// Returns the records with one key hash, each in the latest state that may be sent to peers.
+fn entries_with_hash<S: Store>(
+    hash: KeyHash,
+    records: &Records<S>,
+) -> Result<Vec<RecordEntry>, StoreError> {
+    let mut entries = Vec::new();
+    for key in records.keys(hash)? {
+        let record = match records.shareable(key)? {
+            Some(record) => Some(record),
+            // A key that is written constantly always has a change that is not durable yet. A node
+            // that catches up needs the state before that change.
+            None => records.store().record(key)?,
+        };
+        if let Some(versions) = record {
+            entries.push(RecordEntry {
+                id: key.blob,
+                versions,
+            });
+        }
+    }
+    Ok(entries)
 }
 
 #[cfg(test)]
@@ -374,7 +377,7 @@ mod tests {
     fn the_cells_of_a_number_are_those_of_one_instant() {
         let mut served = Served::default();
         let mut kept = sketch(64, [1, 2]);
-        assert!(served.open((node(1), true), 7, &kept, Instant(0)));
+        assert!(served.open(node(1), true, 7, &kept, Instant(0)));
         let before = kept.clone();
         kept.insert(3);
         let request = CellsRequest {
@@ -410,7 +413,7 @@ mod tests {
             Err(BUSY),
             "beyond the end"
         );
-        assert!(served.open((node(1), true), 9, &kept, Instant(0)));
+        assert!(served.open(node(1), true, 9, &kept, Instant(0)));
         assert_eq!(
             served.cells(node(1), &request, Instant(0)),
             Err(BUSY),
@@ -422,14 +425,14 @@ mod tests {
     fn a_fifth_peer_waits_until_a_session_is_free_or_idle() {
         let mut served = Served::default();
         let kept = sketch(64, []);
-        (1..5).for_each(|n| assert!(served.open((node(n), true), 1, &kept, Instant(0))));
-        assert!(!served.open((node(5), true), 1, &kept, Instant(SECOND)));
-        assert_eq!(served.enter((node(5), true), Instant(SECOND)), Err(BUSY));
+        (1..5).for_each(|n| assert!(served.open(node(n), true, 1, &kept, Instant(0))));
+        assert!(!served.open(node(5), true, 1, &kept, Instant(SECOND)));
+        assert_eq!(served.enter(node(5), true, Instant(SECOND)), Err(BUSY));
         served.close(node(2));
-        assert!(served.open((node(5), true), 1, &kept, Instant(SECOND)));
-        assert_eq!(served.enter((node(1), true), Instant(SECOND)), Ok(()));
+        assert!(served.open(node(5), true, 1, &kept, Instant(SECOND)));
+        assert_eq!(served.enter(node(1), true, Instant(SECOND)), Ok(()));
         assert!(
-            served.open((node(6), true), 1, &kept, Instant(2 * SECOND)),
+            served.open(node(6), true, 1, &kept, Instant(2 * SECOND)),
             "3 was idle for 2 s"
         );
         let request = CellsRequest {
@@ -448,15 +451,15 @@ mod tests {
         let mut served = Served::default();
         let now = Instant(0);
         assert_eq!(
-            [1, 2, 3].map(|n| served.enter((node(n), false), now).is_ok()),
+            [1, 2, 3].map(|n| served.enter(node(n), false, now).is_ok()),
             [true, true, false]
         );
         assert_eq!(
-            [4, 5, 6].map(|n| served.enter((node(n), true), now).is_ok()),
+            [4, 5, 6].map(|n| served.enter(node(n), true, now).is_ok()),
             [true, true, false]
         );
         assert_eq!(
-            served.enter((node(7), false), Instant(2 * SECOND)),
+            served.enter(node(7), false, Instant(2 * SECOND)),
             Ok(()),
             "a stranger was idle"
         );
