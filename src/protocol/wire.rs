@@ -3,15 +3,22 @@
 //!
 //! Frequent fields have short names (see also proposal 0003):
 //!
-//! | name | meaning | | name | meaning |
-//! |---|---|---|---|---|
-//! | `v` | protocol version | | `r` | root of the record set |
-//! | `c` | cluster | | `m` | fingerprint of the member list |
-//! | `n` | node id of the sender, in answers | | `b` | the message itself |
-//! | `i` | incarnation of the sender | | `s` | number of a sketch kept for the peer |
-//! | `o` | the sender is occupied, so send no sketch | | `f` | fingerprint of the log |
-//! | `h` | the log, and whether it is young | | `g` | fingerprint of the ledger of keys |
-//! | `l` | fingerprint of the layout | | `t` | time on the sender's clock |
+//! | name | meaning |
+//! |---|---|
+//! | `v` | protocol version |
+//! | `c` | cluster |
+//! | `n` | node id of the sender, in answers |
+//! | `i` | incarnation of the sender |
+//! | `b` | the message itself |
+//! | `r` | root of the record set |
+//! | `s` | number of a sketch kept for the peer |
+//! | `o` | the sender is occupied, so send no sketch |
+//! | `m` | fingerprint of the member list |
+//! | `l` | fingerprint of the layout |
+//! | `f` | fingerprint of the log |
+//! | `h` | the log, and whether it is young |
+//! | `g` | fingerprint of the ledger of keys |
+//! | `t` | time on the sender's clock |
 //!
 //! The table uses these terms:
 //!
@@ -83,9 +90,9 @@ const _: () = assert!(
 pub const MAX_RECORDS: usize = 512;
 /// Most versions in the records of one message. Records that fill [`RECORDS_BUDGET`], and one more
 /// record, have fewer.
-const MAX_VERSIONS_SAID: usize = 4096;
-/// Records are added to a message until they take about so many bytes. A client's write may have to
-/// wait while a node handles such a message.
+const MAX_VERSIONS_SENT: usize = 4096;
+/// Records are added to a message until they take about this many bytes. A client's write may have
+/// to wait while a node handles such a message.
 pub const RECORDS_BUDGET: usize = 256 << 10;
 /// Most records in one page of a snapshot: what a core merges in some milliseconds.
 pub const SNAPSHOT_PAGE: usize = 1024;
@@ -109,7 +116,7 @@ pub const CALLBACK: Duration = Duration::from_secs(6);
 /// Most acks in one message.
 pub const MAX_ACKS: usize = 1024;
 
-/// Every message, with its sender.
+/// The envelope around every message, which identifies its sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope<T> {
     /// Protocol version.
@@ -118,8 +125,13 @@ pub struct Envelope<T> {
     /// Cluster name.
     #[serde(rename = "c")]
     pub cluster: String,
-    /// Sender. A request between nodes does not name it, because the connection tells who calls.
-    #[serde(rename = "n", default = "nobody", skip_serializing_if = "is_nobody")]
+    /// Sender. A request between nodes does not name it, because the connection identifies the
+    /// caller.
+    #[serde(
+        rename = "n",
+        default = "no_sender",
+        skip_serializing_if = "is_no_sender"
+    )]
     pub sender: NodeId,
     /// Incarnation of the sender.
     #[serde(rename = "i")]
@@ -129,26 +141,26 @@ pub struct Envelope<T> {
     pub body: T,
 }
 
-fn nobody() -> NodeId {
+fn no_sender() -> NodeId {
     NodeId(uuid::Uuid::nil())
 }
 
-fn is_nobody(node: &NodeId) -> bool {
+fn is_no_sender(node: &NodeId) -> bool {
     node.0.is_nil()
 }
 
 impl<T> Envelope<T> {
-    /// The same without the name of its sender.
+    /// Returns the envelope without the id of its sender.
     pub fn unnamed(self) -> Self {
         Self {
-            sender: nobody(),
+            sender: no_sender(),
             ..self
         }
     }
 }
 
 impl Envelope<()> {
-    /// An envelope of the same sender with that message.
+    /// Wraps `body` in a copy of this envelope.
     pub fn saying<T>(&self, body: T) -> Envelope<T> {
         Envelope {
             version: self.version,
@@ -161,8 +173,8 @@ impl Envelope<()> {
 }
 
 impl<T: Rules> Envelope<T> {
-    /// Checks bounds and the rules of records, members and messages. A message that fails changes
-    /// nothing.
+    /// Checks the bounds, and the rules of records, members and messages. The receiver must ignore
+    /// a message that fails.
     pub fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts([self.incarnation])?;
         self.body.validate(horizon)
@@ -207,14 +219,14 @@ pub struct Rumors {
     pub suspicions: Vec<Suspicion>,
 }
 
-/// Records that a client wants to read at the receiver.
+/// Pushes records for read-after-write consistency. The receiver answers when it can serve them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Show {
     /// The records.
     pub records: Vec<RecordEntry>,
 }
 
-/// The rules that a message must keep, besides being readable.
+/// The validation of a message that has been parsed.
 pub trait Rules {
     /// Checks the numbers against the horizon, and all other rules.
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
@@ -251,7 +263,7 @@ pub enum BodyError {
         /// The bound.
         bound: usize,
     },
-    /// Items out of order.
+    /// A list or range is out of order.
     #[error("a list or range in the message is not in ascending order")]
     Unordered,
     /// A ledger is beyond its limits.
@@ -259,6 +271,7 @@ pub enum BodyError {
     Ledger,
 }
 
+/// Fails if a length exceeds its bound.
 fn at_most(found: usize, bound: usize) -> Result<(), BodyError> {
     if found <= bound {
         Ok(())
@@ -267,28 +280,27 @@ fn at_most(found: usize, bound: usize) -> Result<(), BodyError> {
     }
 }
 
+/// Checks that a message has at most `bound` records, and that each is well-formed, belongs under
+/// its GUID, and is within the size limits.
 fn validate_entries(
     entries: &[RecordEntry],
     bound: usize,
     horizon: Horizon,
 ) -> Result<(), BodyError> {
     at_most(entries.len(), bound)?;
-    at_most(
-        entries
-            .iter()
-            .map(|entry| entry.versions.versions().len())
-            .sum(),
-        MAX_VERSIONS_SAID,
-    )?;
+    let version_count = entries
+        .iter()
+        .map(|entry| entry.versions.versions().len())
+        .sum();
+    at_most(version_count, MAX_VERSIONS_SENT)?;
+
     for entry in entries {
-        entry.versions.validate(horizon)?;
-        entry
-            .versions
-            .versions()
-            .iter()
-            .try_for_each(|version| version.content.fits(entry.id))
-            .map_err(Malformed::from)?;
-        if !is_within_limits(entry.versions.versions(), 0) {
+        let record = &entry.versions;
+        record.validate(horizon)?;
+        for version in record.versions() {
+            version.content.fits(entry.id).map_err(Malformed::from)?;
+        }
+        if !is_within_limits(record.versions(), 0) {
             return Err(Malformed::RecordTooLarge.into());
         }
     }
@@ -306,11 +318,11 @@ impl Rules for Rumors {
         at_most(self.acks.len(), MAX_ACKS)?;
         members::validate_members(&self.members, MAX_FRESH_MEMBERS, horizon)?;
         at_most(self.suspicions.len(), MAX_FRESH_MEMBERS)?;
-        horizon.counts(
-            self.suspicions
-                .iter()
-                .map(|suspicion| suspicion.incarnation),
-        )?;
+        let incarnations = self
+            .suspicions
+            .iter()
+            .map(|suspicion| suspicion.incarnation);
+        horizon.counts(incarnations)?;
         validate_entries(&self.records, MAX_RECORDS, horizon)
     }
 }

@@ -9,7 +9,7 @@ use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::version::{Version, VersionId};
 
-/// A version of a blob, as acks name it.
+/// An acknowledgement that a node has stored a version of a blob durably.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ack {
     /// The blob.
@@ -23,7 +23,7 @@ pub struct Ack {
 }
 
 impl Ack {
-    /// The ack that a write waits for.
+    /// Creates the ack that a write waits for.
     pub fn of(id: BlobId, version: VersionId) -> Self {
         Self {
             id,
@@ -32,18 +32,19 @@ impl Ack {
         }
     }
 
-    /// The block that it promises, if that version is live or covers its own.
+    /// Returns the block of `version` that this ack promises: its only block, or else the one that
+    /// the ack names. `version` is the acknowledged version, or a live version that covers it.
     pub fn block_of(&self, version: &Version) -> Option<Block> {
         let payload = version.content.payload()?;
-        payload.only_block().or_else(|| {
-            payload
-                .blocks()
-                .find(|block| Some(block.hash) == self.block)
-        })
+        if let Some(block) = payload.only_block() {
+            return Some(block);
+        }
+        let hash = self.block?;
+        payload.blocks().find(|block| block.hash == hash)
     }
 }
 
-/// Acks.
+/// A batch of acks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acks {
     /// The versions that the sender holds durably.
@@ -56,16 +57,16 @@ pub struct Acks {
 pub struct Holds {
     /// The block.
     pub hash: ContentHash,
-    /// The record that lists its blocks, if it has several. The question is then about the
-    /// receiver's share of them.
+    /// The record of a file that has several blocks. The question is then about the receiver's
+    /// share of those blocks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub list: Option<BlobId>,
 }
 
-/// Whether the sender holds it.
+/// The answer to [`Holds`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldsAnswer {
-    /// Durably.
+    /// Whether the sender holds the block durably.
     pub holds: bool,
 }
 
@@ -77,7 +78,7 @@ pub struct BlockRequest {
     pub hash: ContentHash,
     /// Where to begin, in bytes: a multiple of 16 KiB, the unit of verification.
     pub offset: u64,
-    /// Where to end: a multiple of it too, or the end of the block.
+    /// Where to end: a multiple of 16 KiB too, or the end of the block.
     pub end: u64,
 }
 

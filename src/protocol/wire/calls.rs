@@ -22,42 +22,55 @@ use crate::log::rpc::{LogAnswer, LogCall};
 use crate::model::horizon::Horizon;
 use crate::model::layout::Layout;
 
+/// Defines [`Request`], [`Answer`] and [`Kind`] from the table below. A row of `requests` reads:
+/// variant(body) -> variant of the answer, path, timeout, subject for users.
 macro_rules! calls {
     (
-        requests { $($(#[$meaning:meta])* $call:ident($asked:ty) -> $answer:ident, $path:literal, $timeout:ident, $shown:literal;)* }
-        answers { $($(#[$answer_docs:meta])* $answered:ident($said:ty);)* }
+        requests {
+            $(
+                $(#[$request_docs:meta])*
+                $call:ident($request_body:ty) -> $answer:ident,
+                $path:literal, $timeout:ident, $subject:literal;
+            )*
+        }
+        answers {
+            $(
+                $(#[$answer_docs:meta])*
+                $answer_variant:ident($answer_body:ty);
+            )*
+        }
     ) => {
         /// A request to another node. Serialises as its content; the path tells which request it
         /// is.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(untagged)]
         pub enum Request {
-            $($(#[$meaning])* $call($asked),)*
+            $($(#[$request_docs])* $call($request_body),)*
         }
 
         /// An answer to another node. Serialises as its content.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(untagged)]
         pub enum Answer {
-            $($(#[$answer_docs])* $answered($said),)*
+            $($(#[$answer_docs])* $answer_variant($answer_body),)*
         }
 
         /// The calls, each posted under a path of its own.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Kind {
-            $($(#[$meaning])* $call,)*
+            $($(#[$request_docs])* $call,)*
         }
 
         impl Rules for Request {
             fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
                 match self {
-                    $(Self::$call(asked) => asked.validate(horizon),)*
+                    $(Self::$call(body) => body.validate(horizon),)*
                 }
             }
         }
 
         impl Request {
-            /// Which of the calls it is.
+            /// Returns the kind of this request.
             pub fn kind(&self) -> Kind {
                 match self {
                     $(Self::$call(_) => Kind::$call,)*
@@ -68,44 +81,44 @@ macro_rules! calls {
         impl Rules for Answer {
             fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
                 match self {
-                    $(Self::$answered(said) => said.validate(horizon),)*
+                    $(Self::$answer_variant(body) => body.validate(horizon),)*
                 }
             }
         }
 
         impl Kind {
-            /// All of them.
+            /// All kinds of call.
             pub const ALL: &[Self] = &[$(Self::$call),*];
 
-            /// The last segment of the path under `/gossip/`.
+            /// Returns the last segment of the path under `/gossip/`.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$call => $path,)*
                 }
             }
 
-            /// The timeout of a call of this kind, its answer included.
+            /// Returns the timeout of a call of this kind, its answer included.
             pub fn timeout(self) -> Duration {
                 match self {
                     $(Self::$call => $timeout,)*
                 }
             }
 
-            /// The subject of the call, as shown to users.
+            /// Returns the subject of the call, as shown to users.
             pub fn subject(self) -> &'static str {
                 match self {
-                    $(Self::$call => $shown,)*
+                    $(Self::$call => $subject,)*
                 }
             }
 
-            /// Reads a request of this kind.
+            /// Parses a request of this kind.
             pub fn read_request(self, json: &[u8]) -> Result<Envelope<Request>, serde_json::Error> {
                 match self {
                     $(Self::$call => read(json, Request::$call),)*
                 }
             }
 
-            /// Reads the answer to a request of this kind.
+            /// Parses the answer to a request of this kind.
             pub fn read_answer(self, json: &[u8]) -> Result<Envelope<Answer>, serde_json::Error> {
                 match self {
                     $(Self::$call => read(json, Answer::$answer),)*
@@ -129,7 +142,7 @@ calls! {
         Items(ItemsRequest) -> Items, "items", BULK_CALL, "records";
         /// Gives records and asks for others.
         Records(RecordsRequest) -> Records, "records", BULK_CALL, "records";
-        /// A newcomer takes a page of records.
+        /// A page of records for a snapshot.
         Snapshot(SnapshotRequest) -> Snapshot, "snapshot", BULK_CALL, "records";
         /// The member lists differ: the sender gives its recent changes or whole list, and gets the
         /// receiver's.
@@ -154,7 +167,7 @@ calls! {
         /// Does the receiver reach the sender at that address? The receiver finds out with the same
         /// request. Both use a new connection, and never a relay.
         Callback(Probe) -> Probe, "callback", CALLBACK, "probe";
-        /// About the log.
+        /// A call of the replicated log.
         Log(Box<LogCall>) -> Log, "history", SMALL_CALL, "messages";
         /// Asks the receiver to fetch and keep the bytes of writes that are about to be ordered.
         Pin(PinRequest) -> Pin, "pin", SMALL_CALL, "block";
@@ -214,6 +227,7 @@ calls! {
     }
 }
 
+/// Parses an envelope with a body of type `T`, and wraps the body in its enum variant.
 fn read<'a, T: Deserialize<'a>, U>(
     json: &'a [u8],
     wrap: fn(T) -> U,

@@ -32,6 +32,7 @@ pub fn check_version(theirs: u32) -> Result<(), Incompatible> {
     }
 }
 
+/// Returns the protocol versions that a node of `version` accepts.
 fn accepted_by(version: u32) -> RangeInclusive<u32> {
     (version - 1).max(FIRST_RELEASED)..=version + 1
 }

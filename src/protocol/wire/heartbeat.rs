@@ -10,8 +10,8 @@ use crate::wire::check_version;
 /// Longest datagram, in bytes. A cluster's name, an address and a key of the greatest lengths fit.
 pub const MAX_DATAGRAM: usize = 1024;
 
-/// What a node tells all nodes on its segment about itself. The short names are those of messages;
-/// `a` and `k` are address and key.
+/// The datagram with which a node announces itself on its network segment. Its fields have the same
+/// short names as in other messages, and `a` and `k` for the address and the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// Protocol version.
@@ -46,13 +46,14 @@ pub enum HeartbeatError {
     /// Of another cluster, or of an incompatible protocol version.
     #[error("the heartbeat is from another cluster or an incompatible protocol version")]
     Foreign,
-    /// What it claims breaks a rule.
+    /// The sender's claim breaks a rule.
     #[error("{0}")]
     InvalidClaim(#[from] MemberError),
 }
 
 impl Heartbeat {
-    /// Reads a datagram and checks that it is of `cluster` and keeps the rules of a member claim.
+    /// Parses a datagram. Fails unless it is a heartbeat from `cluster`, with a compatible version
+    /// and a valid claim.
     pub fn read(datagram: &[u8], cluster: &str, horizon: Horizon) -> Result<Self, HeartbeatError> {
         if datagram.len() > MAX_DATAGRAM {
             return Err(HeartbeatError::TooLong(datagram.len()));
@@ -65,20 +66,14 @@ impl Heartbeat {
         Ok(heartbeat)
     }
 
-    /// Its sender as a member that is alive.
+    /// Returns the claim that the sender is alive at its address.
     pub fn claim(&self) -> Member {
-        let Self {
-            id,
-            incarnation,
-            key,
-            ..
-        } = *self;
         Member {
-            id,
+            id: self.id,
             address: self.address.clone(),
-            incarnation,
+            incarnation: self.incarnation,
             state: MemberState::Alive,
-            key,
+            key: self.key,
             proof: None,
         }
     }
@@ -189,12 +184,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_datagram_makes_the_reader_panic(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
+        fn no_datagram_makes_the_reader_panic(
+            bytes in prop::collection::vec(any::<u8>(), 0..2000)
+        ) {
             prop_assert!(Heartbeat::read(&bytes, "c", horizon()).is_err());
         }
 
         #[test]
-        fn a_damaged_heartbeat_is_refused_or_says_what_it_said(at in 0_usize..200, byte in any::<u8>()) {
+        fn a_damaged_heartbeat_is_refused_or_says_what_it_said(
+            at in 0_usize..200,
+            byte in any::<u8>()
+        ) {
             let mut json = serde_json::to_vec(&heartbeat()).expect("serialises");
             let at = at % json.len();
             json[at] = byte;

@@ -19,7 +19,7 @@ use crate::model::summary::Root;
 pub struct MembersRequest {
     /// The claims: all of the sender's, or those that changed in the last minute.
     pub members: Vec<Member>,
-    /// Whether these are all claims, and all are wanted.
+    /// Whether this is the sender's full list, and the sender wants the receiver's full list.
     pub full: bool,
 }
 
@@ -35,7 +35,7 @@ pub struct Probe {
 /// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probed {
-    /// Whether it answered just now.
+    /// Whether the probed node has just answered.
     pub alive: bool,
 }
 
@@ -80,9 +80,10 @@ pub(super) fn validate_members(
     horizon: Horizon,
 ) -> Result<(), BodyError> {
     at_most(members.len(), bound)?;
-    Ok(members
-        .iter()
-        .try_for_each(|member| member.validate(horizon))?)
+    for member in members {
+        member.validate(horizon)?;
+    }
+    Ok(())
 }
 
 /// Every running node sends a [`Join`] to each of its bootstrap nodes within this time, whether or
@@ -104,7 +105,7 @@ pub struct Join {
     /// Blocks that it wants and does not have yet.
     #[serde(default)]
     pub wanted: u64,
-    /// Messages delivered at it.
+    /// How many messages it has delivered.
     #[serde(default)]
     pub messages: u64,
     /// Figures for users. The program around the core adds them, because the core does not need
@@ -116,8 +117,8 @@ pub struct Join {
     /// The log that it belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "history")]
     pub log: Option<Uuid>,
-    /// The node would found a log if it were named: it belongs to none, and it asks the first
-    /// bootstrap node of its list.
+    /// Whether the node can be chosen to create the network's log: it belongs to no log, and the
+    /// receiver is the first bootstrap node of its list.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_found: bool,
 }
@@ -127,7 +128,7 @@ pub struct Join {
 pub struct Program {
     /// Its version.
     pub version: String,
-    /// Its live blobs.
+    /// The number of its live blobs.
     pub blobs: u64,
 }
 
@@ -135,7 +136,7 @@ impl Program {
     /// Longest name of a version, in bytes.
     pub const MAX_VERSION: usize = 32;
 
-    /// Whether the version is a short word that can be shown to users.
+    /// Returns whether the version is a short word that is safe to show to users.
     pub fn is_plain(&self) -> bool {
         self.version.len() <= Self::MAX_VERSION
             && self.version.bytes().all(|byte| byte.is_ascii_graphic())
@@ -145,10 +146,10 @@ impl Program {
 /// A bootstrap node's answer to a [`Join`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Introduction {
-    /// Members to talk to.
+    /// Members to contact.
     pub members: Vec<Member>,
-    /// The bootstrap node names the node that asked: it founds the network's log, unless it belongs
-    /// to one.
+    /// Whether the bootstrap node has chosen the asking node to create the network's log. A node
+    /// that already belongs to a log ignores this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub founder: bool,
 }

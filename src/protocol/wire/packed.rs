@@ -11,24 +11,29 @@ use crate::model::summary::sketch::Cell;
 
 /// A value of a fixed length in bytes, with its numbers in big-endian order.
 pub(super) trait Packed: Sized {
-    /// How many bytes.
+    /// The length of a packed value, in bytes.
     const LENGTH: usize;
 
+    /// Appends [`Self::LENGTH`] bytes to `bytes`.
     fn pack(&self, bytes: &mut Vec<u8>);
 
     /// Reads a value from [`Self::LENGTH`] bytes.
     fn unpack(bytes: &[u8]) -> Self;
 }
 
+/// Serializes a list as the base64 of its packed values.
 pub(super) fn serialize<T: Packed, S: Serializer>(
     list: &[T],
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     let mut bytes = Vec::with_capacity(list.len() * T::LENGTH);
-    list.iter().for_each(|one| one.pack(&mut bytes));
+    for value in list {
+        value.pack(&mut bytes);
+    }
     serializer.serialize_str(&STANDARD_NO_PAD.encode(bytes))
 }
 
+/// Deserializes a list from the base64 of its packed values.
 pub(super) fn deserialize<'de, T: Packed, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
@@ -46,8 +51,8 @@ pub(super) fn deserialize<'de, T: Packed, D: Deserializer<'de>>(
     Ok(bytes.chunks_exact(T::LENGTH).map(T::unpack).collect())
 }
 
-/// The first `N` bytes.
-fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
+/// Copies the first `N` bytes into an array.
+fn leading<const N: usize>(bytes: &[u8]) -> [u8; N] {
     std::array::from_fn(|n| bytes[n])
 }
 
@@ -73,9 +78,9 @@ impl Packed for Cell {
     }
 
     fn unpack(bytes: &[u8]) -> Self {
-        let items = first(bytes);
-        let checks = first(&bytes[16..]);
-        let count = first(&bytes[24..]);
+        let items = leading(bytes);
+        let checks = leading(&bytes[16..]);
+        let count = leading(&bytes[24..]);
         Self {
             items: u128::from_be_bytes(items),
             checks: u64::from_be_bytes(checks),
@@ -94,8 +99,8 @@ impl Packed for Root {
 
     fn unpack(bytes: &[u8]) -> Self {
         Self {
-            sum: u128::from_be_bytes(first(bytes)),
-            count: u64::from_be_bytes(first(&bytes[16..])),
+            sum: u128::from_be_bytes(leading(bytes)),
+            count: u64::from_be_bytes(leading(&bytes[16..])),
         }
     }
 }
@@ -108,7 +113,7 @@ impl Packed for Item {
     }
 
     fn unpack(bytes: &[u8]) -> Self {
-        Self::from_bits(u128::from_be_bytes(first(bytes)))
+        Self::from_bits(u128::from_be_bytes(leading(bytes)))
     }
 }
 
@@ -120,6 +125,6 @@ impl Packed for KeyHash {
     }
 
     fn unpack(bytes: &[u8]) -> Self {
-        Self(u64::from_be_bytes(first(bytes)))
+        Self(u64::from_be_bytes(leading(bytes)))
     }
 }

@@ -35,31 +35,27 @@ pub struct Keeps {
 }
 
 impl Keeps {
-    /// Adds a piece of a block to an answer.
+    /// Adds a piece of a block to an answer. Ignores shards beyond [`MAX_REPORTED_SHARDS`].
     pub fn insert(&mut self, hash: ContentHash, piece: Piece) {
         match piece {
-            Piece::Whole => _ = self.hashes.insert(hash),
+            Piece::Whole => {
+                self.hashes.insert(hash);
+            }
             Piece::Shard(shard) => {
                 let shards = self.shards.entry(hash).or_default();
-                shards.extend((shards.len() < MAX_REPORTED_SHARDS).then_some(shard));
+                if shards.len() < MAX_REPORTED_SHARDS {
+                    shards.insert(shard);
+                }
             }
         }
     }
 
-    /// The pieces of a block in an answer.
+    /// Returns the pieces of a block that an answer reports: the whole copy, if any, and the
+    /// shards.
     pub fn pieces(&self, hash: ContentHash) -> impl Iterator<Item = Piece> {
-        let shards = self
-            .shards
-            .get(&hash)
-            .into_iter()
-            .flatten()
-            .copied()
-            .map(Piece::Shard);
-        self.hashes
-            .contains(&hash)
-            .then_some(Piece::Whole)
-            .into_iter()
-            .chain(shards)
+        let whole = self.hashes.contains(&hash).then_some(Piece::Whole);
+        let shards = self.shards.get(&hash).into_iter().flatten();
+        whole.into_iter().chain(shards.copied().map(Piece::Shard))
     }
 }
 
@@ -72,17 +68,17 @@ pub struct HandoffRequest {
 
 impl Rules for Keeps {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        at_most(
-            self.hashes
-                .len()
-                .max(self.shards.len())
-                .max(self.cached.len())
-                .max(self.suspects.len()),
-            MAX_COUNTED,
-        )?;
-        self.shards
-            .values()
-            .try_for_each(|shards| at_most(shards.len(), MAX_REPORTED_SHARDS))
+        let longest_list = self
+            .hashes
+            .len()
+            .max(self.shards.len())
+            .max(self.cached.len())
+            .max(self.suspects.len());
+        at_most(longest_list, MAX_COUNTED)?;
+        for shards in self.shards.values() {
+            at_most(shards.len(), MAX_REPORTED_SHARDS)?;
+        }
+        Ok(())
     }
 }
 
@@ -95,15 +91,13 @@ impl Rules for HandoffRequest {
 impl Rules for Layout {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         at_most(self.offers.len(), MAX_MEMBERS)?;
-        horizon.counts(
-            self.offers
-                .values()
-                .map(|offer| offer.serial)
-                .chain(self.settings.map(|settings| settings.serial)),
-        )?;
-        self.offers
-            .values()
-            .flat_map(|offer| &offer.zone)
-            .try_for_each(|zone| at_most(zone.len(), MAX_ZONE))
+        horizon.counts(self.offers.values().map(|offer| offer.serial))?;
+        horizon.counts(self.settings.map(|settings| settings.serial))?;
+        for offer in self.offers.values() {
+            if let Some(zone) = &offer.zone {
+                at_most(zone.len(), MAX_ZONE)?;
+            }
+        }
+        Ok(())
     }
 }

@@ -34,7 +34,8 @@ pub struct Digest {
     pub occupied: bool,
 }
 
-/// What differs from a digest. It has only the time if all is equal and the ledger is empty.
+/// The answer to a [`Digest`], which says what differs. If everything is equal and the ledger is
+/// empty, it has only the time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compared {
     /// The answering node's fingerprint of the member list, if that list or the layout differs.
@@ -47,7 +48,8 @@ pub struct Compared {
     /// same owner.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<u64>,
-    /// The fingerprint of its layout in the same case, unless the layout has the default settings.
+    /// The fingerprint of its layout, if `members` is present and the layout does not have the
+    /// default settings.
     #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<u32>,
     /// The answering node's root at the instant of the cells, if it differs.
@@ -60,8 +62,8 @@ pub struct Compared {
     /// Its first [`FIRST_CELLS`] cells.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "packed")]
     pub cells: Vec<Cell>,
-    /// The latest call from the answering node to the asking one has failed, so that may need a
-    /// relay.
+    /// The latest call from the answering node to the asking one has failed, so the asking node
+    /// may need a relay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unreached: bool,
     /// The time on the answering node's own clock. Earlier builds do not send it.
@@ -72,7 +74,7 @@ pub struct Compared {
 /// Asks for more cells of a sketch that the receiver keeps for the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellsRequest {
-    /// Its number.
+    /// The number of the sketch.
     #[serde(rename = "s")]
     pub sketch: u32,
     /// The first cell wanted.
@@ -148,7 +150,7 @@ pub struct ItemsRequest {
 /// Items of partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemsAnswer {
-    /// In their order.
+    /// The items, in ascending order.
     #[serde(with = "packed")]
     pub items: Vec<Item>,
     /// Where to continue: all items of lower key hashes are here. Absent at the end.
@@ -168,7 +170,7 @@ pub struct RecordsRequest {
     /// Key hashes of the records wanted.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "packed")]
     pub ask: Vec<KeyHash>,
-    /// The sender has nothing more to ask, so its place is free for another.
+    /// The sender has nothing more to ask, so the receiver can close its session.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub last: bool,
 }
@@ -186,14 +188,16 @@ pub struct RecordsAnswer {
     pub complete: Option<Completeness>,
 }
 
-fn ordered(ordered: bool) -> Result<(), BodyError> {
-    if ordered {
+/// Fails unless a list or range is in ascending order.
+fn ordered(is_ordered: bool) -> Result<(), BodyError> {
+    if is_ordered {
         Ok(())
     } else {
         Err(BodyError::Unordered)
     }
 }
 
+/// Fails unless a list has exactly the required length.
 fn exactly(found: usize, bound: usize) -> Result<(), BodyError> {
     if found == bound {
         Ok(())
@@ -232,14 +236,9 @@ impl Rules for PartitionsRequest {}
 impl Rules for Compared {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts(self.root.map(|root| root.count))?;
-        exactly(
-            self.cells.len(),
-            if self.root.is_some() && self.sketch.is_some() {
-                FIRST_CELLS
-            } else {
-                0
-            },
-        )
+        let has_sketch = self.root.is_some() && self.sketch.is_some();
+        let expected_cells = if has_sketch { FIRST_CELLS } else { 0 };
+        exactly(self.cells.len(), expected_cells)
     }
 }
 

@@ -15,7 +15,7 @@ pub const MAX_STRIPES: u64 = 16;
 /// What a node can send of one block.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
-    /// Whether it has all of it, kept or as cache.
+    /// Whether it has a whole copy, kept or cached.
     pub is_whole: bool,
     /// Its shards, each with the hashes of all shards of that code. A shard that was found on a
     /// disk has none.
@@ -25,8 +25,8 @@ pub struct Inventory {
     pub suspects: BTreeSet<Piece>,
 }
 
-/// Asks for what a piece has of one stripe, whether it is intact or not. Answered by bytes, which
-/// the caller verifies.
+/// Asks for the bytes that a piece has of one stripe, whether they are intact or not. Answered by
+/// bytes, which the caller verifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnverifiedRequest {
     /// The block.
@@ -39,8 +39,8 @@ pub struct UnverifiedRequest {
     pub stripe: u64,
 }
 
-/// Asks for what a shard has of some stripes. A node without that shard computes it from its whole
-/// copy. Answered by bytes, not JSON.
+/// Asks for the bytes that a shard has of some stripes. A node without that shard computes it from
+/// its whole copy. Answered by bytes, not JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StripesRequest {
     /// The block.
@@ -69,17 +69,11 @@ pub struct HashesRequest {
 }
 
 impl Inventory {
-    /// Its pieces, as many as a node may report.
+    /// Returns the pieces in the inventory: the whole copy, if any, and as many shards as a node
+    /// may report.
     pub fn pieces(&self) -> impl Iterator<Item = Piece> {
-        let shards = self
-            .shards
-            .keys()
-            .copied()
-            .map(Piece::Shard)
-            .take(super::MAX_REPORTED_SHARDS);
-        self.is_whole
-            .then_some(Piece::Whole)
-            .into_iter()
-            .chain(shards)
+        let whole = self.is_whole.then_some(Piece::Whole);
+        let shards = self.shards.keys().take(super::MAX_REPORTED_SHARDS);
+        whole.into_iter().chain(shards.copied().map(Piece::Shard))
     }
 }

@@ -1,5 +1,5 @@
-//! The calls of ordered writes: pins, requests to the leader, read barriers, garbage, and
-//! recovery.
+//! The calls of ordered writes: pins, requests to the leader, read barriers, garbage collection,
+//! and recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,24 +23,26 @@ use crate::model::version::{Content, MAX_SIZE, Malformed};
 
 /// Most pins that a node holds for others.
 pub const MAX_PINS: usize = 16_384;
-/// Most pins in one call: as many small payloads as one transfer carries.
+/// Most pins in one call: as many small blocks as one transfer carries.
 pub const MAX_PINS_ASKED: usize = 128;
-/// Most bytes of a payload that travels with its pin. The thread of the core encodes them, so they
+/// Most bytes of a block that travels with its pin. The thread of the core encodes them, so they
 /// must be few.
 const MAX_ENCLOSURE: usize = 16 << 10;
-/// Most bytes of such payloads in one call. The slowest link that nodes accept carries them within
+/// Most bytes of such blocks in one call. The slowest link that nodes accept carries them within
 /// the time of a call.
 const MAX_ENCLOSED: u64 = 128 << 10;
 /// Largest request for an ordered write without its lists, in bytes of JSON. A usual one has about
 /// a thousand.
 pub const MAX_REQUEST_BYTES: usize = 1 << 20;
-/// The bytes of JSON of a source.
+/// The size of one source in a request, in bytes of JSON.
 const SOURCE_BYTES: usize = 52;
+/// An upper bound for the fields of a request that have a fixed size, in bytes of JSON.
+const FIXED_BYTES: usize = 256;
 
 /// A request for an ordered write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteRequest {
-    /// Its name, and the blob.
+    /// The id of the request, which also names the blob.
     pub id: RequestId,
     /// The node that has the client and the bytes.
     #[serde(rename = "sender")]
@@ -76,43 +78,36 @@ fn is_unconditional(condition: &Condition) -> bool {
 }
 
 impl WriteRequest {
-    /// The GUID of the ordered multipart upload that this request completes. A restored or
-    /// annotated object names its upload too, but does not have it among its sources.
+    /// Returns the GUID of the ordered multipart upload that this request completes, if any. A
+    /// restored or annotated object names its upload too, but does not have it among its sources.
     pub fn completed_upload(&self) -> Option<BlobId> {
         let upload = self.content.payload()?.upload()?;
         let record = upload.record(self.id.blob.owner()?);
         self.sources.contains(&record).then_some(record)
     }
 
-    /// About how many bytes of JSON it takes; never too few.
+    /// Returns an upper estimate of the request's size, in bytes of JSON.
     pub fn weight(&self) -> usize {
+        let sources = SOURCE_BYTES * self.sources.len();
         let seen: usize = self
             .seen
             .iter()
             .map(|entry| record_size(&entry.versions))
             .sum();
-        let frame = 256 + SOURCE_BYTES * self.sources.len();
-        frame
-            + content_size(&self.content)
-            + self.condition.weight()
-            + seen
-            + self.edit.as_deref().map_or(0, Edit::weight)
+        let edit = self.edit.as_deref().map_or(0, Edit::weight);
+        FIXED_BYTES + sources + content_size(&self.content) + self.condition.weight() + seen + edit
     }
 
-    /// The same without what grows with the size of a file. That has limits of its own.
+    /// Returns [`Self::weight`] without the lists that grow with the size of a file, such as its
+    /// blocks and the sources. Those lists have limits of their own.
     pub fn weight_without_lists(&self) -> usize {
-        let seen = self
-            .seen
-            .iter()
-            .filter(|entry| entry.id == self.id.blob)
-            .take(1)
-            .flat_map(|entry| entry.versions.versions());
-        let lists: usize = seen
-            .map(|version| &version.content)
-            .chain([&self.content])
-            .map(list_size)
-            .sum();
-        self.weight() - lists - SOURCE_BYTES * self.sources.len()
+        let mut lists = list_size(&self.content) + SOURCE_BYTES * self.sources.len();
+        if let Some(entry) = self.seen.iter().find(|entry| entry.id == self.id.blob) {
+            for version in entry.versions.versions() {
+                lists += list_size(&version.content);
+            }
+        }
+        self.weight() - lists
     }
 }
 
@@ -140,7 +135,7 @@ pub struct Submitted {
     pub leader: Option<NodeId>,
 }
 
-/// Asks a node to fetch payloads from the sender, and to pin them. The answer comes when all are
+/// Asks a node to fetch blocks from the sender, and to pin them. The answer comes when all are
 /// durable or have failed, and after a second at the latest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinRequest {
@@ -156,34 +151,38 @@ pub struct PinRequest {
     pub enclosed: Vec<Enclosure>,
 }
 
-/// The bytes of a small payload within a call, in base64. Nobody has verified them.
+/// The bytes of a small block within a call, in base64. Nobody has verified them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enclosure(#[serde(with = "super::packed")] pub Vec<u8>);
 
 impl PinRequest {
-    /// Adds the bytes of the pins, if they are small enough and `read` finds all of them.
+    /// Encloses the blocks of all pins in the request, if they are small enough and `read` finds
+    /// every one of them.
     pub fn enclose(&mut self, mut read: impl FnMut(ContentHash) -> Option<Vec<u8>>) {
-        let sizes = || self.pins.iter().map(|pin| pin.size);
-        if sizes().all(|size| size <= MAX_ENCLOSURE as u64) && sizes().sum::<u64>() <= MAX_ENCLOSED
-        {
-            self.enclosed = self
-                .pins
-                .iter()
-                .map(|pin| read(pin.hash).map(Enclosure))
-                .collect::<Option<_>>()
-                .unwrap_or_default();
+        if self.pins.iter().any(|pin| pin.size > MAX_ENCLOSURE as u64) {
+            return;
         }
+        let total_size: u64 = self.pins.iter().map(|pin| pin.size).sum();
+        if total_size > MAX_ENCLOSED {
+            return;
+        }
+        let all_blocks: Option<Vec<Enclosure>> = self
+            .pins
+            .iter()
+            .map(|pin| read(pin.hash).map(Enclosure))
+            .collect();
+        self.enclosed = all_blocks.unwrap_or_default();
     }
 }
 
 /// One pin of a [`PinRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedPin {
-    /// The request that will name the payload.
+    /// The request that will name the block.
     pub request: RequestId,
     /// The period of that request.
     pub period: u64,
-    /// The payload.
+    /// The block.
     pub hash: ContentHash,
     /// Its length in bytes.
     pub size: u64,
@@ -196,7 +195,7 @@ pub struct PinAnswer {
     pub states: Vec<PinState>,
 }
 
-/// How far a pin is.
+/// The state of a requested pin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PinState {
@@ -210,7 +209,7 @@ pub enum PinState {
     Failed,
 }
 
-/// The question of a read barrier.
+/// A read barrier's request for the last slot that the receiver has voted on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastVoteRequest {
     /// The sender's log.
@@ -229,14 +228,14 @@ pub struct LastVote {
     pub time: WallTime,
 }
 
-/// In a request, payloads that the sender would like to collect. In an answer, those that no live
+/// In a request, blocks that the sender would like to delete. In an answer, those that no live
 /// version names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Garbage {
     /// The log that both nodes belong to.
     #[serde(rename = "h")]
     pub log: Uuid,
-    /// The payloads.
+    /// The blocks.
     pub hashes: BTreeSet<ContentHash>,
 }
 
@@ -261,7 +260,7 @@ pub struct Frozen {
     pub decided: u64,
     /// What it has accepted for later slots.
     pub accepted: BTreeMap<u64, Accepted>,
-    /// The payloads that it holds for a pin, or because their garbage collection is deferred.
+    /// The blocks that it holds for a pin, or because their garbage collection is deferred.
     pub pinned: Vec<ContentHash>,
     /// Whether it wants a vote.
     pub votes: bool,
@@ -280,6 +279,7 @@ impl Rules for Submission {
             horizon.counts([request.period])?;
             at_most(request.weight_without_lists(), MAX_REQUEST_BYTES)?;
             at_most(request.sources.len(), MAX_BLOCKS + 1)?;
+            // These are the records of the blob, and of its bucket's settings.
             validate_entries(&request.seen, 2, horizon)?;
             request.content.validate()?;
             request
@@ -295,9 +295,9 @@ impl Rules for PinRequest {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         at_most(self.pins.len(), MAX_PINS_ASKED)?;
         at_most(self.enclosed.len(), self.pins.len())?;
-        self.enclosed
-            .iter()
-            .try_for_each(|Enclosure(bytes)| at_most(bytes.len(), MAX_ENCLOSURE))?;
+        for Enclosure(bytes) in &self.enclosed {
+            at_most(bytes.len(), MAX_ENCLOSURE)?;
+        }
         horizon.counts(self.pins.iter().map(|pin| pin.period))?;
         if self.pins.iter().any(|pin| pin.size > MAX_SIZE) {
             Err(Malformed::TooLarge.into())
@@ -337,7 +337,7 @@ impl Rules for Freeze {}
 mod tests {
     use super::*;
 
-    /// How many payloads of these sizes travel with their pins, if the sender has lost those of
+    /// How many blocks of these sizes travel with their pins, if the sender has lost those of
     /// `lost` bytes.
     fn enclosed(sizes: &[u64], lost: Option<u64>) -> usize {
         let hash = |size: u64| ContentHash::of(&size.to_le_bytes());
