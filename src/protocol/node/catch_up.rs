@@ -46,7 +46,7 @@ impl<S: Store> Node<S> {
         answer: Envelope<Answer>,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let Some(checker) = catch_up.witness() else {
+        let Some(checker) = catch_up.cross_checker() else {
             return self.on_source_answer(now, catch_up, answer, out);
         };
         let Answer::Records(records) = answer.body else {
@@ -61,7 +61,7 @@ impl<S: Store> Node<S> {
             let entries = records.give.clone();
             self.merge_records(now, checker, entries, Via::CatchUp, Belief::All, out)?;
         }
-        catch_up.on_witness(&records, is_up_to_floor, &self.records, now.instant);
+        catch_up.on_cross_check(&records, is_up_to_floor, &self.records, now.instant);
         Ok(())
     }
 

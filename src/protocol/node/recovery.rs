@@ -150,7 +150,7 @@ impl<S: Store> Node<S> {
             return;
         }
 
-        let peer = catch_up.witness().unwrap_or(catch_up.source);
+        let peer = catch_up.cross_checker().unwrap_or(catch_up.source);
         let Some(request) = catch_up.next_call(now.instant) else {
             return;
         };

@@ -143,7 +143,7 @@ impl CatchUp {
 
     /// Returns the cross-checker to which the current or next call goes, or `None` if that call
     /// goes to the source.
-    pub(crate) fn witness(&self) -> Option<NodeId> {
+    pub(crate) fn cross_checker(&self) -> Option<NodeId> {
         if self.absent.is_empty() {
             return None;
         }
@@ -165,7 +165,7 @@ impl CatchUp {
         if self.start.is_none() {
             return Request::Partitions(PartitionsRequest {});
         }
-        if self.witness().is_some() {
+        if self.cross_checker().is_some() {
             return Request::Records(RecordsRequest {
                 give: vec![],
                 ask: self.absent.keys().map(|key| key.hash).collect(),
@@ -203,7 +203,7 @@ impl CatchUp {
     /// cross-checker is asked again a few times, and then left out.
     fn on_error(&mut self, now: Instant) {
         self.pause(now);
-        let Some(checker) = self.witness() else {
+        let Some(checker) = self.cross_checker() else {
             self.stalls = MAX_STALLS;
             return;
         };
@@ -368,7 +368,7 @@ impl CatchUp {
     /// Handles a cross-checker's answer. A version that the cross-checker has is no longer a
     /// candidate for dropping. The answer counts as a failure unless the cross-checker
     /// `is_up_to_floor`: it has applied all tombstones below this node's floors.
-    pub(crate) fn on_witness(
+    pub(crate) fn on_cross_check(
         &mut self,
         answer: &RecordsAnswer,
         is_up_to_floor: bool,
@@ -405,7 +405,7 @@ impl CatchUp {
     /// Their records are then requested again, because the caller may lack room to drop them, and
     /// because a dropped version may have covered one of the source's.
     pub(crate) fn take_deleted(&mut self) -> Vec<(RecordKey, Vec<Version>)> {
-        if self.witness().is_some() {
+        if self.cross_checker().is_some() {
             return vec![];
         }
         self.differing
