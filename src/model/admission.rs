@@ -23,10 +23,9 @@
 //! 4. An [`Expulsion`] overrides all claims about a node, older or newer. It also revokes the
 //!    invitation with which the node joined, so that a stolen machine cannot spend the invitation's
 //!    remaining uses.
-//!
-//! 5. An owner's key is made from the [`NetworkSecret`] in the configuration of its nodes. A node
-//!    that has it admits itself. The founder can replace it: the network then keeps its id, and
-//!    every node needs a new admission.
+//! 5. An owner's key is derived from the [`NetworkSecret`] in the configuration of its nodes. A
+//!    node that has the secret admits itself. The founder can replace the secret: the network then
+//!    keeps its id, and every node needs a new admission.
 //!
 //! Every signature covers a purpose string, the network's id, and the binary fields.
 
@@ -58,43 +57,43 @@ const ACCEPTED: &[u8] = b"gossip-cdn: this key was invited to the network";
 /// A closed network, as its members know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// It never changes.
+    /// The id of the network, which never changes.
     pub id: NetworkId,
     /// The founder's present key.
     pub key: PublicKey,
 }
 
-/// What an owner's key has signed of an invitation.
+/// The part of an invitation that an owner's key signs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     /// The public half of the invitation.
     pub key: PublicKey,
-    /// When it ends.
+    /// When the invitation expires.
     pub until: WallTime,
-    /// How often it may be used; 0 for the nodes that have the owner's key, which need no
-    /// invitation.
+    /// How often the invitation may be used; 0 for the nodes that have the owner's key, which need
+    /// no invitation.
     pub uses: u32,
     signature: Signature,
 }
 
-/// Shows that a key is that of a guest.
+/// A certificate that a key belongs to a guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Charter {
     /// The guest.
     pub guest: Guest,
-    /// Its key.
+    /// The guest's key.
     pub key: PublicKey,
     terms: Terms,
     accepted: Signature,
 }
 
-/// Shows that a node was invited to a closed network, and whose it is.
+/// A certificate that a node was invited to a closed network. It also names the node's owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
-    /// Its owner, unless that is the founder.
+    /// The charter of the node's owner; `None` if the owner is the founder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub charter: Option<Charter>,
-    /// The invitation with which it came.
+    /// The invitation with which the node joined.
     pub terms: Terms,
     /// The fingerprint of the network's key at the start of the chain.
     pub authority: u32,
@@ -105,19 +104,19 @@ pub struct Admission {
     accepted: Signature,
 }
 
-/// Why a closed network does not listen to a node.
+/// Why a closed network refuses a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotAdmitted {
-    /// It shows no admission, or one of another network.
+    /// The node presents no admission, or the admission of another network.
     #[error(
         "this network is closed, and the node has neither its secret nor an invitation to it: see \
          `gossip-cdn secret` and `gossip-cdn invite`"
     )]
     Uninvited,
-    /// It comes too late.
+    /// The invitation has expired, or an expulsion has revoked it.
     #[error("the invitation has expired: create a new one with `gossip-cdn invite`")]
     Ended,
-    /// Others came before.
+    /// The invitation has no uses left.
     #[error("the invitation has already been used: create a new one with `gossip-cdn invite`")]
     Used,
     /// Its owner has [`MAX_NODES_OF_GUEST`] already.
@@ -126,25 +125,25 @@ pub enum NotAdmitted {
          (an invited owner)"
     )]
     TooMany,
-    /// It calls with a key that it has replaced.
+    /// The node calls with a key that it has replaced.
     #[error(
         "the node's key was replaced with --new-key, so the node is running from an old copy of \
          its data folder"
     )]
     OldKey,
-    /// It or its owner is out.
+    /// The node or its owner was expelled.
     #[error("the node was expelled from this network")]
     Expelled,
-    /// The called node itself is out.
+    /// The node that receives the call was expelled itself.
     #[error("the receiving node was expelled from its network and refuses all requests")]
     Outside,
 }
 
 impl Terms {
-    /// Signs an invitation: for a new owner if there is a `guest`, otherwise for nodes of the owner
-    /// of `by`.
+    /// Signs the invitation whose public key is `key`. If `guest` is given, the invitation is for
+    /// that new owner. Otherwise it is for more nodes of the owner of `signer`.
     fn sign(
-        by: &SecretKey,
+        signer: &SecretKey,
         network: Network,
         key: PublicKey,
         until: WallTime,
@@ -158,16 +157,17 @@ impl Terms {
             signature: Signature([0; 64]),
         };
         Self {
-            signature: by.sign(&unsigned.said(network, guest)),
+            signature: signer.sign(&unsigned.signed_bytes(network, guest)),
             ..unsigned
         }
     }
 
-    fn are_signed(&self, by: PublicKey, network: Network, guest: Option<&Guest>) -> bool {
-        by.has_signed(&self.said(network, guest), self.signature)
+    fn are_signed_by(&self, signer: PublicKey, network: Network, guest: Option<&Guest>) -> bool {
+        signer.has_signed(&self.signed_bytes(network, guest), self.signature)
     }
 
-    fn said(&self, network: Network, guest: Option<&Guest>) -> Vec<u8> {
+    /// Returns the bytes that the signature of these terms covers.
+    fn signed_bytes(&self, network: Network, guest: Option<&Guest>) -> Vec<u8> {
         let guest = guest.map(invitation::guest_bytes).unwrap_or_default();
         [
             INVITED,
@@ -181,125 +181,131 @@ impl Terms {
     }
 }
 
-/// What an invitation signs of the keys that accept it: that of a guest, or all that a node has
-/// had.
-fn accepted(network: Network, keys: &[PublicKey]) -> Vec<u8> {
-    [
-        ACCEPTED,
-        network.id.0.as_bytes(),
-        &Vec::from_iter(keys.iter().flat_map(|key| key.0)),
-    ]
-    .concat()
+/// Returns the bytes that an invitation's key signs to admit `keys`. These are either the key of a
+/// guest, or all keys that a node has had.
+fn acceptance_bytes(network: Network, keys: &[PublicKey]) -> Vec<u8> {
+    let key_bytes: Vec<u8> = keys.iter().flat_map(|key| key.0).collect();
+    [ACCEPTED, network.id.0.as_bytes(), &key_bytes].concat()
 }
 
-/// The key of the owner with that charter; `None` if the charter is not of this network.
-fn owner_key(charter: Option<&Charter>, network: Network) -> Option<PublicKey> {
-    let Some(Charter {
-        guest,
-        key,
-        terms,
-        accepted: signature,
-    }) = charter
-    else {
-        return Some(network.key);
-    };
-    (terms.are_signed(network.key, network, Some(guest))
-        && terms
-            .key
-            .has_signed(&accepted(network, &[*key]), *signature))
-    .then_some(*key)
+impl Charter {
+    /// Returns whether the network's key has signed the guest's invitation, and that invitation has
+    /// signed the guest's key.
+    fn is_valid(&self, network: Network) -> bool {
+        if !self
+            .terms
+            .are_signed_by(network.key, network, Some(&self.guest))
+        {
+            return false;
+        }
+        let acceptance = acceptance_bytes(network, &[self.key]);
+        self.terms.key.has_signed(&acceptance, self.accepted)
+    }
 }
 
 impl Admission {
-    /// The node's owner.
+    /// Returns the node's owner.
     pub fn owner(&self) -> OwnerId {
         self.charter
             .as_ref()
             .map_or(OwnerId::FOUNDER, |charter| charter.guest.id)
     }
 
-    /// Whether it admits a node to that network. `keys` are all keys that the node has had, in
-    /// their order.
+    /// Returns whether the chain of signatures leads from the key of `network` to a node. `keys`
+    /// are all keys that the node has had, oldest first.
     pub fn admits(&self, network: Network, keys: impl Iterator<Item = PublicKey>) -> bool {
-        let keys = Vec::from_iter(keys);
-        self.authority == network.key.fingerprint()
-            && owner_key(self.charter.as_ref(), network)
-                .is_some_and(|owner| self.terms.are_signed(owner, network, None))
-            && keys.get(..=self.rotations).is_some_and(|keys| {
-                self.terms
-                    .key
-                    .has_signed(&accepted(network, keys), self.accepted)
-            })
+        if self.authority != network.key.fingerprint() {
+            return false;
+        }
+
+        let owner_key = match &self.charter {
+            None => network.key,
+            Some(charter) if charter.is_valid(network) => charter.key,
+            Some(_) => return false,
+        };
+        if !self.terms.are_signed_by(owner_key, network, None) {
+            return false;
+        }
+
+        // The invitation has signed only the keys that the node had had by its admission.
+        let keys: Vec<PublicKey> = keys.collect();
+        let Some(signed_keys) = keys.get(..=self.rotations) else {
+            return false;
+        };
+        let acceptance = acceptance_bytes(network, signed_keys);
+        self.terms.key.has_signed(&acceptance, self.accepted)
     }
 
-    /// Whether a newcomer may join now. `known` are the proofs of the members that have the same
-    /// owner.
+    /// Checks that a new node may join with this admission at the time `now`. `known` are the
+    /// proofs of the members that have the same owner.
     pub fn joins(&self, now: WallTime, known: &[&Proof]) -> Result<(), NotAdmitted> {
-        if known
+        let is_owner_expelled = known
             .iter()
-            .any(|proof| proof.expelled() == Some(Scope::Owner))
-        {
+            .any(|proof| proof.expelled() == Some(Scope::Owner));
+        if is_owner_expelled {
             return Err(NotAdmitted::Expelled);
         }
-        match &self.charter {
-            Some(charter) if known.is_empty() && now > charter.terms.until => {
+
+        // A guest's first node uses up the guest's invitation. Later nodes need the same charter.
+        if let Some(charter) = &self.charter {
+            let is_first_node = known.is_empty();
+            if is_first_node && now > charter.terms.until {
                 return Err(NotAdmitted::Ended);
             }
-            Some(_)
-                if !known.is_empty()
-                    && known
-                        .iter()
-                        .all(|proof| proof.admission.charter != self.charter) =>
-            {
+            let is_known_charter = known
+                .iter()
+                .any(|proof| proof.admission.charter == self.charter);
+            if !is_first_node && !is_known_charter {
                 return Err(NotAdmitted::Used);
             }
-            Some(_) | None => {}
         }
-        let Terms {
-            key, until, uses, ..
-        } = self.terms;
-        let before = || {
-            known
-                .iter()
-                .filter(|proof| proof.admission.terms.key == key)
-        };
-        if uses == 0 {
-            Ok(())
-        } else if now > until || before().any(|proof| proof.expulsion.is_some()) {
-            Err(NotAdmitted::Ended)
-        } else if before().count() >= uses as usize {
-            Err(NotAdmitted::Used)
-        } else {
-            Ok(())
+
+        // A node that has its owner's key needs no invitation.
+        if self.terms.uses == 0 {
+            return Ok(());
         }
+
+        let earlier_uses = known
+            .iter()
+            .filter(|proof| proof.admission.terms.key == self.terms.key);
+        let is_revoked = earlier_uses.clone().any(|proof| proof.expulsion.is_some());
+        if now > self.terms.until || is_revoked {
+            return Err(NotAdmitted::Ended);
+        }
+        if earlier_uses.count() >= self.terms.uses as usize {
+            return Err(NotAdmitted::Used);
+        }
+        Ok(())
     }
 }
 
-/// The members whose invitation, or whose owner's, was used more often than it says: at two nodes
-/// at once.
+/// Returns the members whose invitation, or whose owner's invitation, was used more often than its
+/// terms allow. That happens if the last use is spent at two nodes simultaneously.
 pub fn overbooked<'a>(members: impl Iterator<Item = &'a Member>) -> BTreeSet<NodeId> {
-    let mut used: BTreeMap<(PublicKey, u32), BTreeMap<PublicKey, Vec<NodeId>>> = BTreeMap::new();
+    /// The keys that one invitation has admitted, each with the members that rely on that key.
+    type Invitees = BTreeMap<PublicKey, Vec<NodeId>>;
+
+    let mut invitations: BTreeMap<(PublicKey, u32), Invitees> = BTreeMap::new();
+    let mut add_use = |terms: Terms, invitee: PublicKey, node: NodeId| {
+        let invitees = invitations.entry((terms.key, terms.uses)).or_default();
+        invitees.entry(invitee).or_default().push(node);
+    };
     for member in members.filter(|member| !member.is_expelled()) {
-        let own = member
-            .proof
-            .as_ref()
-            .map(|proof| (proof.admission.terms, member.key));
-        for (terms, by) in own
-            .into_iter()
-            .chain(member.charter().map(|charter| (charter.terms, charter.key)))
-        {
-            used.entry((terms.key, terms.uses))
-                .or_default()
-                .entry(by)
-                .or_default()
-                .push(member.id);
+        if let Some(proof) = &member.proof {
+            add_use(proof.admission.terms, member.key, member.id);
+        }
+        if let Some(charter) = member.charter() {
+            add_use(charter.terms, charter.key, member.id);
         }
     }
-    used.retain(|(_, uses), by| *uses > 0 && by.len() > *uses as usize);
-    used.into_values()
-        .flat_map(BTreeMap::into_values)
-        .flatten()
-        .collect()
+
+    let mut overbooked = BTreeSet::new();
+    for ((_, allowed_uses), invitees) in invitations {
+        if allowed_uses > 0 && invitees.len() > allowed_uses as usize {
+            overbooked.extend(invitees.into_values().flatten());
+        }
+    }
+    overbooked
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::admission::{Charter, Expulsion, Proof};
+use crate::admission::{Charter, Expulsion, Proof, Scope};
 use crate::horizon::{BeyondHorizon, Horizon};
 use crate::ids::{NodeId, PublicKey};
 use crate::owner::{FOUNDER, OwnerId};
@@ -31,13 +31,14 @@ pub const MAX_RELAYS: usize = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
-    /// It answers.
+    /// The member responds.
     Alive,
-    /// It did not answer; it may still refute the suspicion.
+    /// The member did not respond, but may still refute the suspicion.
     Suspect,
-    /// It did not answer for long enough. Nodes still try it, at growing intervals.
+    /// The member did not refute a suspicion in time. Nodes still try to reach it, at growing
+    /// intervals.
     Dead,
-    /// It said goodbye. Nodes still try it, like a dead member.
+    /// The member announced its shutdown. Nodes still try to reach it, like a dead member.
     Left,
     /// An operator said that it will not come back. Nodes list it, but neither call nor count it.
     /// This is no ban: a node that comes back raises its incarnation, and is a member again.
@@ -45,12 +46,12 @@ pub enum MemberState {
 }
 
 impl MemberState {
-    /// Whether nodes hold exchanges with it.
+    /// Returns whether the member is alive or suspect. Nodes hold exchanges only with such members.
     pub fn is_live(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
 
-    /// Its name in JSON.
+    /// Returns this state's name in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Alive => "alive",
@@ -69,16 +70,16 @@ pub enum Reachability {
     Unknown,
     /// The node reaches a member, and waits for the first call.
     Checking,
-    /// Members call it at its address.
+    /// Members call the node at its address.
     Direct,
-    /// Members call it, and some of them need a relay for that.
+    /// Members call the node, and some of them need a relay for that.
     Relayed,
     /// The node reaches members, but they can call it neither directly nor through a relay.
     Unreachable,
 }
 
 impl Reachability {
-    /// Its name in JSON.
+    /// Returns this state's name in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
@@ -89,7 +90,7 @@ impl Reachability {
         }
     }
 
-    /// Whether members are known to call the node.
+    /// Returns whether members are known to call the node.
     pub fn is_called(self) -> bool {
         matches!(self, Self::Direct | Self::Relayed)
     }
@@ -98,17 +99,17 @@ impl Reachability {
 /// A claim about a node, as it is stored and sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its identity.
+    /// The member's identity.
     pub id: NodeId,
     /// The base URL under which others reach it, such as `http://127.0.0.1:7701`.
     pub address: String,
-    /// Its incarnation number; only the node itself raises it.
+    /// The member's incarnation number; only the node itself raises it.
     pub incarnation: u64,
-    /// Its believed state.
+    /// The member's believed state.
     pub state: MemberState,
-    /// Its first Ed25519 public key in hexadecimal; the id is made from it.
+    /// The member's first Ed25519 public key in hexadecimal; the id is made from it.
     pub key: PublicKey,
-    /// Its place in a closed network; `None` in an open one.
+    /// The member's proof that it belongs to a closed network; `None` in an open network.
     #[serde(rename = "signed", default, skip_serializing_if = "Option::is_none")]
     pub proof: Option<Box<Proof>>,
 }
@@ -146,7 +147,8 @@ pub enum MemberError {
 }
 
 impl Member {
-    /// Checks the rules for every claim from outside.
+    /// Checks the id, the limits, the names and the address of a claim from another node.
+    /// Signatures are not checked.
     pub fn validate(&self, horizon: Horizon) -> Result<(), MemberError> {
         if NodeId::from_public_key(&self.key.0) != self.id {
             return Err(MemberError::KeyMismatch);
@@ -155,25 +157,27 @@ impl Member {
         if self.relays().len() > MAX_RELAYS {
             return Err(MemberError::TooManyRelays);
         }
-        // No signature that this node checks covers the alternate admission, so its size needs a
-        // limit of its own.
-        let alternate_guest = self
-            .proof
-            .as_ref()
-            .and_then(|proof| proof.alternate.as_ref()?.admission.charter.as_ref());
-        if !self.name().is_none_or(is_node_name)
-            || !alternate_guest.is_none_or(|charter| crate::owner::is_name(&charter.guest.name))
+        if let Some(name) = self.name()
+            && !is_node_name(name)
         {
             return Err(MemberError::InvalidName);
         }
-        if is_base_url(&self.address) {
-            Ok(())
-        } else {
-            Err(MemberError::InvalidAddress)
+        // No signature that this node checks covers the alternate admission, so its size needs a
+        // limit of its own.
+        if let Some(proof) = &self.proof
+            && let Some(alternate) = &proof.alternate
+            && let Some(charter) = &alternate.admission.charter
+            && !crate::owner::is_name(&charter.guest.name)
+        {
+            return Err(MemberError::InvalidName);
         }
+        if !is_base_url(&self.address) {
+            return Err(MemberError::InvalidAddress);
+        }
+        Ok(())
     }
 
-    /// What people see of its state: the name of the state, or `expelled`.
+    /// Returns the state to show to people: `expelled`, or else the name of the member's state.
     pub fn shown_state(&self) -> &'static str {
         if self.is_expelled() {
             "expelled"
@@ -182,37 +186,35 @@ impl Member {
         }
     }
 
-    /// Whether this claim replaces `held`. An expulsion replaces every other claim, and a later key
-    /// an earlier one.
+    /// Returns whether this claim replaces the claim `held` about the same node.
     pub fn overrides(&self, held: &Self) -> bool {
-        let rank = |claim: &Self| {
-            (
-                claim.expulsion().map(|expulsion| expulsion.scope),
-                claim.keys().count(),
-                claim.incarnation,
-                claim.state,
-            )
-        };
-        rank(self) > rank(held)
+        self.precedence() > held.precedence()
     }
 
-    /// All keys that it has had, in their order.
+    /// Returns the key by which claims about one node are compared. An expulsion counts most, then
+    /// a later key, then a higher incarnation number, and then the state.
+    fn precedence(&self) -> (Option<Scope>, usize, u64, MemberState) {
+        let expulsion = self.expulsion().map(|expulsion| expulsion.scope);
+        (expulsion, self.keys().count(), self.incarnation, self.state)
+    }
+
+    /// Returns all keys that this member has had, oldest first.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = PublicKey> {
-        std::iter::once(self.key).chain(
-            self.proof
-                .iter()
-                .flat_map(|proof| &proof.successors)
-                .map(|successor| successor.key),
-        )
+        let successors = match &self.proof {
+            Some(proof) => proof.successors.as_slice(),
+            None => &[],
+        };
+        let later_keys = successors.iter().map(|successor| successor.key);
+        std::iter::once(self.key).chain(later_keys)
     }
 
-    /// The key that it has now.
+    /// Returns this member's latest key.
     pub fn present_key(&self) -> PublicKey {
         self.keys().next_back().unwrap_or(self.key)
     }
 
-    /// The id made from its present key, by which connections know it. That is its own id until it
-    /// replaces its key.
+    /// Returns the id that is derived from this member's present key. Connections identify the
+    /// member by this id. It equals the member's own id until the member replaces its key.
     pub fn key_id(&self) -> NodeId {
         let key = self.present_key();
         if key == self.key {
@@ -222,7 +224,7 @@ impl Member {
         }
     }
 
-    /// Where to call it, and who must answer there.
+    /// Returns the address at which to call this member, and the identity that must answer there.
     pub fn target(&self) -> Target {
         Target {
             id: Some(self.id),
@@ -231,88 +233,88 @@ impl Member {
         }
     }
 
-    /// The members through which it can be called; none if it needs none, or the network is open.
+    /// Returns the relays through which this member can be called. There are none if it needs none,
+    /// or if the network is open.
     pub fn relays(&self) -> &[NodeId] {
         self.proof.as_ref().map_or(&[], |proof| &proof.relays)
     }
 
-    /// The name that its operator has given it. Only the claims of a closed network have one.
+    /// Returns the name that the operator has given this member. Only the claims of a closed
+    /// network have one.
     pub fn name(&self) -> Option<&str> {
         self.proof.as_ref()?.name.as_deref()
     }
 
-    /// Whether it stands where that other member of its closed network stood: it has the same
-    /// owner, and the same given name or the same address. The address of a hidden member proves
-    /// nothing, because it may be in another home. The other's relays do not matter: a node that
-    /// stops answering takes some just before its end.
+    /// Returns whether this member appears to replace `other` in a closed network. It must be a
+    /// different node of the same owner, and have the same name or the same address.
     pub fn has_place_of(&self, other: &Self) -> bool {
-        let has_address = self.address == other.address && self.relays().is_empty();
-        let has_name = self.name().is_some() && self.name() == other.name();
-        self.proof.is_some()
-            && self.id != other.id
-            && self.owner() == other.owner()
-            && (has_address || has_name)
+        if self.proof.is_none() || self.id == other.id || self.owner() != other.owner() {
+            return false;
+        }
+        // The address of a member with relays proves nothing, because it may be in another private
+        // network. The relays of `other` do not matter: a failing node takes some just before it
+        // stops.
+        let has_same_address = self.address == other.address && self.relays().is_empty();
+        let has_same_name = self.name().is_some() && self.name() == other.name();
+        has_same_address || has_same_name
     }
 
-    /// The charter of its owner, if that is a guest.
+    /// Returns the charter of this member's owner, if the owner is a guest.
     pub fn charter(&self) -> Option<&Charter> {
         self.proof.as_ref()?.admission.charter.as_ref()
     }
 
-    /// Its owner.
+    /// Returns this member's owner.
     pub fn owner(&self) -> OwnerId {
         self.proof
             .as_ref()
             .map_or(OwnerId::FOUNDER, |proof| proof.admission.owner())
     }
 
-    /// The name of its owner; `None` in an open network.
+    /// Returns the name of this member's owner; `None` in an open network.
     pub fn owner_name(&self) -> Option<&str> {
-        self.proof.as_ref().map(|_| {
-            self.charter()
-                .map_or(FOUNDER, |charter| &charter.guest.name)
-        })
+        let proof = self.proof.as_ref()?;
+        match &proof.admission.charter {
+            Some(charter) => Some(&charter.guest.name),
+            None => Some(FOUNDER),
+        }
     }
 
-    /// Whether it may be a voter of the log. The nodes of guests may not.
+    /// Returns whether this member may be a voter of the log. The nodes of guests may not.
     pub fn may_vote(&self) -> bool {
         self.charter().is_none()
     }
 
-    /// Whether it has the key of its owner, and so needed no invitation.
+    /// Returns whether this member has the key of its owner, and so needed no invitation.
     pub fn has_owner_key(&self) -> bool {
         self.proof
             .as_ref()
             .is_some_and(|proof| proof.admission.terms.uses == 0)
     }
 
-    /// What shows that it is out of its closed network.
+    /// Returns this member's expulsion, if it was expelled.
     pub fn expulsion(&self) -> Option<Expulsion> {
         self.proof.as_ref()?.expulsion
     }
 
-    /// Whether it is out of its closed network.
+    /// Returns whether this member was expelled from its closed network.
     pub fn is_expelled(&self) -> bool {
         self.expulsion().is_some()
     }
 
-    /// The claim that it is expelled.
+    /// Returns a copy of this claim that carries `expulsion`, and marks the member as forgotten.
     pub fn expelled(&self, expulsion: Expulsion) -> Self {
-        let proof = self.proof.clone().map(|proof| {
-            Box::new(Proof {
-                expulsion: Some(expulsion),
-                ..*proof
-            })
-        });
-        Self {
-            state: MemberState::Forgotten,
-            proof,
-            ..self.clone()
+        let mut claim = self.clone();
+        claim.state = MemberState::Forgotten;
+        if let Some(proof) = &mut claim.proof {
+            proof.expulsion = Some(expulsion);
         }
+        claim
     }
 }
 
-/// Whether a text can be the name of a node: one word of ASCII letters, digits, `-`, `_` and `.`.
+/// Returns whether a text can be the name of a node: one word of ASCII letters, digits, `-`, `_`
+/// and `.`.
 pub fn is_node_name(name: &str) -> bool {
     (1..=MAX_NAME).contains(&name.len())
         && name
@@ -320,7 +322,7 @@ pub fn is_node_name(name: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// Whether `address` is a base URL: a scheme, a host, perhaps a port, and nothing after it.
+/// Returns whether `address` is a base URL: a scheme, a host, perhaps a port, and nothing after it.
 pub fn is_base_url(address: &str) -> bool {
     let Some(authority) = address
         .strip_prefix("http://")
@@ -328,8 +330,8 @@ pub fn is_base_url(address: &str) -> bool {
     else {
         return false;
     };
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
-    !authority.is_empty() && address.len() <= MAX_ADDRESS && authority.bytes().all(plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
+    !authority.is_empty() && address.len() <= MAX_ADDRESS && authority.bytes().all(is_allowed)
 }
 
 /// The node to call.
@@ -337,14 +339,15 @@ pub fn is_base_url(address: &str) -> bool {
 pub struct Target {
     /// The node expected there; `None` if an operator gave only the address.
     pub id: Option<NodeId>,
-    /// The id made from the key that it must show: see [`Member::key_id`].
+    /// The id that is derived from the key which the node must present: see [`Member::key_id`].
     pub key: Option<NodeId>,
     /// Base URL.
     pub address: String,
 }
 
 impl Target {
-    /// The node with that id and its first key, or any node, at that address.
+    /// Creates a target at `address`. With an `id`, that node must answer with its first key.
+    /// Without one, any node may answer.
     pub fn new(id: Option<NodeId>, address: String) -> Self {
         Self {
             id,

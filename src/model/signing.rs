@@ -26,33 +26,33 @@ pub struct SecretKey(Box<SigningKey>);
 pub struct Signature(pub [u8; 64]);
 
 impl SecretKey {
-    /// Its public half.
+    /// Returns this key's public half.
     pub fn public(&self) -> PublicKey {
         PublicKey(self.0.verifying_key().to_bytes())
     }
 
-    /// The 32 secret bytes.
+    /// Returns the 32 secret bytes.
     pub fn to_bytes(&self) -> [u8; 32] {
         self.0.to_bytes()
     }
 
-    /// Signs `said`.
-    pub fn sign(&self, said: &[u8]) -> Signature {
-        Signature(self.0.sign(said).to_bytes())
+    /// Signs `message`.
+    pub fn sign(&self, message: &[u8]) -> Signature {
+        Signature(self.0.sign(message).to_bytes())
     }
 
-    /// Another key that follows from this one and from `purpose`, and does not reveal this one.
+    /// Derives another key from this one and from `purpose`. The result does not reveal this key.
     pub fn derive(&self, purpose: &str) -> Self {
         blake3::derive_key(purpose, &self.to_bytes()).into()
     }
 }
 
 impl PublicKey {
-    /// Whether the secret half of this key made `signature` for `said`.
-    pub fn has_signed(&self, said: &[u8], signature: Signature) -> bool {
+    /// Returns whether the secret half of this key made `signature` for `message`.
+    pub fn has_signed(&self, message: &[u8], signature: Signature) -> bool {
         let signature = ed25519_dalek::Signature::from_bytes(&signature.0);
         VerifyingKey::from_bytes(&self.0)
-            .is_ok_and(|key| key.verify_strict(said, &signature).is_ok())
+            .is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
     }
 }
 
@@ -84,13 +84,9 @@ impl FromStr for Signature {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bytes = URL_SAFE_NO_PAD
-            .decode(text)
-            .ok()
-            .and_then(|bytes| bytes.try_into().ok());
-        bytes
-            .map(Self)
-            .ok_or_else(|| NameError::new(text, "a signature of 64 bytes in base64url"))
+        let invalid = || NameError::new(text, "a signature of 64 bytes in base64url");
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid())?;
+        bytes.try_into().map(Self).map_err(|_| invalid())
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::invitation::Invited;
 use super::{
     Admission, Charter, Entrance, Expulsion, Invitation, MAX_SUCCESSORS, Network, NetworkSecret,
-    Scope, Successor, Terms, accepted,
+    Scope, Successor, Terms, acceptance_bytes,
 };
 use crate::admission::founding::Plan;
 use crate::ids::{NetworkId, NodeId, PublicKey};
@@ -30,11 +30,11 @@ pub struct OwnerKey {
 /// How a node comes into a closed network.
 #[derive(Debug, Clone)]
 pub enum Enrolment {
-    /// It founds a network alone with this key, unless it belongs to one.
+    /// The node founds a network alone with this key, unless it already belongs to a network.
     Found(OwnerKey),
-    /// It has the secret in its configuration.
+    /// The node has its owner's secret in its configuration.
     Configured(Box<Configured>),
-    /// It was invited.
+    /// The node was invited.
     Invited(Invitation),
 }
 
@@ -42,9 +42,9 @@ pub enum Enrolment {
 /// none.
 #[derive(Debug, Clone)]
 pub struct Configured {
-    /// The secret of its owner.
+    /// The secret of the node's owner.
     pub secret: NetworkSecret,
-    /// The secret that it replaces, while some members still need that one.
+    /// The previous secret, while some members still need it.
     pub old_secret: Option<NetworkSecret>,
     /// The network for a new node.
     pub plan: Option<Plan>,
@@ -52,7 +52,7 @@ pub struct Configured {
     pub entrances: Vec<Entrance>,
 }
 
-/// What a member of a closed network keeps.
+/// The credentials that a member of a closed network stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCredentials {
     /// The network.
@@ -63,7 +63,7 @@ pub struct NodeCredentials {
     pub admission: Admission,
     /// The keys that have replaced the first, in their order.
     pub successors: Vec<Successor>,
-    /// The members through which it has entered.
+    /// The members through which this node has joined.
     pub entrances: Vec<Entrance>,
     /// The first voters of the network, if this node has founded it together with others.
     pub first_voters: Vec<NodeId>,
@@ -79,20 +79,19 @@ pub struct NodeCredentials {
 pub struct Credentials {
     /// What the node stores: its admission and its earlier keys.
     pub node: NodeCredentials,
-    /// Its present key.
+    /// The node's present key.
     pub key: SecretKey,
     /// The name that the operator has given the node, if any.
     pub name: Option<String>,
 }
 
 impl OwnerKey {
-    /// The key of a network's founder. `secret` comes from a secure random source, like those of
-    /// invitations.
+    /// Creates the key of a network's founder. `secret` must come from a secure random source.
     pub fn of_founder(secret: [u8; 32], network: NetworkId) -> Self {
         NetworkSecret::new(secret).owner_key(network)
     }
 
-    /// The secret from which it is made.
+    /// Returns the secret from which this key is derived.
     pub fn secret(&self) -> NetworkSecret {
         NetworkSecret {
             key: self.secret.clone(),
@@ -100,7 +99,8 @@ impl OwnerKey {
         }
     }
 
-    /// Invites that many nodes of this owner, which must join before `until`.
+    /// Creates an invitation for `nodes` more nodes of this owner, which must join before `until`.
+    /// `secret` becomes the invitation's key.
     pub fn invite(
         &self,
         secret: [u8; 32],
@@ -124,8 +124,8 @@ impl OwnerKey {
         )
     }
 
-    /// Invites another owner, whose first node must join before `until`. `None` unless this is the
-    /// founder's key.
+    /// Creates an invitation for another owner, whose first node must join before `until`. Returns
+    /// `None` unless this is the founder's key.
     pub fn invite_guest(
         &self,
         secret: [u8; 32],
@@ -133,26 +133,29 @@ impl OwnerKey {
         guest: Guest,
         entrances: Vec<Entrance>,
     ) -> Option<Invitation> {
+        if self.charter.is_some() {
+            return None;
+        }
         let secret = SecretKey::from(secret);
+        let uses = 1;
         let terms = Terms::sign(
             &self.secret,
             self.network,
             secret.public(),
             until,
-            1,
+            uses,
             Some(&guest),
         );
-        self.charter
-            .is_none()
-            .then(|| self.invitation(secret, Invited::Guest(guest, terms), entrances))
+        Some(self.invitation(secret, Invited::Guest(guest, terms), entrances))
     }
 
-    /// Signs that a member, or its owner with all its nodes, is out. Nodes check whether this key
-    /// may do that.
+    /// Signs the expulsion of `member`, or of its owner with all its nodes. The nodes that receive
+    /// the expulsion check whether this key may sign it.
     pub fn expel(&self, member: &Member, scope: Scope) -> Expulsion {
         Expulsion::sign(&self.secret, self.network, member, scope)
     }
 
+    /// Assembles an invitation to this owner's network.
     fn invitation(
         &self,
         secret: SecretKey,
@@ -173,116 +176,112 @@ impl OwnerKey {
             .map_or(OwnerId::FOUNDER, |charter| charter.guest.id)
     }
 
-    /// The place of a node that has this key, and has had these keys of its own.
-    fn admit(&self, keys: &[PublicKey]) -> Place {
+    /// Admits a node that holds this owner's key. `keys` are all keys that the node has had.
+    fn admit(&self, keys: &[PublicKey]) -> Admitted {
+        // The node invites itself. Zero uses mark such an invitation, whose expiry is never
+        // checked.
         let secret = self
             .secret
             .derive("gossip-cdn 2026 invitation for nodes with the key of their owner");
-        let place = self
-            .invite(secret.to_bytes(), WallTime(0), 0, Vec::new())
-            .admit(keys, &secret);
-        Place {
+        let invitation = self.invite(secret.to_bytes(), WallTime(0), 0, Vec::new());
+        Admitted {
             owner: Some(self.secret.clone()),
-            ..place
+            ..invitation.admit(keys, &secret)
         }
     }
 }
 
 /// The part of a node's credentials that a secret or an invitation gives it.
-struct Place {
+struct Admitted {
     network: Network,
     admission: Admission,
     owner: Option<SecretKey>,
 }
 
 impl Invitation {
-    /// The place of the node that has had these keys. If this invites a guest, `of_guest` becomes
-    /// the guest's key.
-    fn admit(&self, keys: &[PublicKey], of_guest: &SecretKey) -> Place {
+    /// Admits a node with this invitation. `keys` are all keys that the node has had. If the
+    /// invitation is for a new guest, `guest_key` becomes that guest's key.
+    fn admit(&self, keys: &[PublicKey], guest_key: &SecretKey) -> Admitted {
         let network = self.network;
         match (*self.invited).clone() {
             Invited::Node(charter, terms) => {
-                let accepted = self.secret.sign(&accepted(network, keys));
                 let admission = Admission {
                     charter,
                     terms,
                     authority: network.key.fingerprint(),
                     rotations: keys.len() - 1,
-                    accepted,
+                    accepted: self.secret.sign(&acceptance_bytes(network, keys)),
                 };
-                Place {
+                Admitted {
                     network,
                     admission,
                     owner: None,
                 }
             }
             Invited::Guest(guest, terms) => {
-                let key = of_guest.public();
+                // The invitation certifies the guest's key, and that key then admits the node.
+                let key = guest_key.public();
                 let charter = Charter {
                     guest,
                     key,
                     terms,
-                    accepted: self.secret.sign(&accepted(network, &[key])),
+                    accepted: self.secret.sign(&acceptance_bytes(network, &[key])),
                 };
-                OwnerKey {
+                let owner_key = OwnerKey {
                     network,
                     charter: Some(Box::new(charter)),
-                    secret: of_guest.clone(),
-                }
-                .admit(keys)
+                    secret: guest_key.clone(),
+                };
+                owner_key.admit(keys)
             }
         }
     }
 }
 
-/// The key of a new guest follows from that of its first node, so that the text of its invitation
-/// does not reveal it.
+/// Derives the key of a new guest from the key of its first node, so that the text of the
+/// invitation does not reveal it.
 fn key_of_new_guest(node_key: &SecretKey) -> SecretKey {
     node_key.derive("gossip-cdn 2026 key of a new owner")
 }
 
 impl Enrolment {
-    /// The credentials of a new node with that key; `None` if its configuration does not tell its
-    /// network.
+    /// Creates the credentials of a new node whose key is `key`. Returns `None` if the node has a
+    /// secret, but does not know yet which network it enters.
     pub fn node_credentials(&self, key: &SecretKey) -> Option<NodeCredentials> {
         let keys = [key.public()];
-        let (place, entrances, first_voters) = match self {
-            Self::Found(owner) => (owner.admit(&keys), Vec::new(), Vec::new()),
+        let mut entrances = Vec::new();
+        let mut first_voters = Vec::new();
+        let admitted = match self {
+            Self::Found(owner) => owner.admit(&keys),
             Self::Configured(configured) => {
                 let plan = configured.plan.as_ref()?;
-                (
-                    configured.secret.owner_key(plan.network).admit(&keys),
-                    configured.entrances.clone(),
-                    plan.voters.clone(),
-                )
+                entrances.clone_from(&configured.entrances);
+                first_voters.clone_from(&plan.voters);
+                configured.secret.owner_key(plan.network).admit(&keys)
             }
-            Self::Invited(invitation) => (
-                invitation.admit(&keys, &key_of_new_guest(key)),
-                invitation.entrances.clone(),
-                Vec::new(),
-            ),
+            Self::Invited(invitation) => {
+                entrances.clone_from(&invitation.entrances);
+                invitation.admit(&keys, &key_of_new_guest(key))
+            }
         };
-        let Place {
-            network,
-            admission,
-            owner,
-        } = place;
-        let node = NodeCredentials {
-            network,
+
+        let credentials = NodeCredentials {
+            network: admitted.network,
             first: key.public(),
-            admission,
+            admission: admitted.admission,
             successors: Vec::new(),
             entrances,
             first_voters,
             former: None,
-            owner,
+            owner: admitted.owner,
         };
-        Some(node.renewed(key, Some(self)))
+        // The renewal adds the admission by the old secret, if the configuration has one.
+        Some(credentials.renewed(key, Some(self)))
     }
 }
 
 impl NodeCredentials {
-    /// The key of this node's owner, if it is stored here.
+    /// Returns the key of this node's owner, if it is stored here.
     pub fn owner_key(&self) -> Option<OwnerKey> {
         Some(OwnerKey {
             network: self.network,
@@ -291,145 +290,158 @@ impl NodeCredentials {
         })
     }
 
-    /// The fingerprint of the keys of the network and of this node's owner. Access keys end when it
-    /// changes.
+    /// Returns one fingerprint for the keys of the network and of this node's owner. Access keys
+    /// become invalid when it changes.
     pub fn owner_fingerprint(&self) -> u32 {
-        self.network.key.fingerprint()
-            ^ self
-                .admission
-                .charter
-                .as_ref()
-                .map_or(0, |charter| charter.key.fingerprint())
+        let of_network = self.network.key.fingerprint();
+        match &self.admission.charter {
+            Some(charter) => of_network ^ charter.key.fingerprint(),
+            None => of_network,
+        }
     }
 
-    /// All keys that this node has had, in their order.
+    /// Returns all keys that this node has had, in their order.
     pub fn keys(&self) -> impl Iterator<Item = PublicKey> {
         std::iter::once(self.first).chain(self.successors.iter().map(|successor| successor.key))
     }
 
-    /// Whether the admission is for this node's present identity.
+    /// Returns whether the admission is for this node's present identity.
     pub fn is_admitted(&self) -> bool {
         self.admission.admits(self.network, self.keys())
     }
 
-    /// Whether this node has founded its network alone.
+    /// Returns whether this node has founded its network alone.
     pub fn began_alone(&self) -> bool {
         self.entrances.is_empty()
             && self.first_voters.is_empty()
             && self.admission.charter.is_none()
     }
 
-    /// Whether this node has used the founder's secret to join a network that existed already.
+    /// Returns whether this node has used the founder's secret to join a network that existed
+    /// already.
     pub fn has_joined_with_secret(&self) -> bool {
         let has_founders_key = self.owner.is_some() && self.admission.charter.is_none();
         has_founders_key && self.first_voters.is_empty() && !self.began_alone()
     }
 
-    /// Whether a secret or an invitation is for this network and this owner.
-    pub fn fit(&self, entry: &Enrolment) -> bool {
-        let (network, owner) = match entry {
-            Enrolment::Found(_) => return true,
-            Enrolment::Configured(configured) => (
-                configured
-                    .secret
+    /// Returns whether `enrolment` is for the same network and the same owner as these credentials.
+    pub fn fit(&self, enrolment: &Enrolment) -> bool {
+        let owner = self.admission.owner();
+        match enrolment {
+            Enrolment::Found(_) => true,
+            Enrolment::Configured(configured) => {
+                let secret = &configured.secret;
+                // Only a guest's secret names its network.
+                let is_same_network = secret
                     .network_of_guest()
-                    .unwrap_or(self.network.id),
-                configured.secret.owner_key(self.network.id).owner(),
-            ),
-            Enrolment::Invited(invitation) => (invitation.network.id, invitation.owner()),
-        };
-        network == self.network.id && owner == self.admission.owner()
+                    .is_none_or(|id| id == self.network.id);
+                is_same_network && secret.owner_key(self.network.id).owner() == owner
+            }
+            Enrolment::Invited(invitation) => {
+                invitation.network.id == self.network.id && invitation.owner() == owner
+            }
+        }
     }
 
-    /// Whether `entry` shows that this node's owner has replaced the network's key. The node's own
-    /// key may then have been stolen too, so it must be replaced before the node is admitted again.
-    pub fn are_exposed_by(&self, entry: &Enrolment) -> bool {
-        let key = match entry {
-            Enrolment::Found(_) => self.network.key,
+    /// Returns whether `enrolment` shows that this node's owner, the founder, has replaced the
+    /// network's key. The node's own key may then have been stolen too, so it must be replaced
+    /// before the node is admitted again.
+    pub fn are_exposed_by(&self, enrolment: &Enrolment) -> bool {
+        let network_key = match enrolment {
+            Enrolment::Found(_) => return false,
             Enrolment::Configured(configured) => configured.secret.network_key(),
             Enrolment::Invited(invitation) => invitation.network.key,
         };
-        key != self.network.key && self.fit(entry) && self.admission.charter.is_none()
+        let belongs_to_founder = self.admission.charter.is_none();
+        network_key != self.network.key && self.fit(enrolment) && belongs_to_founder
     }
 
-    /// The credentials of this node when it starts with `key`.
+    /// Returns the credentials of this node when it starts with `key`, and with the secret or
+    /// invitation in `enrolment`.
     ///
     /// A key that these credentials do not name makes it another node, which needs its owner's key
     /// or an invitation. Without either it keeps the old admission, and no other node listens to
     /// it. An invitation also replaces the admission of the same node, because the earlier one may
-    /// have ended before the node could use it.
-    pub fn renewed(&self, key: &SecretKey, entry: Option<&Enrolment>) -> Self {
-        let mut node = self.clone();
-        if self.keys().last() != Some(key.public()) {
-            node.first = key.public();
-            node.successors.clear();
+    /// have expired before the node could use it.
+    pub fn renewed(&self, key: &SecretKey, enrolment: Option<&Enrolment>) -> Self {
+        let mut renewed = self.clone();
+        let is_other_node = self.keys().last() != Some(key.public());
+        if is_other_node {
+            renewed.first = key.public();
+            renewed.successors.clear();
         }
-        let is_exposed = entry.is_some_and(|entry| self.are_exposed_by(entry));
+
+        // If the earlier keys may have been stolen, the admission must begin at the latest key.
+        let is_exposed = enrolment.is_some_and(|enrolment| self.are_exposed_by(enrolment));
         let rotations = if is_exposed {
-            node.successors.len()
+            renewed.successors.len()
         } else {
             self.admission.rotations
         };
-        let keys = Vec::from_iter(node.keys().take(rotations + 1));
-        let as_before = || self.owner_key().map(|owner| owner.admit(&keys));
-        let place = match entry.filter(|entry| self.fit(entry)) {
+        let keys: Vec<PublicKey> = renewed.keys().take(rotations + 1).collect();
+
+        let admitted = match enrolment.filter(|enrolment| self.fit(enrolment)) {
             Some(Enrolment::Configured(configured)) => {
-                let former = configured
-                    .old_secret
-                    .as_ref()
-                    .map(|old| old.owner_key(self.network.id).admit(&keys));
-                node.former = former.map(|place| (place.network, place.admission));
+                renewed.former = configured.old_secret.as_ref().map(|old_secret| {
+                    let former = old_secret.owner_key(self.network.id).admit(&keys);
+                    (former.network, former.admission)
+                });
                 Some(configured.secret.owner_key(self.network.id).admit(&keys))
             }
             Some(Enrolment::Invited(invitation)) => {
-                // Their own invitations may have expired, so the node could not accept these
-                // members otherwise.
-                node.entrances.clone_from(&invitation.entrances);
-                node.former = None;
-                let of_guest = self.owner.clone().unwrap_or_else(|| key_of_new_guest(key));
+                // The entrances' own invitations may have expired, so the node could not accept
+                // these members otherwise.
+                renewed.entrances.clone_from(&invitation.entrances);
+                renewed.former = None;
                 if self.needs(invitation) {
-                    Some(invitation.admit(&keys, &of_guest))
+                    let guest_key = self.owner.clone().unwrap_or_else(|| key_of_new_guest(key));
+                    Some(invitation.admit(&keys, &guest_key))
                 } else {
-                    as_before()
+                    self.admit_with_stored_key(&keys)
                 }
             }
             Some(Enrolment::Found(_)) => {
-                node.former = None;
-                as_before()
+                renewed.former = None;
+                self.admit_with_stored_key(&keys)
             }
-            None => as_before(),
+            None => self.admit_with_stored_key(&keys),
         };
-        let Some(Place {
-            network,
-            admission,
-            owner,
-        }) = place
-        else {
-            return node;
-        };
-        Self {
-            network,
-            admission,
-            owner,
-            ..node
+
+        if let Some(admitted) = admitted {
+            renewed.network = admitted.network;
+            renewed.admission = admitted.admission;
+            renewed.owner = admitted.owner;
         }
+        renewed
     }
 
-    /// Whether an invitation that fits gives this node something that its owner's key does not.
+    /// Admits `keys` with the owner's key. Returns `None` if this node does not store that key.
+    fn admit_with_stored_key(&self, keys: &[PublicKey]) -> Option<Admitted> {
+        Some(self.owner_key()?.admit(keys))
+    }
+
+    /// Returns whether this node must use `invitation`, because it cannot admit itself with a
+    /// stored key of its owner.
     fn needs(&self, invitation: &Invitation) -> bool {
-        // A node that came second with a guest's invitation has made a key that the network does
-        // not know.
-        let is_other_key = matches!(&*invitation.invited, Invited::Node(charter, _) if *charter != self.admission.charter);
-        self.owner.is_none() || is_other_key || invitation.network != self.network
+        // The second node that used a guest's invitation has made an owner's key that the network
+        // does not know.
+        let has_other_charter = match &*invitation.invited {
+            Invited::Node(charter, _) => *charter != self.admission.charter,
+            Invited::Guest(..) => false,
+        };
+        self.owner.is_none() || has_other_charter || invitation.network != self.network
     }
 
-    /// The credentials after the present key `old` has signed its successor; `None` after
-    /// [`MAX_SUCCESSORS`].
+    /// Returns these credentials after a key rotation, in which the present key `old` signs the key
+    /// `new`. Returns `None` if the node already has [`MAX_SUCCESSORS`] successors.
     pub fn rotated(&self, old: &SecretKey, new: PublicKey) -> Option<Self> {
-        let mut node_credentials = self.clone();
-        node_credentials
+        if self.successors.len() >= MAX_SUCCESSORS {
+            return None;
+        }
+        let mut rotated = self.clone();
+        rotated
             .successors
             .push(Successor::sign(old, self.network, new));
-        (node_credentials.successors.len() <= MAX_SUCCESSORS).then_some(node_credentials)
+        Some(rotated)
     }
 }

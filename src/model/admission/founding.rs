@@ -28,7 +28,7 @@ use crate::time::WallTime;
 /// Most voters of a new network. Further nodes ask for a vote later.
 const FIRST_VOTERS: usize = 3;
 
-/// A founding.
+/// The plan for the founding of a network.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Plan {
     /// The id of the network.
@@ -41,9 +41,9 @@ pub struct Plan {
 /// A node that belongs to no network yet, as its peers see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Newcomer {
-    /// Its id, which is made from a random key that it has stored.
+    /// The node's id, which is derived from a random key that the node has stored.
     pub id: NodeId,
-    /// When its process started.
+    /// When the node's process started.
     pub started: WallTime,
     /// The most voters that its configuration allows; 0 if it wants no vote itself.
     pub max_voters: usize,
@@ -91,15 +91,22 @@ pub enum Obstacle {
 }
 
 impl Newcomer {
-    /// Takes the answers to a round that began after the previous call.
+    /// Decides the next step from the answers in `round`, which must have begun after the previous
+    /// call. The numbers refer to the rules of this module.
     pub fn on_round(&mut self, round: &Round) -> Step {
+        // Rule 1: if a peer belongs to a network, join the oldest such network.
         if let Some(&network) = round.networks.iter().min() {
-            let own = self.stored.clone().filter(|plan| plan.network == network);
-            return Step::Start(own.unwrap_or(Plan {
-                network,
-                voters: Vec::new(),
-            }));
+            return Step::Start(match &self.stored {
+                Some(plan) if plan.network == network => plan.clone(),
+                Some(_) | None => Plan {
+                    network,
+                    voters: Vec::new(),
+                },
+            });
         }
+
+        // A founding needs the answers of all peers, which must include this node and another one
+        // (rule 4).
         let peers: BTreeMap<NodeId, &Self> =
             round.newcomers.iter().map(|peer| (peer.id, peer)).collect();
         if !round.is_complete && !is_planted(Bug::FoundedWithoutAll) {
@@ -111,25 +118,27 @@ impl Newcomer {
         if peers.len() < 2 {
             return Step::Wait(Obstacle::Alone);
         }
+
+        // Rule 3: start when all peers have stored this node's plan.
         if let Some(plan) = &self.stored {
-            let is_everywhere = peers.values().all(|peer| peer.stored == self.stored)
-                || is_planted(Bug::StartedBeforeStored);
-            return if is_everywhere {
-                Step::Start(plan.clone())
-            } else {
-                Step::Wait(Obstacle::Founding)
-            };
+            let is_stored_by_all = peers.values().all(|peer| peer.stored == self.stored);
+            if is_stored_by_all || is_planted(Bug::StartedBeforeStored) {
+                return Step::Start(plan.clone());
+            }
+            return Step::Wait(Obstacle::Founding);
         }
+
+        // Rule 2: store a plan that a peer has stored, or that all peers propose.
         if let Some(plan) = peers.values().filter_map(|peer| peer.stored.as_ref()).min() {
             return Step::Store(plan.clone());
         }
         let plan = Plan::of(&peers);
-        let before = self.proposal.replace(plan.clone());
-        let is_agreed =
-            before == self.proposal && peers.values().all(|peer| peer.proposal == self.proposal);
+        let is_unchanged = self.proposal.as_ref() == Some(&plan);
+        self.proposal = Some(plan.clone());
+        let is_agreed = is_unchanged && peers.values().all(|peer| peer.proposal == self.proposal);
         if is_agreed || is_planted(Bug::FoundedWithoutAgreement) {
             Step::Store(plan)
-        } else if before == self.proposal {
+        } else if is_unchanged {
             Step::Wait(Obstacle::Disagreement)
         } else {
             Step::Wait(Obstacle::Founding)
@@ -138,25 +147,29 @@ impl Newcomer {
 }
 
 impl Plan {
-    /// The founding of these nodes, of which there is at least one. Their ids are random, so the
-    /// network's id is too.
+    /// Computes the plan by which `peers` found a network. There must be at least one peer.
     fn of(peers: &BTreeMap<NodeId, &Newcomer>) -> Self {
+        // The ids of the peers are random, so the network's id is random too.
         let mut hasher =
             blake3::Hasher::new_derive_key("gossip-cdn 2026 these nodes found a network");
         for id in peers.keys() {
             hasher.update(id.0.as_bytes());
         }
+
         // The median ignores one wrong clock among three.
-        let mut times = Vec::from_iter(peers.values().map(|peer| peer.started));
-        times.sort_unstable();
-        let network = NetworkId::new(times[times.len() / 2].0, hasher.finalize().into());
-        let willing = || peers.values().filter(|peer| peer.max_voters > 0);
-        let voters = match willing().map(|peer| peer.max_voters).min() {
-            Some(most) => willing()
-                .take(most.min(FIRST_VOTERS))
+        let mut start_times: Vec<WallTime> = peers.values().map(|peer| peer.started).collect();
+        start_times.sort_unstable();
+        let median_start = start_times[start_times.len() / 2];
+        let network = NetworkId::new(median_start.0, hasher.finalize().into());
+
+        let volunteers = peers.values().filter(|peer| peer.max_voters > 0);
+        let lowest_limit = volunteers.clone().map(|peer| peer.max_voters).min();
+        let voters = match lowest_limit {
+            Some(limit) => volunteers
+                .take(limit.min(FIRST_VOTERS))
                 .map(|peer| peer.id)
                 .collect(),
-            // Somebody must vote.
+            // No peer wants to vote, but a network needs one voter.
             None => peers.keys().take(1).copied().collect(),
         };
         Self { network, voters }

@@ -14,8 +14,8 @@
 //! kind 0      for nodes: charter, terms
 //! kind 1      for a guest: guest, terms
 //! network     id (16), key (32)
-//! charter     0 for the founder; or 1, the key of the guest's invitation (32), its terms, guest, key (32),
-//!             signature (64)
+//! charter     0 for the founder; or 1, the key of the guest's invitation (32), its terms, guest,
+//!             key (32), signature (64)
 //! terms       until (8), uses (4), signature (64)
 //! entrance    the first half of a node id (8), the address without `http://`, a line feed
 //! guest       number (4), length of the name (1), name
@@ -37,8 +37,12 @@ use crate::time::WallTime;
 
 /// Most entrances in an invitation.
 pub const MAX_ENTRANCES: usize = 5;
-/// What the text of an invitation begins with: its format.
+/// The prefix of an invitation's text, which names the format.
 pub const FORMAT: &str = "gcdn1";
+/// The kind byte of an invitation for more nodes of an existing owner.
+const KIND_NODE: u8 = 0;
+/// The kind byte of an invitation for a new guest.
+const KIND_GUEST: u8 = 1;
 
 /// An invitation to a closed network. Its text is what a person copies to the new node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,18 +55,18 @@ pub struct Invitation {
     pub(super) invited: Box<Invited>,
 }
 
-/// A member that an invitation names. The new node takes it for a member although its own
-/// invitation ended long ago.
+/// A member that an invitation names. The new node accepts this member even if the member's own
+/// invitation expired long ago.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entrance {
-    /// Its base URL.
+    /// The member's base URL.
     pub address: String,
     /// The first half of its id.
     node: u64,
 }
 
 impl Entrance {
-    /// That node at that base URL.
+    /// Creates an entrance for `node`, whose base URL is `address`.
     pub fn new(node: NodeId, address: String) -> Self {
         Self {
             address,
@@ -70,7 +74,7 @@ impl Entrance {
         }
     }
 
-    /// Whether it names that node.
+    /// Returns whether this entrance names `node`.
     pub fn is(&self, node: NodeId) -> bool {
         self.node == node.0.as_u64_pair().0
     }
@@ -86,7 +90,7 @@ pub(super) enum Invited {
     Guest(Guest, Terms),
 }
 
-/// A text that is no invitation.
+/// The error for a text that is not a valid invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the invitation is invalid or incomplete: copy the whole line that `gossip-cdn invite` prints"
@@ -94,12 +98,11 @@ pub(super) enum Invited {
 pub struct InvitationError;
 
 impl Invitation {
-    /// The owner of the nodes that come with it.
+    /// Returns the owner of the nodes that join with this invitation.
     pub fn owner(&self) -> OwnerId {
         match &*self.invited {
-            Invited::Node(charter, _) => charter
-                .as_ref()
-                .map_or(OwnerId::FOUNDER, |charter| charter.guest.id),
+            Invited::Node(None, _) => OwnerId::FOUNDER,
+            Invited::Node(Some(charter), _) => charter.guest.id,
             Invited::Guest(guest, _) => guest.id,
         }
     }
@@ -107,29 +110,24 @@ impl Invitation {
 
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let invited = match &*self.invited {
+        let mut bytes = network_bytes(self.network);
+        bytes.extend(self.secret.to_bytes());
+        match &*self.invited {
             Invited::Node(charter, terms) => {
-                [vec![0], charter_bytes(charter.as_ref()), terms_bytes(terms)].concat()
+                bytes.push(KIND_NODE);
+                bytes.extend(charter_bytes(charter.as_ref()));
+                bytes.extend(terms_bytes(terms));
             }
             Invited::Guest(guest, terms) => {
-                [vec![1], guest_bytes(guest), terms_bytes(terms)].concat()
+                bytes.push(KIND_GUEST);
+                bytes.extend(guest_bytes(guest));
+                bytes.extend(terms_bytes(terms));
             }
-        };
-        let mut bytes = [
-            &network_bytes(self.network)[..],
-            &self.secret.to_bytes(),
-            &invited,
-        ]
-        .concat();
+        }
         for Entrance { address, node } in &self.entrances {
-            bytes.extend(
-                [
-                    &node.to_be_bytes()[..],
-                    address.trim_start_matches("http://").as_bytes(),
-                    b"\n",
-                ]
-                .concat(),
-            );
+            bytes.extend(node.to_be_bytes());
+            bytes.extend(address.trim_start_matches("http://").as_bytes());
+            bytes.push(b'\n');
         }
         bytes.extend(checksum(&bytes));
         write!(f, "{FORMAT}{}", URL_SAFE_NO_PAD.encode(bytes))
@@ -140,17 +138,15 @@ impl FromStr for Invitation {
     type Err = InvitationError;
 
     fn from_str(text: &str) -> Result<Self, InvitationError> {
-        let bytes = text
-            .trim()
-            .strip_prefix(FORMAT)
-            .and_then(|text| URL_SAFE_NO_PAD.decode(text).ok())
-            .ok_or(InvitationError)?;
-        let whole = bytes
-            .split_last_chunk()
-            .filter(|(bytes, sum)| checksum(bytes) == **sum);
-        whole
-            .and_then(|(bytes, _)| Unread(bytes).invitation())
-            .ok_or(InvitationError)
+        let encoded = text.trim().strip_prefix(FORMAT).ok_or(InvitationError)?;
+        let bytes = URL_SAFE_NO_PAD
+            .decode(encoded)
+            .map_err(|_| InvitationError)?;
+        let (fields, expected_checksum) = bytes.split_last_chunk().ok_or(InvitationError)?;
+        if checksum(fields) != *expected_checksum {
+            return Err(InvitationError);
+        }
+        FieldReader(fields).invitation().ok_or(InvitationError)
     }
 }
 
@@ -163,6 +159,7 @@ pub(super) fn network_bytes(network: Network) -> Vec<u8> {
     [&network.id.0.as_bytes()[..], &network.key.0].concat()
 }
 
+/// Encodes `terms` without their key, which the reader knows from an earlier field.
 fn terms_bytes(terms: &Terms) -> Vec<u8> {
     [
         &terms.until.0.to_be_bytes()[..],
@@ -172,6 +169,7 @@ fn terms_bytes(terms: &Terms) -> Vec<u8> {
     .concat()
 }
 
+/// Encodes a guest: its number, the length of its name, and the name.
 pub(super) fn guest_bytes(guest: &Guest) -> Vec<u8> {
     let length = u8::try_from(guest.name.len()).unwrap_or(u8::MAX);
     [
@@ -182,57 +180,56 @@ pub(super) fn guest_bytes(guest: &Guest) -> Vec<u8> {
     .concat()
 }
 
+/// Encodes the charter of a guest. The founder has no charter, which is encoded as one zero byte.
 pub(super) fn charter_bytes(charter: Option<&Charter>) -> Vec<u8> {
-    let Some(Charter {
-        guest,
-        key,
-        terms,
-        accepted,
-    }) = charter
-    else {
+    let Some(charter) = charter else {
         return vec![0];
     };
-    [
-        &[1][..],
-        &terms.key.0,
-        &terms_bytes(terms),
-        &guest_bytes(guest),
-        &key.0,
-        &accepted.0,
-    ]
-    .concat()
+    let mut bytes = vec![1];
+    bytes.extend(charter.terms.key.0);
+    bytes.extend(terms_bytes(&charter.terms));
+    bytes.extend(guest_bytes(&charter.guest));
+    bytes.extend(charter.key.0);
+    bytes.extend(charter.accepted.0);
+    bytes
 }
 
-/// The bytes of an invitation that are still to be read. Each method returns `None` if they end
-/// early.
-pub(super) struct Unread<'a>(pub(super) &'a [u8]);
+/// Reads the fields of an invitation from the front of a slice. Each method returns `None` if the
+/// bytes end early or are malformed.
+pub(super) struct FieldReader<'a>(pub(super) &'a [u8]);
 
-impl Unread<'_> {
+impl FieldReader<'_> {
+    /// Reads a whole invitation, without its checksum.
     fn invitation(mut self) -> Option<Invitation> {
         let network = self.network()?;
         let secret = SecretKey::from(self.array::<32>()?);
-        let invited = Box::new(match self.array()? {
-            [0] => Invited::Node(self.charter()?, self.terms(secret.public())?),
-            [1] => Invited::Guest(self.guest()?, self.terms(secret.public())?),
+        let invited = match self.array()? {
+            [KIND_NODE] => Invited::Node(self.charter()?, self.terms(secret.public())?),
+            [KIND_GUEST] => Invited::Guest(self.guest()?, self.terms(secret.public())?),
             _ => return None,
-        });
-        let entrances: Vec<Entrance> = std::iter::from_fn(|| self.entrance()).collect();
-        (1..=MAX_ENTRANCES)
-            .contains(&entrances.len())
-            .then_some(Invitation {
-                network,
-                entrances,
-                secret,
-                invited,
-            })
+        };
+
+        let mut entrances = Vec::new();
+        while let Some(entrance) = self.entrance() {
+            entrances.push(entrance);
+        }
+        if entrances.is_empty() || entrances.len() > MAX_ENTRANCES {
+            return None;
+        }
+        Some(Invitation {
+            network,
+            entrances,
+            secret,
+            invited: Box::new(invited),
+        })
     }
 
+    /// Reads one entrance: half of a node id, and an address that ends at a line feed.
     fn entrance(&mut self) -> Option<Entrance> {
         let node = u64::from_be_bytes(self.array()?);
-        let end = self.0.iter().position(|byte| *byte == b'\n')?;
-        let text = std::str::from_utf8(self.0.split_off(..=end)?)
-            .ok()?
-            .trim_end();
+        let line_feed = self.0.iter().position(|byte| *byte == b'\n')?;
+        let line = self.0.split_off(..=line_feed)?;
+        let text = std::str::from_utf8(line).ok()?.trim_end();
         let address = if text.contains("://") {
             text.to_owned()
         } else {
@@ -248,6 +245,8 @@ impl Unread<'_> {
         })
     }
 
+    /// Reads what [`charter_bytes`] has written. Returns `Some(None)` for the founder, who has no
+    /// charter.
     pub(super) fn charter(&mut self) -> Option<Option<Charter>> {
         if self.array()? == [0] {
             return Some(None);
@@ -263,6 +262,7 @@ impl Unread<'_> {
         }))
     }
 
+    /// Reads the terms of the invitation whose public key is `key`.
     fn terms(&mut self, key: PublicKey) -> Option<Terms> {
         let until = WallTime(u64::from_be_bytes(self.array()?));
         let uses = u32::from_be_bytes(self.array()?);
@@ -274,13 +274,17 @@ impl Unread<'_> {
         })
     }
 
+    /// Reads what [`guest_bytes`] has written.
     fn guest(&mut self) -> Option<Guest> {
         let id = OwnerId(u32::from_be_bytes(self.array()?));
-        let [length] = self.array()?;
-        let name = std::str::from_utf8(self.0.split_off(..usize::from(length))?)
-            .ok()?
-            .to_owned();
+        let [name_length] = self.array()?;
+        let name_bytes = self.0.split_off(..usize::from(name_length))?;
+        let name = std::str::from_utf8(name_bytes).ok()?.to_owned();
         Some(Guest { id, name })
+    }
+
+    pub(super) fn is_at_end(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {

@@ -29,26 +29,29 @@ const NODE_EXPELLED: &[u8] = b"gossip-cdn: this node is expelled from the networ
 const OWNER_EXPELLED: &[u8] = b"gossip-cdn: this owner is expelled from the network";
 const WRITTEN: &str = "gossip-cdn 2026 this node wrote this version";
 
-/// What a claim shows of a member's place in a closed network.
+/// The certificates and signatures with which a claim proves that its member belongs to a closed
+/// network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
-    /// How it came.
+    /// The member's admission.
     pub admission: Admission,
-    /// The keys that have replaced its first one, in their order; at most [`MAX_SUCCESSORS`].
+    /// The keys that have replaced the member's first key, oldest first; at most
+    /// [`MAX_SUCCESSORS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub successors: Vec<Successor>,
-    /// The members that relay calls to it; at most [`MAX_RELAYS`](crate::member::MAX_RELAYS).
+    /// The members that relay calls to this member; at most
+    /// [`MAX_RELAYS`](crate::member::MAX_RELAYS).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub relays: Vec<NodeId>,
-    /// The name that the operator has given it.
+    /// The name that the operator has given the member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Its present key's signature of the claim.
+    /// The signature of the claim, made with the member's present key.
     pub signature: Signature,
-    /// The same claim for the nodes that trust another key of the network.
+    /// A second admission and signature, for the nodes that trust another key of the network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alternate: Option<Box<Alternate>>,
-    /// Shows that it is out.
+    /// Present if the member was expelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expulsion: Option<Expulsion>,
 }
@@ -78,55 +81,64 @@ pub enum Scope {
     Owner,
 }
 
-/// Shows that a node was expelled from a closed network.
+/// A signed statement that a node was expelled from a closed network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expulsion {
-    /// How far it reaches.
+    /// Whether one node is expelled, or its owner with all nodes.
     pub scope: Scope,
     signature: Signature,
 }
 
 impl Successor {
+    /// Certifies `key` as the successor of the key `old`.
     pub(super) fn sign(old: &SecretKey, network: Network, key: PublicKey) -> Self {
-        Self {
-            key,
-            signature: old.sign(&[SUCCEEDED, network.id.0.as_bytes(), &key.0].concat()),
-        }
+        let signature = old.sign(&succession_bytes(network, key));
+        Self { key, signature }
     }
 
+    /// Returns whether the key `old` has signed this successor.
     fn follows(&self, old: PublicKey, network: Network) -> bool {
-        old.has_signed(
-            &[SUCCEEDED, network.id.0.as_bytes(), &self.key.0].concat(),
-            self.signature,
-        )
+        old.has_signed(&succession_bytes(network, self.key), self.signature)
     }
 }
 
 impl Expulsion {
-    pub(super) fn sign(by: &SecretKey, network: Network, member: &Member, scope: Scope) -> Self {
-        Self {
-            scope,
-            signature: by.sign(&expelled(network, member, scope)),
-        }
+    pub(super) fn sign(
+        signer: &SecretKey,
+        network: Network,
+        member: &Member,
+        scope: Scope,
+    ) -> Self {
+        let signature = signer.sign(&expulsion_bytes(network, member, scope));
+        Self { scope, signature }
     }
 
-    /// Whether a key that may expel this member has done so.
+    /// Returns whether this expulsion of `member` is signed by a key that may expel the member.
     pub fn holds(&self, network: Network, member: &Member) -> bool {
-        let is_by =
-            |key: PublicKey| key.has_signed(&expelled(network, member, self.scope), self.signature);
-        match self.scope {
-            Scope::Node => {
-                is_by(network.key) || member.charter().is_some_and(|charter| is_by(charter.key))
-            }
-            Scope::Owner => member.charter().is_some() && is_by(network.key),
+        let message = expulsion_bytes(network, member, self.scope);
+        let is_signed_by = |key: PublicKey| key.has_signed(&message, self.signature);
+        match (self.scope, member.charter()) {
+            (Scope::Node, Some(charter)) => is_signed_by(network.key) || is_signed_by(charter.key),
+            (Scope::Node, None) | (Scope::Owner, Some(_)) => is_signed_by(network.key),
+            // The founder cannot be expelled.
+            (Scope::Owner, None) => false,
         }
     }
 }
 
 impl Proof {
-    /// How far its expulsion reaches, if it has one.
+    /// Returns the scope of the member's expulsion, if it was expelled.
     pub fn expelled(&self) -> Option<Scope> {
         self.expulsion.map(|expulsion| expulsion.scope)
+    }
+
+    /// Returns whether this proof is consistent with an `earlier` proof for the same node: a node
+    /// keeps its owner, and never goes back to an earlier key.
+    fn may_follow(&self, earlier: &Self) -> bool {
+        let keeps_owner = self.admission.owner() == earlier.admission.owner();
+        let keeps_keys = self.successors.starts_with(&earlier.successors);
+        // A node cannot escape its expulsion by taking a new key.
+        keeps_owner && (keeps_keys || self.expulsion.is_some())
     }
 }
 
@@ -136,29 +148,29 @@ impl Credentials {
         self.sign_claim_with(claim, Vec::new())
     }
 
-    /// Signs this node's claim about itself, with these relays.
+    /// Signs this node's claim about itself, including its `relays`.
     pub fn sign_claim_with(&self, claim: Member, relays: Vec<NodeId>) -> Member {
-        let sign = |network, admission: &Admission| {
-            self.key.sign(&claimed(
-                network,
-                &claim,
-                admission,
-                &relays,
-                self.name.as_deref(),
-            ))
+        let name = self.name.as_deref();
+        let sign = |network: Network, admission: &Admission| {
+            self.key
+                .sign(&claim_bytes(network, &claim, admission, &relays, name))
         };
-        let alternate = |(network, admission): (Network, Admission)| {
-            Box::new(Alternate {
-                signature: sign(network, &admission),
-                admission,
-            })
-        };
+
+        // While the network's key is being replaced, some nodes trust only the old key.
+        let mut alternate = None;
+        if let Some((old_network, old_admission)) = &self.node.former {
+            alternate = Some(Box::new(Alternate {
+                admission: old_admission.clone(),
+                signature: sign(*old_network, old_admission),
+            }));
+        }
+
         let proof = Proof {
             admission: self.node.admission.clone(),
             successors: self.node.successors.clone(),
             name: self.name.clone(),
             signature: sign(self.node.network, &self.node.admission),
-            alternate: self.node.former.clone().map(alternate),
+            alternate,
             expulsion: None,
             relays,
         };
@@ -168,24 +180,24 @@ impl Credentials {
         }
     }
 
-    /// Signs a version that this node writes.
+    /// Signs a version of `blob` that this node writes. The writer of an ordered version is the
+    /// log, so this node also names itself in such a version, as the leader.
     pub fn sign_version(&self, blob: BlobId, version: &mut Version) {
-        version.leader = version
-            .writer
-            .is_log()
-            .then(|| NodeId::from_public_key(&self.node.first.0));
+        version.leader = if version.writer.is_log() {
+            Some(NodeId::from_public_key(&self.node.first.0))
+        } else {
+            None
+        };
+        // The digest includes the signature field, so that must be empty first.
         version.signature = None;
-        version.signature = Some(Box::new(self.key.sign(&written(
-            self.node.network,
-            blob,
-            version,
-        ))));
+        let digest = version_digest(self.node.network, blob, version);
+        version.signature = Some(Box::new(self.key.sign(&digest)));
     }
 }
 
 impl Version {
-    /// The node whose signature it should have: its writer, or the leader that made it for a
-    /// log.
+    /// Returns the node that must have signed this version: its writer, or the leader if the write
+    /// was ordered.
     pub fn signer(&self) -> Option<NodeId> {
         if self.writer.is_log() {
             self.leader
@@ -196,150 +208,162 @@ impl Version {
 }
 
 impl Member {
-    /// The fingerprint of the network's key that has admitted it; `None` in an open network.
+    /// Returns the fingerprint of the network's key that has admitted this member; `None` in an
+    /// open network.
     pub fn authority(&self) -> Option<u32> {
         self.proof.as_ref().map(|proof| proof.admission.authority)
     }
 
-    /// The same claim, with its admission by that network's key first, if it has one.
+    /// Prepares this claim for verification by the key of `network`. If only the alternate
+    /// admission is from that key, swaps the main and the alternate admission.
     #[must_use]
     pub fn facing(mut self, network: Network) -> Self {
-        if let Some(Proof {
-            admission,
-            signature,
-            alternate: Some(alternate),
-            ..
-        }) = self.proof.as_deref_mut()
-            && admission.authority != network.key.fingerprint()
-            && alternate.admission.authority == network.key.fingerprint()
+        let trusted_authority = network.key.fingerprint();
+        if let Some(proof) = self.proof.as_deref_mut()
+            && let Some(alternate) = &mut proof.alternate
+            && proof.admission.authority != trusted_authority
+            && alternate.admission.authority == trusted_authority
         {
-            std::mem::swap(admission, &mut alternate.admission);
-            std::mem::swap(signature, &mut alternate.signature);
+            std::mem::swap(&mut proof.admission, &mut alternate.admission);
+            std::mem::swap(&mut proof.signature, &mut alternate.signature);
         }
         self
     }
 
-    /// The keys that it has had since it was admitted. Only their signatures of links and versions
-    /// count.
+    /// Returns the keys that this member has had since its admission. Only these keys may sign
+    /// links and versions.
     pub fn admitted_keys(&self) -> impl Iterator<Item = PublicKey> {
-        self.keys().skip(
-            self.proof
-                .as_ref()
-                .map_or(0, |proof| proof.admission.rotations),
-        )
+        let keys_before_admission = match &self.proof {
+            Some(proof) => proof.admission.rotations,
+            None => 0,
+        };
+        self.keys().skip(keys_before_admission)
     }
 
-    /// The same claim without its expulsion.
+    /// Returns a copy of this claim without its expulsion.
     pub fn unexpelled(&self) -> Self {
-        Self {
-            proof: self.proof.clone().map(|proof| {
-                Box::new(Proof {
-                    expulsion: None,
-                    ..*proof
-                })
-            }),
-            ..self.clone()
+        let mut claim = self.clone();
+        if let Some(proof) = &mut claim.proof {
+            proof.expulsion = None;
         }
+        claim
     }
 
-    /// Whether all signatures of this claim hold, and it fits the claim `held` about the same node:
-    /// a node keeps its owner, and never goes back to an earlier key. Signatures that `held` has
-    /// too are not checked again.
+    /// Returns whether all signatures of this claim are valid, and the claim is consistent with
+    /// `held`, the verified claim that the caller already has about the same node.
+    ///
+    /// Signatures that `held` has too are not verified again.
     pub fn is_proven(&self, network: Network, held: Option<&Self>) -> bool {
-        let Some(Proof {
-            admission,
-            successors,
-            relays,
-            name,
-            signature,
-            expulsion,
-            ..
-        }) = self.proof.as_deref()
-        else {
+        let Some(proof) = self.proof.as_deref() else {
             return false;
         };
-        let known = held.and_then(|held| held.proof.as_deref());
-        // A node cannot escape its expulsion by taking a new key.
-        let fits = |known: &Proof| {
-            known.admission.owner() == admission.owner()
-                && (expulsion.is_some() || successors.starts_with(&known.successors))
-        };
-        if successors.len() > MAX_SUCCESSORS || !known.is_none_or(fits) {
+        if proof.successors.len() > MAX_SUCCESSORS {
             return false;
         }
-        let same_keys = known
-            .is_some_and(|known| known.admission == *admission && known.successors == *successors);
-        let same_generation = held.is_some_and(|held| {
-            held.incarnation == self.incarnation && held.address == self.address
-        });
-        let same_claim = same_keys
-            && same_generation
-            && known.is_some_and(|known| {
-                known.signature == *signature && known.relays == *relays && known.name == *name
-            });
-        let keys_hold = || {
-            admission.admits(network, self.keys())
-                && self
-                    .keys()
-                    .zip(successors)
-                    .all(|(old, new)| new.follows(old, network))
-        };
-        (same_keys || keys_hold())
-            && (same_claim
-                || self.present_key().has_signed(
-                    &claimed(network, self, admission, relays, name.as_deref()),
-                    *signature,
-                ))
-            && expulsion.is_none_or(|expulsion| expulsion.holds(network, self))
+
+        let mut has_same_keys = false;
+        let mut is_same_claim = false;
+        if let Some(held) = held
+            && let Some(held_proof) = held.proof.as_deref()
+        {
+            if !proof.may_follow(held_proof) {
+                return false;
+            }
+            has_same_keys = held_proof.admission == proof.admission
+                && held_proof.successors == proof.successors;
+            is_same_claim = has_same_keys
+                && held.incarnation == self.incarnation
+                && held.address == self.address
+                && held_proof.signature == proof.signature
+                && held_proof.relays == proof.relays
+                && held_proof.name == proof.name;
+        }
+
+        if !has_same_keys && !self.has_valid_keys(network, proof) {
+            return false;
+        }
+        if !is_same_claim && !self.has_valid_signature(network, proof) {
+            return false;
+        }
+        proof
+            .expulsion
+            .is_none_or(|expulsion| expulsion.holds(network, self))
     }
 
-    /// Whether this member has signed that version of that blob, with any key since its admission.
+    /// Returns whether `proof` admits this member to `network`, and each of the member's keys has
+    /// signed the next one.
+    fn has_valid_keys(&self, network: Network, proof: &Proof) -> bool {
+        if !proof.admission.admits(network, self.keys()) {
+            return false;
+        }
+        let mut rotations = self.keys().zip(&proof.successors);
+        rotations.all(|(old_key, successor)| successor.follows(old_key, network))
+    }
+
+    /// Returns whether this member's present key has signed this claim.
+    fn has_valid_signature(&self, network: Network, proof: &Proof) -> bool {
+        let name = proof.name.as_deref();
+        let message = claim_bytes(network, self, &proof.admission, &proof.relays, name);
+        self.present_key().has_signed(&message, proof.signature)
+    }
+
+    /// Returns whether this member has signed `version` of `blob`, with any key since its
+    /// admission.
     pub fn has_written(&self, network: Network, blob: BlobId, version: &Version) -> bool {
+        if version.signer() != Some(self.id) {
+            return false;
+        }
         let mut unsigned = version.clone();
         let Some(signature) = unsigned.signature.take() else {
             return false;
         };
-        let said = written(network, blob, &unsigned);
-        version.signer() == Some(self.id)
-            && self
-                .admitted_keys()
-                .any(|key| key.has_signed(&said, *signature))
+        let digest = version_digest(network, blob, &unsigned);
+        self.admitted_keys()
+            .any(|key| key.has_signed(&digest, *signature))
     }
 }
 
-fn claimed(
+/// Returns the bytes that a node's old key signs to certify `new_key`.
+fn succession_bytes(network: Network, new_key: PublicKey) -> Vec<u8> {
+    [SUCCEEDED, network.id.0.as_bytes(), &new_key.0].concat()
+}
+
+/// Returns the bytes that the signature of a claim covers.
+fn claim_bytes(
     network: Network,
     claim: &Member,
     admission: &Admission,
     relays: &[NodeId],
     name: Option<&str>,
 ) -> Vec<u8> {
-    let owner = admission.owner().0.to_be_bytes();
-    let incarnation = claim.incarnation.to_be_bytes();
-    let owner_key = admission
-        .charter
-        .as_ref()
-        .map_or(network.key, |charter| charter.key);
-    let name = ContentHash::of(name.unwrap_or_default().as_bytes());
-    // No address contains a line feed.
-    let route: String = std::iter::once(claim.address.clone())
-        .chain(relays.iter().map(|relay| format!("\n{relay}")))
-        .collect();
+    let owner_key = match &admission.charter {
+        Some(charter) => charter.key,
+        None => network.key,
+    };
+    let name_hash = ContentHash::of(name.unwrap_or_default().as_bytes());
+
+    // Line feeds can separate the relays, because no address contains one.
+    let mut address_and_relays = claim.address.clone();
+    for relay in relays {
+        address_and_relays.push_str(&format!("\n{relay}"));
+    }
+
     [
         CLAIMED,
         network.id.0.as_bytes(),
         &claim.key.0,
-        &owner,
+        &admission.owner().0.to_be_bytes(),
         &owner_key.0,
         &admission.terms.key.0,
-        &incarnation,
-        &name.0,
-        route.as_bytes(),
+        &claim.incarnation.to_be_bytes(),
+        &name_hash.0,
+        address_and_relays.as_bytes(),
     ]
     .concat()
 }
 
-fn expelled(network: Network, member: &Member, scope: Scope) -> Vec<u8> {
+/// Returns the bytes that the signature of an expulsion covers.
+fn expulsion_bytes(network: Network, member: &Member, scope: Scope) -> Vec<u8> {
     match scope {
         Scope::Node => [NODE_EXPELLED, network.id.0.as_bytes(), &member.key.0].concat(),
         Scope::Owner => [
@@ -351,12 +375,14 @@ fn expelled(network: Network, member: &Member, scope: Scope) -> Vec<u8> {
     }
 }
 
-fn written(network: Network, blob: BlobId, version: &Version) -> [u8; 32] {
+/// Returns the digest that the signature of a version covers.
+fn version_digest(network: Network, blob: BlobId, version: &Version) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key(WRITTEN);
     hasher
         .update(network.id.0.as_bytes())
         .update(blob.0.as_bytes());
     crate::item::hash_version(&mut hasher, version);
+    // `hash_version` leaves out the SHA-256, but the signature must cover it too.
     if let Some(sha256) = version.content.payload().and_then(|payload| payload.sha256) {
         hasher.update(&sha256.0);
     }

@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 use sha2::{Digest as _, Sha256};
 
-use super::invitation::{Unread, charter_bytes, network_bytes};
+use super::invitation::{FieldReader, charter_bytes, network_bytes};
 use super::{Charter, Network, OwnerKey};
 use crate::ids::{NetworkId, PublicKey, is_lower_hex};
 use crate::signing::SecretKey;
@@ -27,7 +27,7 @@ pub struct NetworkSecret {
     pub(super) guest: Option<(Network, Box<Charter>)>,
 }
 
-/// A text that this program has not generated.
+/// The error for a text that is not a valid network secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is not a network secret, or it is incomplete: copy the whole value that `gossip-cdn \
@@ -36,7 +36,7 @@ pub struct NetworkSecret {
 pub struct SecretError;
 
 impl NetworkSecret {
-    /// The secret of a founder. `random` comes from a secure random source.
+    /// Creates the secret of a founder. `random` must come from a secure random source.
     pub fn new(random: [u8; 32]) -> Self {
         Self {
             key: random.into(),
@@ -44,24 +44,27 @@ impl NetworkSecret {
         }
     }
 
-    /// The key that signs for the owner.
+    /// Returns the key that signs for the owner.
     pub fn key(&self) -> &SecretKey {
         &self.key
     }
 
-    /// The key of the network in which the secret counts.
+    /// Returns the public key of the network to which this secret belongs.
     pub fn network_key(&self) -> PublicKey {
-        self.guest
-            .as_ref()
-            .map_or_else(|| self.key.public(), |(network, _)| network.key)
+        match &self.guest {
+            Some((network, _)) => network.key,
+            // The founder's key is the network's key.
+            None => self.key.public(),
+        }
     }
 
-    /// The network of a guest. A founder's secret does not tell its network.
+    /// Returns the id of the network if this is a guest's secret. A founder's secret does not name
+    /// its network.
     pub fn network_of_guest(&self) -> Option<NetworkId> {
         self.guest.as_ref().map(|(network, _)| network.id)
     }
 
-    /// The owner's key in the network with that id.
+    /// Returns the owner's key in the network with that id.
     pub fn owner_key(&self, id: NetworkId) -> OwnerKey {
         let charter = self.guest.as_ref().map(|(_, charter)| charter.clone());
         OwnerKey {
@@ -74,36 +77,50 @@ impl NetworkSecret {
         }
     }
 
-    /// The text for the configuration.
+    /// Encodes this secret as the text for a node's configuration.
     pub fn reveal(&self) -> String {
-        let guest = self.guest.as_ref().map(|(network, charter)| {
-            [network_bytes(*network), charter_bytes(Some(charter))].concat()
-        });
-        let digits =
-            Hex(&[self.key.to_bytes().to_vec(), guest.unwrap_or_default()].concat()).to_string();
+        let mut bytes = self.key.to_bytes().to_vec();
+        if let Some((network, charter)) = &self.guest {
+            bytes.extend(network_bytes(*network));
+            bytes.extend(charter_bytes(Some(charter)));
+        }
+        let digits = Hex(&bytes).to_string();
         format!("{PREFIX}{digits}{}", checksum(&digits))
     }
 
-    fn read(text: &str) -> Option<Self> {
-        let text = text
-            .trim()
-            .strip_prefix(PREFIX)
-            .filter(|text| is_lower_hex(text) && text.len().is_multiple_of(2))?;
-        let (digits, _) = text
-            .split_at_checked(text.len().checked_sub(CHECKSUM_DIGITS)?)
-            .filter(|(digits, sum)| checksum(digits) == *sum)?;
-        let bytes: Vec<u8> = (0..digits.len())
-            .step_by(2)
-            .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
-            .collect::<Option<_>>()?;
-        let mut unread = Unread(&bytes);
-        let key = SecretKey::from(unread.array::<32>()?);
-        let guest = if unread.0.is_empty() {
-            None
-        } else {
-            Some((unread.network()?, Box::new(unread.charter()??)))
-        };
-        unread.0.is_empty().then_some(Self { key, guest })
+    /// Parses the text that [`Self::reveal`] returns. Returns `None` if the text is malformed or
+    /// has the wrong checksum.
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.trim().strip_prefix(PREFIX)?;
+        if !is_lower_hex(text) || !text.len().is_multiple_of(2) {
+            return None;
+        }
+        let checksum_start = text.len().checked_sub(CHECKSUM_DIGITS)?;
+        let (digits, expected_checksum) = text.split_at_checked(checksum_start)?;
+        if checksum(digits) != expected_checksum {
+            return None;
+        }
+
+        let mut bytes = Vec::new();
+        for start in (0..digits.len()).step_by(2) {
+            let pair = digits.get(start..start + 2)?;
+            bytes.push(u8::from_str_radix(pair, 16).ok()?);
+        }
+        Self::decode(&bytes)
+    }
+
+    /// Decodes the key of a secret, and the network and charter that follow it in a guest's secret.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = FieldReader(bytes);
+        let key = SecretKey::from(reader.array::<32>()?);
+        if reader.is_at_end() {
+            return Some(Self { key, guest: None });
+        }
+
+        let network = reader.network()?;
+        let charter = reader.charter().flatten()?;
+        let guest = Some((network, Box::new(charter)));
+        reader.is_at_end().then_some(Self { key, guest })
     }
 }
 
@@ -111,7 +128,7 @@ impl FromStr for NetworkSecret {
     type Err = SecretError;
 
     fn from_str(text: &str) -> Result<Self, SecretError> {
-        Self::read(text).ok_or(SecretError)
+        Self::parse(text).ok_or(SecretError)
     }
 }
 
@@ -119,7 +136,10 @@ struct Hex<'a>(&'a [u8]);
 
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        for byte in self.0 {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
     }
 }
 
