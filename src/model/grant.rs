@@ -62,8 +62,8 @@ pub struct IssuedKey {
     /// How many nodes of the owner had been expelled when the key was issued. The next expulsion
     /// invalidates the key.
     pub expulsions: usize,
-    /// The fingerprint of the owner's key at that time. The key ends with the secret from which
-    /// that was made.
+    /// The fingerprint of the owner's key when the key was issued. Replacing the owner's secret
+    /// invalidates the key.
     pub owner_key: u32,
 }
 
@@ -78,36 +78,40 @@ pub enum Invalid {
     Unknown,
     /// The link was not signed by a node of this node's owner.
     Foreign,
-    /// It expired at that time.
+    /// The key or link expired at this time.
     Expired(WallTime),
-    /// It was revoked.
+    /// The key or link was revoked.
     Revoked,
     /// A node that knew the secret, or that signed the link, was expelled; or the network secret
     /// was replaced.
     Exposed,
 }
 
-/// Whether a key may have this name: at most [`MAX_NAME`] bytes, without control characters.
+/// Returns whether a key may have this name: at most [`MAX_NAME`] bytes, without control
+/// characters.
 pub fn is_key_name(name: &str) -> bool {
     name.len() <= MAX_NAME && !name.contains(char::is_control)
 }
 
-/// Whether an operator may choose this id. It must fit into a signature's header, and look like no
-/// generated id.
+/// Returns whether an operator may choose `id` as the id of a key. It must fit into the header of
+/// an S3 signature, and must not look like a generated id.
 pub fn is_chosen_id(id: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !br#":/,="\"#.contains(&byte);
-    (3..=MAX_NAME).contains(&id.len()) && id.bytes().all(is_allowed) && id.parse::<KeyId>().is_err()
+    const RESERVED: &[u8] = br#":/,="\"#;
+    let has_valid_characters = id
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && !RESERVED.contains(&byte));
+    (3..=MAX_NAME).contains(&id.len()) && has_valid_characters && id.parse::<KeyId>().is_err()
 }
 
 impl IssuedKey {
-    /// The id that clients send.
+    /// Returns the id that clients send.
     pub fn public_id(&self) -> String {
         self.chosen_id
             .clone()
             .unwrap_or_else(|| self.id.to_string())
     }
 
-    /// Whether the name, the id and the secret are within their limits.
+    /// Returns whether the name, the id and the secret are within their limits.
     pub fn is_well_formed(&self) -> bool {
         is_key_name(&self.name)
             && self.chosen_id.as_deref().is_none_or(is_chosen_id)
@@ -121,15 +125,15 @@ impl Secret {
         Self(text.into())
     }
 
-    /// The secret itself.
+    /// Returns the secret itself.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// Whether it is within [`MAX_SECRET`], and has no control character.
+    /// Returns whether this secret is within [`MAX_SECRET`], and has no control character.
     pub fn is_well_formed(&self) -> bool {
-        self.0.len() + self.0.matches(['"', '\\']).count() <= MAX_SECRET
-            && !self.0.contains(char::is_control)
+        let json_escapes = self.0.matches(['"', '\\']).count();
+        self.0.len() + json_escapes <= MAX_SECRET && !self.0.contains(char::is_control)
     }
 
     /// Compares in constant time. Comparing hashes also hides the length of the secret.
@@ -154,22 +158,19 @@ impl FromStr for KeyId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let is_canonical = |digits: &&str| {
-            digits.len() == 16
-                && digits
-                    .bytes()
-                    .all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'))
-        };
-        let id = text
-            .strip_prefix(ID_PREFIX)
-            .filter(is_canonical)
-            .and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        id.map(Self).ok_or_else(|| {
-            NameError::new(
-                text,
-                "the id of an issued key, such as GCDN5F0A9FA17C1C8D6E",
-            )
-        })
+        const EXPECTED: &str = "the id of an issued key, such as GCDN5F0A9FA17C1C8D6E";
+        let invalid = || NameError::new(text, EXPECTED);
+
+        let digits = text.strip_prefix(ID_PREFIX).ok_or_else(invalid)?;
+        let is_upper_hex = digits
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
+        if digits.len() != 16 || !is_upper_hex {
+            return Err(invalid());
+        }
+        u64::from_str_radix(digits, 16)
+            .map(Self)
+            .map_err(|_| invalid())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Identifier types for nodes, blobs and blocks (file contents). Version ids are in
+//! Identifier types for nodes, blobs and blocks. Version ids are in
 //! [`crate::version`].
 //!
 //! Every id has one canonical text form, so that two nodes never store the same thing under
@@ -20,7 +20,7 @@ pub struct NameError {
 }
 
 impl NameError {
-    /// Keeps at most the first 80 characters of `found`, because names come from strangers.
+    /// Creates the error. Keeps only the first 80 characters of `found`, which is untrusted input.
     pub fn new(found: &str, expected: &'static str) -> Self {
         Self {
             found: found.chars().take(80).collect(),
@@ -37,14 +37,12 @@ const GUID: &str = "a GUID of 32 hexadecimal digits in groups of 8-4-4-4-12, suc
 pub struct NodeId(pub Uuid);
 
 impl NodeId {
-    /// The node id of `public_key`: a UUID of version 8 from the first 16 bytes of its BLAKE3 hash
-    /// (RFC 9562 section 5.8).
+    /// Derives a node id from `public_key`: a UUID of version 8 from the first 16 bytes of the
+    /// key's BLAKE3 hash (RFC 9562 section 5.8).
     pub fn from_public_key(public_key: &[u8; 32]) -> Self {
         let hash = blake3::hash(public_key);
-        Self(
-            uuid::Builder::from_custom_bytes(std::array::from_fn(|n| hash.as_bytes()[n]))
-                .into_uuid(),
-        )
+        let first_half = std::array::from_fn(|index| hash.as_bytes()[index]);
+        Self(uuid::Builder::from_custom_bytes(first_half).into_uuid())
     }
 }
 
@@ -66,8 +64,10 @@ macro_rules! guid {
             fn from_str(text: &str) -> Result<Self, NameError> {
                 // The parser also accepts braces, URNs and text without hyphens, which are of other
                 // lengths. Capitals are read (RFC 9562 section 4) but never written.
-                let uuid = Uuid::try_parse(text).ok().filter(|_| text.len() == 36);
-                uuid.map(Self).ok_or_else(|| NameError::new(text, GUID))
+                match Uuid::try_parse(text) {
+                    Ok(uuid) if text.len() == uuid::fmt::Hyphenated::LENGTH => Ok(Self(uuid)),
+                    Ok(_) | Err(_) => Err(NameError::new(text, GUID)),
+                }
             }
         }
 
@@ -107,7 +107,7 @@ macro_rules! text_serde {
 pub struct NetworkId(pub Uuid);
 
 impl NetworkId {
-    /// The id of a network that is founded at that time, in milliseconds since 1970.
+    /// Creates the id of a network that is founded `millis` milliseconds after 1970.
     pub fn new(millis: u64, random: [u8; 32]) -> Self {
         let bytes: [u8; 10] = std::array::from_fn(|at| random[at]);
         Self(uuid::Builder::from_unix_timestamp_millis(millis, &bytes).into_uuid())
@@ -135,8 +135,10 @@ macro_rules! digest {
             type Err = NameError;
 
             fn from_str(text: &str) -> Result<Self, NameError> {
-                let hash = blake3::Hash::from_hex(text).ok().filter(|_| is_lower_hex(text));
-                hash.map(|hash| Self(*hash.as_bytes())).ok_or_else(|| NameError::new(text, $expected))
+                match blake3::Hash::from_hex(text) {
+                    Ok(hash) if is_lower_hex(text) => Ok(Self(*hash.as_bytes())),
+                    Ok(_) | Err(_) => Err(NameError::new(text, $expected)),
+                }
             }
         }
 
@@ -145,12 +147,12 @@ macro_rules! digest {
 }
 
 digest! {
-    /// The BLAKE3 hash of a block: its name.
+    /// A BLAKE3 hash, such as the one that names a block.
     ContentHash, "a BLAKE3 hash of 64 lower-case hexadecimal digits"
 }
 
 digest! {
-    /// The SHA-256 digest of a block, which clients can check (RFC 9530).
+    /// The SHA-256 digest of a file, which clients can check (RFC 9530).
     Sha256Digest, "a SHA-256 digest of 64 lower-case hexadecimal digits"
 }
 
@@ -160,8 +162,8 @@ digest! {
 }
 
 impl PublicKey {
-    /// A short name that tells this key from the few others that a network has had. It proves
-    /// nothing.
+    /// Returns a short number that distinguishes this key from the few others that a network has
+    /// had. It is not secure against forgery.
     pub fn fingerprint(self) -> u32 {
         let [a, b, c, d, ..] = self.0;
         u32::from_be_bytes([a, b, c, d])
@@ -169,15 +171,20 @@ impl PublicKey {
 }
 
 impl ContentHash {
-    /// The hash of `bytes`.
+    /// Returns the hash of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(*blake3::hash(bytes).as_bytes())
     }
 
-    /// The first 16 bytes, which the entity tag shows.
+    /// Returns the first 16 bytes, which the entity tag shows.
     pub fn tag(&self) -> [u8; 16] {
         std::array::from_fn(|n| self.0[n])
     }
+}
+
+/// Returns the first eight bytes of `hash` as a big-endian number.
+pub fn first_eight(hash: &blake3::Hash) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
 }
 
 pub(crate) fn is_lower_hex(text: &str) -> bool {

@@ -6,11 +6,11 @@
 //! a difference only until the record changes again. The hash keys are derived from the cluster
 //! name, so the items of different clusters are unrelated.
 
-use crate::blocks::BlockList;
-use crate::ids::BlobId;
+use crate::ids::{BlobId, first_eight};
 use crate::record::Record;
 use crate::record::json;
 use crate::summary::sketch::SketchHasher;
+use crate::vector_clock::VectorClock;
 use crate::version::{Content, Payload, Version};
 
 /// The keyed hash of a GUID. Records are ordered by it, so a node finds the record of an item with
@@ -19,19 +19,19 @@ use crate::version::{Content, Payload, Version};
 pub struct KeyHash(pub u64);
 
 impl KeyHash {
-    /// Which of the 256 partitions it belongs to: its top byte.
+    /// Returns which of the 256 partitions this hash belongs to. That is its top byte.
     pub fn partition(self) -> u8 {
         self.0.to_be_bytes()[0]
     }
 
-    /// The first key hash of a partition.
+    /// Returns the first key hash of a partition.
     pub fn first_of(partition: u8) -> Self {
         Self(u64::from(partition) << 56)
     }
 
-    /// The last key hash of a partition.
+    /// Returns the last key hash of a partition.
     pub fn last_of(partition: u8) -> Self {
-        Self(Self::first_of(partition).0 | u64::MAX >> 8)
+        Self(Self::first_of(partition).0 | (u64::MAX >> 8))
     }
 }
 
@@ -59,17 +59,19 @@ pub struct Item {
 }
 
 impl Item {
-    /// The 16 bytes as a number, key first.
+    /// Returns this item as one number, with the key in the upper half.
     pub fn bits(self) -> u128 {
-        u128::from(self.key.0) << 64 | u128::from(self.state.0)
+        (u128::from(self.key.0) << 64) | u128::from(self.state.0)
     }
 
-    /// The item of those 16 bytes.
+    /// Splits the result of [`Self::bits`] into an item again.
     pub fn from_bits(bits: u128) -> Self {
-        let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or(u64::MAX);
+        let bytes = bits.to_be_bytes();
+        let key = u64::from_be_bytes(std::array::from_fn(|index| bytes[index]));
+        let state = u64::from_be_bytes(std::array::from_fn(|index| bytes[8 + index]));
         Self {
-            key: KeyHash(half(bits >> 64)),
-            state: StateHash(half(bits)),
+            key: KeyHash(key),
+            state: StateHash(state),
         }
     }
 }
@@ -83,7 +85,7 @@ pub struct ItemHasher {
 }
 
 impl ItemHasher {
-    /// The hasher of the cluster with that name.
+    /// Creates the hasher for the cluster with the name `cluster`.
     pub fn new(cluster: &str) -> Self {
         Self {
             guid_key: blake3::derive_key(
@@ -98,12 +100,12 @@ impl ItemHasher {
         }
     }
 
-    /// The hasher for sketches of this cluster's items.
+    /// Returns the hasher for sketches of this cluster's items.
     pub fn sketch(&self) -> &SketchHasher {
         &self.sketch
     }
 
-    /// The key of the record of `blob`.
+    /// Returns the key of the record of `blob`.
     pub fn key(&self, blob: BlobId) -> RecordKey {
         let hash = blake3::keyed_hash(&self.guid_key, blob.0.as_bytes());
         RecordKey {
@@ -112,17 +114,16 @@ impl ItemHasher {
         }
     }
 
-    /// The hash of everything in a record that all nodes must agree on.
+    /// Returns the hash of everything in a record that all nodes must agree on.
     pub fn state(&self, record: &Record) -> StateHash {
         let mut hasher = blake3::Hasher::new_keyed(&self.state_key);
-        record
-            .versions()
-            .iter()
-            .for_each(|version| hash_version(&mut hasher, version));
+        for version in record.versions() {
+            hash_version(&mut hasher, version);
+        }
         StateHash(first_eight(&hasher.finalize()))
     }
 
-    /// The item of a record.
+    /// Returns the item of a record.
     pub fn item(&self, blob: BlobId, record: &Record) -> Item {
         Item {
             key: self.key(blob).hash,
@@ -130,7 +131,7 @@ impl ItemHasher {
         }
     }
 
-    /// A hash of anything else that nodes of this cluster compare, such as member lists.
+    /// Hashes other data that the nodes of this cluster compare, such as member lists.
     pub fn fingerprint(&self, bytes: &[u8]) -> u64 {
         first_eight(&blake3::keyed_hash(&self.state_key, bytes))
     }
@@ -139,7 +140,7 @@ impl ItemHasher {
 /// Hashes a version, except for the SHA-256 of its payload. Every field has a fixed length or
 /// follows its length, so no two records hash the same bytes.
 pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
-    // The patterns name every field, so that a new one cannot be forgotten.
+    // The pattern names every field, so that a new one cannot be forgotten.
     let Version {
         stamp,
         writer,
@@ -152,72 +153,76 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
         signature,
         more,
     } = version;
-    hasher
-        .update(&stamp.0.to_le_bytes())
-        .update(writer.0.as_bytes());
-    hasher.update(&(clock.iter().len() as u64).to_le_bytes());
-    for (node, stamp) in clock.iter() {
-        hasher
-            .update(node.0.as_bytes())
-            .update(&stamp.0.to_le_bytes());
-    }
-    hasher.update(&[
-        u8::from(*shares_second),
-        u8::from(content.payload().is_some()),
-    ]);
-    if let Content::Payload(Payload {
-        hash,
-        sha256: _,
-        size,
-        list: _,
-        media_type,
-        kind,
-    }) = content
-    {
-        hasher.update(&hash.0).update(&size.to_le_bytes());
-        hash_field(hasher, Some(media_type));
-        hash_field(hasher, Some(json::to_bytes(kind)));
-    } else {
-        hash_field(
-            hasher,
-            (!content.is_tombstone()).then(|| json::to_bytes(content)),
-        );
-    }
+    hasher.update(&stamp.0.to_le_bytes());
+    hasher.update(writer.0.as_bytes());
+    hash_clock(hasher, clock);
+    hasher.update(&[u8::from(*shares_second)]);
+    hash_content(hasher, content);
+
     hash_field(hasher, archive.as_ref().map(json::to_bytes));
     hash_field(hasher, heir.as_ref().map(json::to_bytes));
     hash_field(hasher, leader.map(|node| node.0));
     hash_field(hasher, signature.as_ref().map(|signature| signature.0));
     hash_field(hasher, (!more.is_empty()).then(|| json::to_bytes(more)));
-    // Most versions have no list. Their hashes leave the field out, which saves time for small
-    // files.
-    let list = content
-        .payload()
-        .map(|payload| &payload.list)
-        .filter(|list| !list.is_empty());
-    if list.is_some() {
-        hash_field(hasher, list.map(BlockList::pack));
+
+    // Most versions have no list of blocks. Their hashes leave the field out, which saves time for
+    // small files.
+    if let Some(payload) = content.payload()
+        && !payload.list.is_empty()
+    {
+        hash_field(hasher, Some(payload.list.pack()));
     }
 }
 
-/// Hashes a field that may be absent, or have any length.
+/// Hashes the number of entries in `clock`, and then the entries.
+fn hash_clock(hasher: &mut blake3::Hasher, clock: &VectorClock) {
+    hasher.update(&(clock.iter().len() as u64).to_le_bytes());
+    for (node, stamp) in clock.iter() {
+        hasher.update(node.0.as_bytes());
+        hasher.update(&stamp.0.to_le_bytes());
+    }
+}
+
+/// Hashes `content`, except for the SHA-256 and the list of blocks of a payload.
+fn hash_content(hasher: &mut blake3::Hasher, content: &Content) {
+    let has_payload = content.payload().is_some();
+    hasher.update(&[u8::from(has_payload)]);
+
+    if let Content::Payload(payload) = content {
+        // The pattern names every field, so that a new one cannot be forgotten.
+        let Payload {
+            hash,
+            sha256: _,
+            size,
+            list: _,
+            media_type,
+            kind,
+        } = payload;
+        hasher.update(&hash.0);
+        hasher.update(&size.to_le_bytes());
+        hash_field(hasher, Some(media_type));
+        hash_field(hasher, Some(json::to_bytes(kind)));
+    } else if content.is_tombstone() {
+        hash_field(hasher, None::<&[u8]>);
+    } else {
+        hash_field(hasher, Some(json::to_bytes(content)));
+    }
+}
+
+/// Hashes an optional field of any length: a byte that says whether it is present, then its length
+/// and its bytes.
 fn hash_field(hasher: &mut blake3::Hasher, field: Option<impl AsRef<[u8]>>) {
-    match field {
-        Some(bytes) => hasher
-            .update(&[1])
-            .update(&(bytes.as_ref().len() as u64).to_le_bytes())
-            .update(bytes.as_ref()),
-        None => hasher.update(&[0]),
+    let Some(field) = field else {
+        hasher.update(&[0]);
+        return;
     };
+    let bytes = field.as_ref();
+    hasher.update(&[1]);
+    hasher.update(&(bytes.len() as u64).to_le_bytes());
+    hasher.update(bytes);
 }
 
-/// The first eight bytes of a hash as a number.
-pub fn first_eight(hash: &blake3::Hash) -> u64 {
-    hash.as_bytes()[..8]
-        .iter()
-        .fold(0, |bits, byte| bits << 8 | u64::from(*byte))
-}
-
-/// The first key with that hash.
+/// Returns the smallest record key that has `hash`.
 pub fn first_key(hash: KeyHash) -> RecordKey {
     RecordKey {
         hash,
@@ -225,19 +230,16 @@ pub fn first_key(hash: KeyHash) -> RecordKey {
     }
 }
 
-/// The key right after `key`; `None` after the last of all.
+/// Returns the smallest record key that is greater than `key`; `None` if there is none.
 pub fn next_key(key: RecordKey) -> Option<RecordKey> {
-    match key.blob.0.as_u128().checked_add(1) {
-        Some(next) => Some(RecordKey {
+    if let Some(next_guid) = key.blob.0.as_u128().checked_add(1) {
+        return Some(RecordKey {
             hash: key.hash,
-            blob: BlobId(uuid::Uuid::from_u128(next)),
-        }),
-        None => key
-            .hash
-            .0
-            .checked_add(1)
-            .map(|next| first_key(KeyHash(next))),
+            blob: BlobId(uuid::Uuid::from_u128(next_guid)),
+        });
     }
+    let next_hash = key.hash.0.checked_add(1)?;
+    Some(first_key(KeyHash(next_hash)))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::NodeId;
+use crate::ids::{NodeId, first_eight};
 use crate::planted::{Bug, is_planted};
 
 /// How many purges a list holds. A node that misses more of them loses its cache.
@@ -37,7 +37,8 @@ const SKIPPED_AT_START: u64 = 1 << 32;
 #[serde(transparent)]
 pub struct PurgeTarget(u64);
 
-/// A position among the purges that one node has learned of. It means nothing at another node.
+/// A position in the order in which one node has learned of purges. It means nothing at another
+/// node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PurgeNumber(pub u64);
@@ -73,50 +74,45 @@ pub struct Purges {
 }
 
 impl PurgeTarget {
-    /// One URL. `path` includes the query.
+    /// Returns the target for one URL. `path` includes the query.
     pub fn url(host: &str, path: &str) -> Self {
         Self::of("url", host, &normalized(path))
     }
 
-    /// All URLs whose path starts with `prefix`, which ends in a slash. A prefix with more than 32
-    /// slashes is cut there, because purging too much is safe.
+    /// Returns the target for all URLs whose path starts with `prefix`, which ends in a slash. A
+    /// prefix with more than 32 slashes is cut there, because purging too much is safe.
     pub fn prefix(host: &str, prefix: &str) -> Self {
-        Self::of(
-            "prefix",
-            host,
-            &normalized(&String::from_iter(
-                prefix.split_inclusive('/').take(MAX_DEPTH),
-            )),
-        )
+        let shortened: String = prefix.split_inclusive('/').take(MAX_DEPTH).collect();
+        Self::of("prefix", host, &normalized(&shortened))
     }
 
-    /// All responses that name this group.
+    /// Returns the target for all responses that name `group`.
     pub fn group(host: &str, group: &str) -> Self {
         Self::of("group", host, group)
     }
 
-    /// The targets that cover a URL: the URL itself, and each prefix of its path. The work is
-    /// linear in the path.
+    /// Returns the targets that cover a URL: each prefix of its path that ends in a slash, and the
+    /// URL itself.
     pub fn covering(host: &str, path: &str) -> Vec<Self> {
         let without_query = path.split('?').next().unwrap_or_default();
-        let mut hasher = hasher_for("prefix", host);
         let mut targets = Vec::new();
-        for folder in without_query
-            .split_inclusive('/')
-            .take(MAX_DEPTH)
-            .filter(|segment| segment.ends_with('/'))
-        {
-            hasher.update(normalized(folder).as_bytes());
-            targets.push(Self(shortened(hasher.finalize())));
+
+        // Each prefix extends the hash of the previous one, so the work is linear in the path.
+        let mut hasher = hasher_for("prefix", host);
+        for segment in without_query.split_inclusive('/').take(MAX_DEPTH) {
+            if segment.ends_with('/') {
+                hasher.update(normalized(segment).as_bytes());
+                targets.push(Self(first_eight(&hasher.finalize())));
+            }
         }
+
         targets.push(Self::url(host, path));
         targets
     }
 
     fn of(kind: &str, host: &str, text: &str) -> Self {
-        Self(shortened(
-            hasher_for(kind, host).update(text.as_bytes()).finalize(),
-        ))
+        let hash = hasher_for(kind, host).update(text.as_bytes()).finalize();
+        Self(first_eight(&hash))
     }
 }
 
@@ -127,66 +123,85 @@ fn hasher_for(kind: &str, host: &str) -> blake3::Hasher {
     hasher
 }
 
-/// One spelling for equal URLs (RFC 3986 section 6.2.2): unreserved characters as they are, and
-/// escapes in uppercase.
+/// Normalizes the percent-encoding of `path`, so that equal URLs have one spelling (RFC 3986
+/// section 6.2.2). Unreserved characters are decoded, other escapes get uppercase digits, and bytes
+/// outside ASCII are encoded.
 fn normalized(path: &str) -> String {
     let mut normal = String::with_capacity(path.len());
     let mut rest = path.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        let digits = after
-            .get(..2)
-            .filter(|digits| first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
-        let escaped =
-            digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
-        let byte = escaped.unwrap_or(first);
-        let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-        if is_unreserved || escaped.is_none() && byte.is_ascii() {
-            normal.push(byte.into());
-        } else {
-            normal.push_str(&format!("%{byte:02X}"));
-        }
-        rest = if escaped.is_some() {
-            &after[2..]
-        } else {
-            after
+    while let Some(&first) = rest.first() {
+        let (byte, length, needs_escape) = match decode_escape(rest) {
+            Some(byte) => (byte, "%XX".len(), !is_unreserved(byte)),
+            None => (first, 1, !first.is_ascii()),
         };
+        if needs_escape {
+            normal.push_str(&format!("%{byte:02X}"));
+        } else {
+            normal.push(byte.into());
+        }
+        rest = &rest[length..];
     }
     normal
 }
 
+/// Decodes the escape `%XX` at the start of `bytes`; `None` if there is none.
+fn decode_escape(bytes: &[u8]) -> Option<u8> {
+    let [b'%', high, low, ..] = *bytes else {
+        return None;
+    };
+    let high = char::from(high).to_digit(16)?;
+    let low = char::from(low).to_digit(16)?;
+    u8::try_from(high * 16 + low).ok()
+}
+
+/// Returns whether `byte` is an unreserved character (RFC 3986 section 2.3).
+fn is_unreserved(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
+}
+
 impl PurgeList {
-    /// The stamp of the last purge.
+    /// Returns the stamp of the last purge.
     pub fn last(&self) -> u64 {
         self.purges.last().map_or(self.since, |(stamp, _)| *stamp)
     }
 
-    /// Whether the purges after that stamp are all in this list.
+    /// Returns whether this list has all purges that followed the purge with `stamp`.
     fn connects_to(&self, stamp: u64) -> bool {
-        self.since == stamp || self.purges.iter().any(|(found, _)| *found == stamp)
+        self.since == stamp || self.purges.iter().any(|(listed, _)| *listed == stamp)
     }
 
+    /// Returns whether this list is within [`WINDOW`], and its stamps rise strictly from `since`
+    /// on.
     fn is_valid(&self) -> bool {
-        let stamps = self.purges.iter().map(|(stamp, _)| *stamp);
-        self.purges.len() <= WINDOW
-            && [self.since]
-                .into_iter()
-                .chain(stamps)
-                .is_sorted_by(|earlier, later| earlier < later)
+        let purge_stamps = self.purges.iter().map(|(stamp, _)| *stamp);
+        let stamps = std::iter::once(self.since).chain(purge_stamps);
+        self.purges.len() <= WINDOW && stamps.is_sorted_by(|earlier, later| earlier < later)
+    }
+
+    /// Appends `purges`, and drops the oldest purges beyond [`WINDOW`].
+    fn append(&mut self, purges: &[(u64, PurgeTarget)]) {
+        self.purges.extend(purges);
+        let surplus = self.purges.len().saturating_sub(WINDOW);
+        for (dropped_stamp, _) in self.purges.drain(..surplus) {
+            self.since = dropped_stamp;
+        }
     }
 }
 
 impl Purges {
-    /// Call this when the node starts with a saved state.
+    /// Skips the numbers that a crash may have lost. Call this when the node starts with a saved
+    /// state.
     pub fn on_start(&mut self) {
         self.number.0 += SKIPPED_AT_START;
     }
 
-    /// The number for a fetch that begins now.
+    /// Returns the number for a fetch that begins now.
     pub fn number(&self) -> PurgeNumber {
         self.number
     }
 
-    /// The number under which to store the response of a fetch that began at `begun` (rule 1).
+    /// Returns the number under which to store the response of a fetch that began at `begun`. That
+    /// is `begun` itself, so that a purge during the fetch covers the response.
     pub fn number_of_response(&self, begun: PurgeNumber) -> PurgeNumber {
         if is_planted(Bug::PurgeDatedByEnd) {
             self.number
@@ -195,145 +210,142 @@ impl Purges {
         }
     }
 
-    /// Whether a response with that number and those targets is purged.
+    /// Returns whether a response that has `number` and `targets` is purged.
     pub fn cover(&self, number: PurgeNumber, targets: &[PurgeTarget]) -> bool {
-        let is_later = |target| self.marks.get(target).is_some_and(|mark| *mark > number);
-        number < self.number && (number < self.floor || targets.iter().any(is_later))
+        if number >= self.number {
+            return false;
+        }
+        if number < self.floor {
+            return true;
+        }
+        let mut last_purges = targets.iter().filter_map(|target| self.marks.get(target));
+        last_purges.any(|last_purge| *last_purge > number)
     }
 
-    /// Whether a request may share the response of a fetch that began at `begun` (rule 2).
+    /// Returns whether a request may share the response of a fetch that began at `begun` (rule 2).
     pub fn allow_sharing(&self, begun: PurgeNumber, targets: &[PurgeTarget]) -> bool {
         is_planted(Bug::PurgedFetchJoined) || !self.cover(begun, targets)
     }
 
-    /// A hash that two nodes have in common if they know the same purges.
+    /// Returns a hash that is equal at two nodes if they know the same purges.
     pub fn fingerprint(&self) -> u64 {
-        let stamps = self.lists.iter().flat_map(|(author, list)| {
-            author
-                .0
-                .into_bytes()
-                .into_iter()
-                .chain(list.last().to_be_bytes())
-        });
-        shortened(blake3::hash(&stamps.collect::<Vec<u8>>()))
+        let mut bytes = Vec::new();
+        for (author, list) in &self.lists {
+            bytes.extend(author.0.into_bytes());
+            bytes.extend(list.last().to_be_bytes());
+        }
+        first_eight(&blake3::hash(&bytes))
     }
 
-    /// Whether this node must exchange purges before it answers a node with that fingerprint (rule
-    /// 3).
+    /// Returns whether this node must exchange purges before it answers a node with that
+    /// fingerprint (rule 3).
     pub fn may_be_behind(&self, fingerprint: u64) -> bool {
         !is_planted(Bug::HomeNotNotified) && fingerprint != self.fingerprint()
     }
 
-    /// The next purges of `author`, for [`Self::take`]; at most [`WINDOW`]. `now` is the time in
-    /// any unit. It keeps the stamps rising if the author has lost its list.
+    /// Creates the list in which `author` purges `targets`, to be passed to [`Self::take`]. There
+    /// may be at most [`WINDOW`] targets.
+    ///
+    /// `now` is the time in any unit. It keeps the stamps rising if the author has lost its list.
     pub fn next(&self, author: NodeId, now: u64, targets: &[PurgeTarget]) -> PurgeList {
         let since = self.last_of(author);
-        PurgeList {
-            since,
-            purges: (now.max(since.saturating_add(1))..u64::MAX)
-                .zip(targets.iter().copied())
-                .collect(),
-        }
+        let first_stamp = now.max(since.saturating_add(1));
+        let stamps = first_stamp..u64::MAX;
+        let purges = stamps.zip(targets.iter().copied()).collect();
+        PurgeList { since, purges }
     }
 
-    /// Takes in a list. Returns the part of it that was new, which has the same effect on an
-    /// earlier state; `None` if nothing was new, or the list is malformed.
+    /// Applies the purges in a `list` of `author`. Returns the new purges as a list that has the
+    /// same effect on the previous state; `None` if nothing was new, or the list is malformed.
     pub fn take(&mut self, author: NodeId, mut list: PurgeList) -> Option<PurgeList> {
-        let last = self.last_of(author);
-        if list.last() <= last || !list.is_valid() || !self.make_room_for(author, &list) {
+        let last_known = self.last_of(author);
+        if list.last() <= last_known || !list.is_valid() {
+            return None;
+        }
+        if !self.make_room_for(author, &list) {
             return None;
         }
         self.number.0 += 1;
-        if !list.connects_to(last) && !is_planted(Bug::PurgeGapIgnored) {
+
+        // This node has missed purges, and cannot know their targets. So everything counts as
+        // purged.
+        if !list.connects_to(last_known) && !is_planted(Bug::PurgeGapIgnored) {
             self.floor = self.number;
             self.marks.clear();
             self.lists.insert(author, list.clone());
             return Some(list);
         }
-        list.since = last;
-        list.purges.retain(|(stamp, _)| *stamp > last);
-        self.marks
-            .extend(list.purges.iter().map(|(_, target)| (*target, self.number)));
+
+        list.since = last_known;
+        list.purges.retain(|(stamp, _)| *stamp > last_known);
+        for (_, target) in &list.purges {
+            self.marks.insert(*target, self.number);
+        }
         self.forget_old_marks();
-        let kept = self.lists.entry(author).or_default();
-        kept.purges.extend(&list.purges);
-        let surplus = kept.purges.len().saturating_sub(WINDOW);
-        kept.since = kept
-            .purges
-            .drain(..surplus)
-            .next_back()
-            .map_or(kept.since, |(stamp, _)| stamp);
+        self.lists.entry(author).or_default().append(&list.purges);
         Some(list)
     }
 
-    /// A message with the lists that `is_wanted` selects, by their author and their last stamp.
+    /// Creates a message with the last stamps of all lists, and with the lists that `is_wanted`
+    /// selects by their author and last stamp.
     pub fn message(&self, is_wanted: impl Fn(NodeId, u64) -> bool) -> PurgeMessage {
-        let wanted = self
-            .lists
-            .iter()
-            .filter(|(author, list)| is_wanted(**author, list.last()));
-        PurgeMessage {
-            stamps: self
-                .lists
-                .iter()
-                .map(|(author, list)| (*author, list.last()))
-                .collect(),
-            lists: wanted
-                .map(|(author, list)| (*author, list.clone()))
-                .collect(),
+        let mut message = PurgeMessage::default();
+        for (&author, list) in &self.lists {
+            message.stamps.insert(author, list.last());
+            if is_wanted(author, list.last()) {
+                message.lists.insert(author, list.clone());
+            }
         }
+        message
     }
 
-    /// The answer to a message: the lists that its sender lacks.
+    /// Creates the answer to a message that had `stamps`. The answer has the lists in which the
+    /// sender lacks purges.
     pub fn answer(&self, stamps: &BTreeMap<NodeId, u64>) -> PurgeMessage {
         self.message(|author, last| stamps.get(&author).is_none_or(|known| *known < last))
     }
 
-    /// Whether the sender of those stamps has the purge of `author` with that stamp. A later stamp
-    /// proves this only if it is from the same list, and not from one that the author has lost.
+    /// Returns whether the peer that sent `stamps` has the purge of `author` with `stamp`.
     pub fn is_confirmed(&self, stamps: &BTreeMap<NodeId, u64>, author: NodeId, stamp: u64) -> bool {
-        stamps
-            .get(&author)
-            .zip(self.lists.get(&author))
-            .is_some_and(|(known, list)| {
-                *known == stamp || *known > stamp && list.connects_to(*known)
-            })
+        let (Some(&peer_stamp), Some(list)) = (stamps.get(&author), self.lists.get(&author)) else {
+            return false;
+        };
+        // A later stamp is proof only if it is from this list, and not from one that the author has
+        // lost.
+        peer_stamp == stamp || (peer_stamp > stamp && list.connects_to(peer_stamp))
     }
 
     fn last_of(&self, author: NodeId) -> u64 {
         self.lists.get(&author).map_or(0, PurgeList::last)
     }
 
-    /// Returns false if there are too many lists, and this one is the oldest.
+    /// Makes room for the `list` of `author`, if necessary by forgetting the list with the oldest
+    /// last purge. Returns false if there is no room, because no list is older than the new one.
     fn make_room_for(&mut self, author: NodeId, list: &PurgeList) -> bool {
         if self.lists.len() < MAX_LISTS || self.lists.contains_key(&author) {
             return true;
         }
-        let oldest = self
-            .lists
-            .iter()
-            .map(|(author, kept)| (kept.last(), *author))
-            .min();
-        oldest
-            .filter(|(last, _)| *last < list.last())
-            .and_then(|(_, author)| self.lists.remove(&author))
-            .is_some()
-    }
-
-    fn forget_old_marks(&mut self) {
-        if self.marks.len() > MAX_MARKS {
-            let mut numbers: Vec<PurgeNumber> = self.marks.values().copied().collect();
-            self.floor = *numbers.select_nth_unstable(MAX_MARKS / 4).1;
-            self.marks.retain(|_, mark| *mark > self.floor);
+        let oldest = self.lists.iter().min_by_key(|(_, stored)| stored.last());
+        if let Some((&oldest_author, oldest_list)) = oldest
+            && oldest_list.last() < list.last()
+        {
+            self.lists.remove(&oldest_author);
+            return true;
         }
+        false
     }
-}
 
-fn shortened(hash: blake3::Hash) -> u64 {
-    hash.as_bytes()
-        .first_chunk()
-        .copied()
-        .map_or(0, u64::from_be_bytes)
+    /// Forgets the oldest quarter of the purged targets if there are too many. Raises the floor
+    /// instead, so that all responses from before those purges count as purged.
+    fn forget_old_marks(&mut self) {
+        if self.marks.len() <= MAX_MARKS {
+            return;
+        }
+        let mut numbers: Vec<PurgeNumber> = self.marks.values().copied().collect();
+        let (_, lower_quartile, _) = numbers.select_nth_unstable(MAX_MARKS / 4);
+        self.floor = *lower_quartile;
+        self.marks.retain(|_, mark| *mark > self.floor);
+    }
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::planted::{Bug, is_planted};
 use crate::summary::sketch::{MAX_CELLS, Sketch, SketchHasher};
 use crate::text_serde;
 
-/// How many parts the order of records is cut into.
+/// The number of partitions into which the records are divided.
 pub const PARTITIONS: usize = 256;
 
 /// The sum of a set's items modulo 2^128, and their count.
@@ -66,19 +66,19 @@ impl FromStr for Root {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || {
+        let invalid = || {
             NameError::new(
                 text,
                 "a root hash of the form <32 hexadecimal digits>.<count>",
             )
         };
-        let (sum, count) = text
-            .split_once('.')
-            .filter(|(sum, _)| sum.len() == 32)
-            .ok_or_else(bad)?;
+        let (sum, count) = text.split_once('.').ok_or_else(invalid)?;
+        if sum.len() != 32 {
+            return Err(invalid());
+        }
         Ok(Self {
-            sum: u128::from_str_radix(sum, 16).map_err(|_| bad())?,
-            count: count.parse().map_err(|_| bad())?,
+            sum: u128::from_str_radix(sum, 16).map_err(|_| invalid())?,
+            count: count.parse().map_err(|_| invalid())?,
         })
     }
 }
@@ -94,7 +94,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// The summary of the empty set, for items of the cluster of `hasher`.
+    /// Creates the summary of the empty set, for items of the cluster of `hasher`.
     pub fn new(hasher: SketchHasher) -> Self {
         let sketch = Sketch::new(hasher, MAX_CELLS);
         Self {
@@ -104,10 +104,12 @@ impl Summary {
         }
     }
 
-    /// The summary of the set that has these parts.
+    /// Assembles a summary from the roots of its partitions and its sketch.
     pub fn of(partitions: Box<[Root; PARTITIONS]>, sketch: Sketch) -> Self {
         let mut total = Root::default();
-        partitions.iter().for_each(|root| total.join(*root));
+        for root in partitions.iter() {
+            total.join(*root);
+        }
         Self {
             partitions,
             total,
@@ -134,24 +136,23 @@ impl Summary {
     /// Adds all items of another set. No item may be in both.
     pub fn join(&mut self, other: &Self) {
         self.sketch.join(&other.sketch);
-        self.partitions
-            .iter_mut()
-            .zip(other.partitions.iter())
-            .for_each(|(ours, theirs)| ours.join(*theirs));
+        for (ours, theirs) in self.partitions.iter_mut().zip(other.partitions.iter()) {
+            ours.join(*theirs);
+        }
         self.total.join(other.total);
     }
 
-    /// The root of the whole set.
+    /// Returns the root of the whole set.
     pub fn root(&self) -> Root {
         self.total
     }
 
-    /// The sketch of the whole set.
+    /// Returns the sketch of the whole set.
     pub fn sketch(&self) -> &Sketch {
         &self.sketch
     }
 
-    /// The roots of the partitions, in order.
+    /// Returns the roots of the partitions, in order.
     pub fn partitions(&self) -> &[Root; PARTITIONS] {
         &self.partitions
     }

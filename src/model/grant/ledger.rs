@@ -21,8 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::link::{CREATOR_BITS, LINK_BIT};
 use super::{Invalid, IssuedKey, KeyId, NEVER, Secret};
 use crate::error::StoreError;
-use crate::ids::NodeId;
-use crate::item::first_eight;
+use crate::ids::{NodeId, first_eight};
 use crate::time::WallTime;
 
 /// The maximum number of unexpired keys that a node will issue.
@@ -41,8 +40,8 @@ pub const MAX_REVOKED_LINKS: usize = 1000;
 /// The maximum number of one key's links that can be revoked without the admin right. That right is
 /// also required once half of [`MAX_REVOKED_LINKS`] is reached.
 pub const MAX_REVOKED_BY_CREATOR: usize = 100;
-/// The maximum number of chosen secrets whose end is remembered. The largest ledger must fit into
-/// one message.
+/// The maximum number of revoked or replaced secrets that the ledger remembers. The largest ledger
+/// must fit into one message.
 pub const MAX_ENDED_SECRETS: usize = 2048;
 /// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one
 /// message.
@@ -116,16 +115,18 @@ pub struct Ledger {
 }
 
 impl LedgerEntry {
-    /// The bytes that the key has uploaded to all nodes.
+    /// Returns the bytes that the key has uploaded to all nodes.
     pub fn used_bytes(&self) -> u64 {
         self.used.values().copied().fold(0, u64::saturating_add)
     }
 
-    /// How many more bytes the key may upload; `None` if it has no limit.
+    /// Returns how many more bytes the key may upload; `None` if it has no limit.
     pub fn bytes_left(&self) -> Option<u64> {
         Some(self.key.bytes?.saturating_sub(self.used_bytes()))
     }
 
+    /// Merges another node's entry for the same key. Each node's count of bytes becomes the greater
+    /// of the two.
     fn merge(&mut self, other: Self) {
         // Two keys have the same id only if a node misbehaves. All nodes must still choose the same
         // one.
@@ -133,8 +134,7 @@ impl LedgerEntry {
             self.key = other.key;
         }
         for (node, bytes) in other.used {
-            let held = self.used.entry(node).or_default();
-            *held = bytes.max(*held);
+            keep_greater(&mut self.used, node, bytes);
         }
         while self.used.len() > MAX_COUNTING {
             self.used.pop_last();
@@ -143,93 +143,100 @@ impl LedgerEntry {
 }
 
 impl Ledger {
-    /// All keys that are not revoked, in the order of their ids.
+    /// Returns all keys that are not revoked, in the order of their ids.
     pub fn entries(&self) -> impl Iterator<Item = &LedgerEntry> {
         self.keys.values()
     }
 
-    /// The entry of a key, whether or not the key has expired.
+    /// Returns the entry of the key `id`, whether or not the key has expired.
     pub fn entry(&self, id: KeyId) -> Result<&LedgerEntry, Invalid> {
-        self.keys.get(&id).ok_or_else(|| {
-            if self.revoked.contains_key(&id) {
-                Invalid::Revoked
-            } else {
-                Invalid::Unknown
-            }
-        })
+        self.keys.get(&id).ok_or_else(|| self.why_missing(id))
     }
 
-    /// The same by the id that clients send.
-    pub fn find(&self, public_id: &str) -> Result<&LedgerEntry, Invalid> {
-        if let Ok(id) = public_id.parse() {
-            return self.entry(id).and_then(|entry| {
-                if entry.key.chosen_id.is_none() {
-                    Ok(entry)
-                } else {
-                    Err(Invalid::Unknown)
-                }
-            });
+    /// Returns why the ledger has no entry for `id`.
+    fn why_missing(&self, id: KeyId) -> Invalid {
+        if self.revoked.contains_key(&id) {
+            Invalid::Revoked
+        } else {
+            Invalid::Unknown
         }
-        let found = self
-            .entries()
-            .find(|entry| entry.key.chosen_id.as_deref() == Some(public_id));
-        found.ok_or_else(|| {
-            if self.revoked.contains_key(&derived_id(public_id, 0)) {
-                Invalid::Revoked
-            } else {
-                Invalid::Unknown
-            }
-        })
     }
 
-    /// The [`KeyId`] for the next key with that chosen id.
+    /// Returns the entry of the key that clients call `public_id`, whether or not the key has
+    /// expired. The id is either a generated [`KeyId`], or one that an operator has chosen.
+    pub fn find(&self, public_id: &str) -> Result<&LedgerEntry, Invalid> {
+        if let Ok(id) = public_id.parse::<KeyId>() {
+            let entry = self.entry(id)?;
+            // A key with a chosen id is known to clients only by that id.
+            if entry.key.chosen_id.is_some() {
+                return Err(Invalid::Unknown);
+            }
+            return Ok(entry);
+        }
+
+        for entry in self.entries() {
+            if entry.key.chosen_id.as_deref() == Some(public_id) {
+                return Ok(entry);
+            }
+        }
+        // If keys have had this chosen id, the first of them was revoked.
+        Err(self.why_missing(derived_id(public_id, 0)))
+    }
+
+    /// Returns the [`KeyId`] for the next key with `chosen_id`: the first id derived from it that
+    /// is neither in use nor revoked.
     pub fn next_id(&self, chosen_id: &str) -> KeyId {
         let mut ids = (0..=u64::MAX).map(|predecessors| derived_id(chosen_id, predecessors));
         ids.find(|id| self.entry(*id) == Err(Invalid::Unknown))
             .expect("a ledger has few ids")
     }
 
-    /// Whether the key or link with this id and expiry time is revoked.
+    /// Returns whether the key or link `id`, which expires at `until`, is revoked.
     pub fn is_revoked(&self, id: KeyId, until: WallTime) -> bool {
-        let may_be_dropped = || {
-            self.revoked.len() == MAX_REVOKED
-                && self
-                    .revoked
-                    .iter()
-                    .all(|(other, end)| (*end, *other) > (until, id))
-        };
-        self.revoked.contains_key(&id) || may_be_dropped()
-    }
-
-    /// Checks that the next key with that chosen id may have this secret. A key may always keep its
-    /// present secret.
-    pub fn check_secret(&self, chosen_id: &str, secret: &Secret) -> Result<(), LedgerError> {
-        let is_kept = self
-            .find(chosen_id)
-            .is_ok_and(|held| held.key.secret == *secret);
-        if !is_kept && self.ended_secrets.contains_key(&hash_of(secret)) {
-            Err(LedgerError::EndedSecret)
-        } else {
-            Ok(())
+        if self.revoked.contains_key(&id) {
+            return true;
         }
+        // A full list drops the revocations that expire first, with ties broken by id. So anything
+        // that sorts before all listed revocations may have been dropped, and counts as revoked.
+        let is_full = self.revoked.len() == MAX_REVOKED;
+        is_full
+            && self
+                .revoked
+                .iter()
+                .all(|(listed_id, listed_until)| (until, id) < (*listed_until, *listed_id))
     }
 
-    /// Whether a ledger from another node is within all limits.
+    /// Checks that the next key with `chosen_id` may have `secret`. A secret that was revoked or
+    /// replaced is refused, but a key may always keep its present secret.
+    pub fn check_secret(&self, chosen_id: &str, secret: &Secret) -> Result<(), LedgerError> {
+        let is_present_secret = self
+            .find(chosen_id)
+            .is_ok_and(|entry| entry.key.secret == *secret);
+        if !is_present_secret && self.ended_secrets.contains_key(&secret_hash(secret)) {
+            return Err(LedgerError::EndedSecret);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a ledger from another node is within all limits.
     pub fn is_well_formed(&self) -> bool {
-        let is_valid = |(id, entry): (&KeyId, &LedgerEntry)| {
-            *id == entry.key.id && entry.key.is_well_formed() && entry.used.len() <= MAX_COUNTING
-        };
-        self.keys.len() <= MAX_KEPT
+        let are_lists_short_enough = self.keys.len() <= MAX_KEPT
             && self.revoked.len() <= MAX_REVOKED
-            && self.ended_secrets.len() <= MAX_ENDED_SECRETS
-            && self.keys.iter().all(is_valid)
+            && self.ended_secrets.len() <= MAX_ENDED_SECRETS;
+        if !are_lists_short_enough {
+            return false;
+        }
+        self.keys.iter().all(|(id, entry)| {
+            *id == entry.key.id && entry.key.is_well_formed() && entry.used.len() <= MAX_COUNTING
+        })
     }
 
-    /// A number that is equal for equal ledgers; `None` for an empty ledger.
+    /// Returns a hash that is equal for equal ledgers; `None` for an empty ledger.
     pub fn fingerprint(&self) -> Option<u64> {
-        let json = (*self != Self::default()).then(|| {
-            serde_json::to_vec(self).expect("the keys of both maps serialise as strings")
-        })?;
+        if *self == Self::default() {
+            return None;
+        }
+        let json = serde_json::to_vec(self).expect("the keys of both maps serialise as strings");
         Some(first_eight(&blake3::hash(&json)))
     }
 
@@ -241,101 +248,139 @@ impl Ledger {
     /// Merges another ledger into this one.
     pub fn merge(&mut self, other: Self) {
         for (id, until) in other.revoked {
-            let held = self.revoked.entry(id).or_default();
-            *held = until.max(*held);
+            keep_greater(&mut self.revoked, id, until);
         }
         for (hash, ended) in other.ended_secrets {
-            let held = self.ended_secrets.entry(hash).or_default();
-            *held = ended.max(*held);
+            keep_greater(&mut self.ended_secrets, hash, ended);
         }
-        for (id, entry) in other.keys {
-            self.keys
-                .entry(id)
-                .or_insert_with(|| entry.clone())
-                .merge(entry);
+        for (id, theirs) in other.keys {
+            let ours = self.keys.entry(id).or_insert_with(|| theirs.clone());
+            ours.merge(theirs);
         }
         self.trim();
     }
 
-    /// Makes a change on the node `me`. An error leaves the ledger unchanged.
+    /// Applies a change that a client makes at the node `me`. An error leaves the ledger unchanged.
     pub fn apply(
         &mut self,
         change: LedgerChange,
         me: NodeId,
         now: WallTime,
     ) -> Result<(), LedgerError> {
-        let revoked = || self.revoked.iter().filter(|(_, until)| **until > now);
         match change {
-            LedgerChange::Issue(key) => {
-                if self.entries().filter(|entry| entry.key.until > now).count() >= MAX_CURRENT
-                    || revoked().count() >= MAX_REVOKED_TO_ISSUE
-                {
-                    return Err(LedgerError::TooManyKeys);
-                }
-                self.revoke_predecessor(&key, now)?;
-                self.keys.insert(
-                    key.id,
-                    LedgerEntry {
-                        key: *key,
-                        used: BTreeMap::new(),
-                    },
-                );
-            }
-            LedgerChange::RevokeKey(id) | LedgerChange::RevokeLink { id, .. }
-                if self.revoked.contains_key(&id) => {}
-            LedgerChange::RevokeKey(id) => {
-                let key = &self.keys.get(&id).ok_or(LedgerError::Unknown)?.key;
-                self.revoked.insert(id, key.until);
-                if key.chosen_id.is_some() {
-                    self.ended_secrets.insert(hash_of(&key.secret), now);
-                }
-            }
+            LedgerChange::Issue(key) => self.issue(*key, now)?,
+            LedgerChange::RevokeKey(id) => self.revoke_key(id, now)?,
             LedgerChange::RevokeLink {
                 id,
                 until,
                 is_admin,
             } => {
-                let links = || revoked().filter(|(other, _)| other.0 & LINK_BIT != 0);
-                let of_creator = links()
-                    .filter(|(other, _)| (other.0 ^ id.0) & CREATOR_BITS == 0)
-                    .count();
-                let is_over_share = links().count() >= MAX_REVOKED_LINKS / 2
-                    || of_creator >= MAX_REVOKED_BY_CREATOR;
-                if links().count() >= MAX_REVOKED_LINKS || is_over_share && !is_admin {
-                    return Err(LedgerError::TooManyLinks);
+                if !self.revoked.contains_key(&id) {
+                    self.check_link_limits(id, is_admin, now)?;
+                    self.revoked.insert(id, until);
                 }
-                self.revoked.insert(id, until);
             }
             LedgerChange::RevokeAlias(id) => {
                 self.revoked.insert(id, NEVER);
             }
+            // A charge makes no list longer, so there is nothing to trim.
             LedgerChange::Charge(id, bytes) => return self.charge(id, me, bytes),
         }
         self.trim();
         Ok(())
     }
 
-    /// Revokes the key that has the chosen id of `key`, if there is one. Fails unless `key` may
-    /// have its secret.
+    /// Adds a new key, unless there are too many unexpired keys or revocations.
+    fn issue(&mut self, key: IssuedKey, now: WallTime) -> Result<(), LedgerError> {
+        let unexpired_keys = self.entries().filter(|entry| entry.key.until > now).count();
+        let revocations = self.unexpired_revocations(now).count();
+        if unexpired_keys >= MAX_CURRENT || revocations >= MAX_REVOKED_TO_ISSUE {
+            return Err(LedgerError::TooManyKeys);
+        }
+
+        self.revoke_predecessor(&key, now)?;
+        let used = BTreeMap::new();
+        self.keys.insert(key.id, LedgerEntry { key, used });
+        Ok(())
+    }
+
+    /// Lists the key `id` as revoked, unless it already is. [`Self::trim`] then deletes its entry.
+    fn revoke_key(&mut self, id: KeyId, now: WallTime) -> Result<(), LedgerError> {
+        if self.revoked.contains_key(&id) {
+            return Ok(());
+        }
+        let key = &self.keys.get(&id).ok_or(LedgerError::Unknown)?.key;
+        self.revoked.insert(id, key.until);
+        // An operator has chosen this key's secret, and must not choose it again.
+        if key.chosen_id.is_some() {
+            self.ended_secrets.insert(secret_hash(&key.secret), now);
+        }
+        Ok(())
+    }
+
+    /// Checks that there is room to revoke the link `id`. Clients without the admin right have
+    /// lower limits.
+    fn check_link_limits(
+        &self,
+        id: KeyId,
+        is_admin: bool,
+        now: WallTime,
+    ) -> Result<(), LedgerError> {
+        let mut all_links = 0;
+        let mut links_of_creator = 0;
+        for revoked in self.unexpired_revocations(now) {
+            let is_link = revoked.0 & LINK_BIT != 0;
+            if !is_link {
+                continue;
+            }
+            all_links += 1;
+            if revoked.0 & CREATOR_BITS == id.0 & CREATOR_BITS {
+                links_of_creator += 1;
+            }
+        }
+
+        let needs_admin =
+            all_links >= MAX_REVOKED_LINKS / 2 || links_of_creator >= MAX_REVOKED_BY_CREATOR;
+        if all_links >= MAX_REVOKED_LINKS || (needs_admin && !is_admin) {
+            return Err(LedgerError::TooManyLinks);
+        }
+        Ok(())
+    }
+
+    /// Returns the ids of the revoked keys and links that would still be valid at `now`.
+    fn unexpired_revocations(&self, now: WallTime) -> impl Iterator<Item = KeyId> {
+        self.revoked
+            .iter()
+            .filter(move |(_, until)| **until > now)
+            .map(|(id, _)| *id)
+    }
+
+    /// Revokes the earlier key that has the same chosen id as the new `key`, if there is one. Fails
+    /// if the secret of `key` was revoked or replaced before.
     fn revoke_predecessor(&mut self, key: &IssuedKey, now: WallTime) -> Result<(), LedgerError> {
         let Some(chosen_id) = &key.chosen_id else {
             return Ok(());
         };
         self.check_secret(chosen_id, &key.secret)?;
-        if let Ok(replaced) = self.find(chosen_id).map(|held| held.key.clone())
+        if let Ok(replaced) = self.find(chosen_id).map(|entry| entry.key.clone())
             && replaced.id != key.id
         {
             self.revoked.insert(replaced.id, replaced.until);
             if replaced.secret != key.secret {
-                self.ended_secrets.insert(hash_of(&replaced.secret), now);
+                self.ended_secrets
+                    .insert(secret_hash(&replaced.secret), now);
             }
         }
         Ok(())
     }
 
+    /// Counts `bytes` that the key `id` has uploaded to the node `me`. Fails if they exceed the
+    /// key's limit, or if too many other nodes count for the key.
     fn charge(&mut self, id: KeyId, me: NodeId, bytes: u64) -> Result<(), LedgerError> {
         let entry = self.keys.get_mut(&id).ok_or(LedgerError::Unknown)?;
-        if let Some(left) = entry.bytes_left().filter(|left| *left < bytes) {
+        if let Some(left) = entry.bytes_left()
+            && left < bytes
+        {
             return Err(LedgerError::Spent(left));
         }
         if entry.used.len() >= MAX_COUNTING && !entry.used.contains_key(&me) {
@@ -357,28 +402,37 @@ impl Ledger {
     }
 }
 
+/// Returns the id of the key with `chosen_id`, after `predecessors` earlier keys have had that
+/// chosen id.
 fn derived_id(chosen_id: &str, predecessors: u64) -> KeyId {
-    KeyId(
-        first_eight(&blake3::hash(
-            format!("{predecessors} {chosen_id}").as_bytes(),
-        )) & !LINK_BIT,
-    )
+    let hash = blake3::hash(format!("{predecessors} {chosen_id}").as_bytes());
+    KeyId(first_eight(&hash) & !LINK_BIT)
 }
 
-fn hash_of(secret: &Secret) -> KeyId {
-    KeyId(first_eight(
-        &blake3::derive_key("gossip-cdn ended secret 1", secret.reveal().as_bytes()).into(),
-    ))
+/// Returns the hash under which the ledger remembers a revoked or replaced secret.
+fn secret_hash(secret: &Secret) -> KeyId {
+    let hash = blake3::derive_key("gossip-cdn ended secret 1", secret.reveal().as_bytes());
+    KeyId(first_eight(&hash.into()))
 }
 
-/// Keeps the `most` entries that expire last.
-fn keep_latest<T>(entries: &mut BTreeMap<KeyId, T>, most: usize, until: impl Fn(&T) -> WallTime) {
-    let mut ranks: Vec<_> = entries
+/// Sets `map[key]` to `value`, unless the map has a greater value there.
+fn keep_greater<K: Ord, V: Ord + Copy>(map: &mut BTreeMap<K, V>, key: K, value: V) {
+    let stored = map.entry(key).or_insert(value);
+    *stored = value.max(*stored);
+}
+
+/// Removes all but the `limit` entries that have the latest times. Ids break ties.
+fn keep_latest<T>(
+    entries: &mut BTreeMap<KeyId, T>,
+    limit: usize,
+    time_of: impl Fn(&T) -> WallTime,
+) {
+    let mut by_time: Vec<(WallTime, KeyId)> = entries
         .iter()
-        .map(|(id, entry)| (until(entry), *id))
+        .map(|(id, entry)| (time_of(entry), *id))
         .collect();
-    ranks.sort_unstable();
-    for (_, id) in ranks.iter().rev().skip(most) {
+    by_time.sort_unstable();
+    for (_, id) in by_time.iter().rev().skip(limit) {
         entries.remove(id);
     }
 }

@@ -18,8 +18,7 @@ use uuid::Uuid;
 
 use super::stored_link::LinkSecret;
 use super::{Invalid, KeyId};
-use crate::ids::{BlobId, NodeId};
-use crate::item::first_eight;
+use crate::ids::{BlobId, NodeId, first_eight};
 use crate::signing::{SecretKey, Signature};
 use crate::time::WallTime;
 
@@ -31,6 +30,8 @@ pub const LINK_BIT: u64 = 1 << 63;
 /// The bits that the ids of all links from one key share, so that the ledger can count the
 /// revocations of each key.
 pub const CREATOR_BITS: u64 = 0xffff << 47;
+/// The encoded length of the folder's prefix in a link that opens no folder.
+const NO_FOLDER: u16 = u16::MAX;
 
 /// The key that created a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -67,7 +68,7 @@ pub struct LinkClaims {
 /// The token of a signed link. Its text is a secret, so it has no `Debug`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct SignedLink {
-    /// What the token claims.
+    /// The contents of the token.
     pub claims: LinkClaims,
     /// The signer's signature of [`LinkClaims::signed_bytes`].
     pub signature: Signature,
@@ -76,9 +77,9 @@ pub struct SignedLink {
 /// The value of [`PARAMETER`]. The two kinds differ in their length.
 #[derive(Clone, Copy)]
 pub enum LinkCredential {
-    /// It carries its own proof.
+    /// The token of a signed link, which carries its own proof.
     Signed(SignedLink),
-    /// It leads to a record.
+    /// The secret of a stored link, which leads to a record.
     Stored(LinkSecret),
 }
 
@@ -86,14 +87,15 @@ impl FromStr for LinkCredential {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        text.parse()
-            .map(Self::Stored)
-            .or_else(|_| text.parse().map(Self::Signed))
+        match text.parse() {
+            Ok(secret) => Ok(Self::Stored(secret)),
+            Err(_) => text.parse().map(Self::Signed),
+        }
     }
 }
 
 impl Creator {
-    /// The id under which the key's revocation is recorded.
+    /// Returns the id under which the key's revocation is recorded.
     pub fn id(self) -> KeyId {
         let (Self::AdminKey(id) | Self::RootKey(id) | Self::Issued(id)) = self;
         id
@@ -101,7 +103,7 @@ impl Creator {
 }
 
 impl LinkClaims {
-    /// Signs the link. `key` is the signer's.
+    /// Signs the link with `key`, which must be the key of the node `self.signer`.
     pub fn sign(self, key: &SecretKey) -> SignedLink {
         SignedLink {
             claims: self,
@@ -109,45 +111,45 @@ impl LinkClaims {
         }
     }
 
-    /// The bytes that the signature covers.
+    /// Returns the bytes that the signature covers.
     pub fn signed_bytes(&self) -> Vec<u8> {
         [&b"gossip-cdn share 2"[..], &self.encode()].concat()
     }
 
+    /// Encodes all fields in the order in which [`SignedLink::decode`] reads them.
     fn encode(&self) -> Vec<u8> {
-        let kind = match self.creator {
+        let creator_kind = match self.creator {
             Creator::AdminKey(_) => 0,
             Creator::RootKey(_) => 1,
             Creator::Issued(_) => 2,
         };
-        let creator = self.creator.id().0;
-        let guids = [self.signer.0.into_bytes(), self.target.0.into_bytes()];
-        let nonce = self.nonce.to_be_bytes();
-        let folder = self.folder.unwrap_or(u16::MAX).to_be_bytes();
         [
-            &nonce[..],
+            &self.nonce.to_be_bytes()[..],
             &self.until.0.to_be_bytes(),
-            &[kind],
-            &creator.to_be_bytes(),
-            guids.as_flattened(),
-            &folder,
+            &[creator_kind],
+            &self.creator.id().0.to_be_bytes(),
+            self.signer.0.as_bytes(),
+            self.target.0.as_bytes(),
+            &self.folder.unwrap_or(NO_FOLDER).to_be_bytes(),
         ]
         .concat()
     }
 }
 
 impl SignedLink {
-    /// The id by which the link is revoked. Its [`CREATOR_BITS`] come from the creator, and the
-    /// rest is a hash.
+    /// Returns the id by which the link is revoked. Its [`CREATOR_BITS`] come from the creator, and
+    /// the rest is a hash.
     pub fn id(&self) -> KeyId {
         let hash = first_eight(&blake3::hash(&self.encode()));
-        KeyId(LINK_BIT | self.claims.creator.id().0 & CREATOR_BITS | hash & !CREATOR_BITS)
+        let creator = self.claims.creator.id().0;
+        KeyId(LINK_BIT | (creator & CREATOR_BITS) | (hash & !CREATOR_BITS))
     }
 
     fn encode(&self) -> Vec<u8> {
         [&self.claims.encode()[..], &self.signature.0].concat()
     }
 
+    /// Decodes a token, without checking its signature. Returns `None` if it is malformed.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (nonce, rest) = bytes.split_first_chunk()?;
         let (until, rest) = rest.split_first_chunk()?;
@@ -156,6 +158,8 @@ impl SignedLink {
         let (signer, rest) = rest.split_first_chunk()?;
         let (target, rest) = rest.split_first_chunk()?;
         let (folder, signature) = rest.split_first_chunk()?;
+
+        let folder = u16::from_be_bytes(*folder);
         let claims = LinkClaims {
             target: BlobId(Uuid::from_bytes(*target)),
             until: WallTime(u64::from_be_bytes(*until)),
@@ -166,7 +170,7 @@ impl SignedLink {
                 _ => return None,
             },
             signer: NodeId(Uuid::from_bytes(*signer)),
-            folder: Some(u16::from_be_bytes(*folder)).filter(|length| *length != u16::MAX),
+            folder: (folder != NO_FOLDER).then_some(folder),
             nonce: u32::from_be_bytes(*nonce),
         };
         Some(Self {
@@ -181,11 +185,8 @@ impl FromStr for SignedLink {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        URL_SAFE_NO_PAD
-            .decode(text)
-            .ok()
-            .and_then(|bytes| Self::decode(&bytes))
-            .ok_or(Invalid::Unknown)
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| Invalid::Unknown)?;
+        Self::decode(&bytes).ok_or(Invalid::Unknown)
     }
 }
 

@@ -3,13 +3,15 @@
 //! A scope is a list of permissions. A request is allowed if any permission allows it; there are no
 //! deny rules.
 //!
-//! | permission | meaning |
-//! |---|---|
-//! | `read,write` | these rights on everything: all buckets, blobs outside buckets, and messages |
-//! | `read,create:backups` | these rights in the bucket `backups` |
-//! | `delete:backups/locks/` | this right on the objects in `backups` whose keys start with `locks/` |
-//! | `admin:logs-*` | this right in the buckets whose names start with `logs-`; `*` alone stands for all buckets |
-//! | `get,write:shop/img*` | these rights on the objects whose keys start with `img`, but none on the bucket itself |
+//! - `read,write` gives these rights on everything: all buckets, blobs outside buckets, and
+//!   messages.
+//! - `read,create:backups` gives these rights in the bucket `backups`.
+//! - `delete:backups/locks/` gives this right on the objects in `backups` whose keys start with
+//!   `locks/`.
+//! - `admin:logs-*` gives this right in the buckets whose names start with `logs-`. A `*` alone
+//!   stands for all buckets.
+//! - `get,write:shop/img*` gives these rights on the objects whose keys start with `img`, but none
+//!   on the bucket itself.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -99,7 +101,7 @@ impl Right {
         Self::GetTags,
     ];
 
-    /// The right's name in JSON and on the command line.
+    /// Returns the right's name in JSON and on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -117,69 +119,95 @@ impl Right {
         }
     }
 
-    /// Whether it is a kind of reading, which a link or a public bucket may allow too.
+    /// Returns whether this right is a kind of reading, which a link or a public bucket may allow
+    /// too.
     pub fn is_reading(self) -> bool {
         matches!(self, Self::Read | Self::Get | Self::GetTags | Self::List)
+    }
+
+    /// Parses the name of a right, ignoring whitespace around it.
+    fn parse(name: &str) -> Result<Self, NameError> {
+        const EXPECTED: &str = "a right: read, get, get-tags, list, write, put, create, delete, \
+                                destroy, lock, metrics or admin";
+        Self::ALL
+            .into_iter()
+            .find(|right| right.name() == name.trim())
+            .ok_or_else(|| NameError::new(name, EXPECTED))
+    }
+
+    /// Returns the next wider right, which includes this one; `None` for the admin right.
+    fn wider(self) -> Option<Self> {
+        match self {
+            Self::Create => Some(Self::Put),
+            Self::Put => Some(Self::Write),
+            Self::Metrics | Self::Get | Self::GetTags | Self::List => Some(Self::Read),
+            Self::Read | Self::Write | Self::Delete | Self::Destroy | Self::Lock => {
+                Some(Self::Admin)
+            }
+            Self::Admin => None,
+        }
     }
 
     fn bit(self) -> u16 {
         1 << self as u8
     }
+
+    /// Returns whether this right's bit is set in `rights`.
+    fn is_in(self, rights: u16) -> bool {
+        rights & self.bit() != 0
+    }
 }
 
 impl Place {
+    /// Returns whether the bucket called `name` matches this place.
     fn has_bucket(&self, name: &str) -> bool {
-        self.bucket
-            .strip_suffix('*')
-            .map_or(self.bucket == name, |start| name.starts_with(start))
+        match self.bucket.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => self.bucket == name,
+        }
     }
 
     fn prefix(&self) -> &str {
         self.keys.strip_suffix('*').unwrap_or(&self.keys)
     }
 
-    /// What is wrong with it as the place of these rights, said as what was expected.
-    fn flaw(&self, rights: u16) -> Option<&'static str> {
-        let is_start = |start| is_bucket_name(start) || is_bucket_name(&format!("{start}aaa"));
-        if !self
-            .bucket
-            .strip_suffix('*')
-            .map_or(is_bucket_name(&self.bucket), is_start)
-        {
-            Some("a permission with a valid bucket name, such as read,write:photos")
-        } else if self
-            .prefix()
-            .contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\' | '*'))
-        {
-            Some(
+    /// Checks that this place is well-formed, and that `rights` can be limited to it. The error
+    /// describes what was expected instead.
+    fn check(&self, rights: u16) -> Result<(), &'static str> {
+        let is_bucket_valid = match self.bucket.strip_suffix('*') {
+            // A prefix is valid if it is a bucket name, or if a few more letters make it one.
+            Some(prefix) => is_bucket_name(prefix) || is_bucket_name(&format!("{prefix}aaa")),
+            None => is_bucket_name(&self.bucket),
+        };
+        if !is_bucket_valid {
+            return Err("a permission with a valid bucket name, such as read,write:photos");
+        }
+
+        if self.prefix().contains(char::is_control) || self.prefix().contains(['"', '\\', '*']) {
+            return Err(
                 "a permission with a literal prefix: inner wildcards, quotes, backslashes and \
                  control characters are not allowed",
-            )
-        } else if !self.keys.is_empty() && !self.keys.ends_with(['/', '*']) {
-            // Otherwise `images` would also cover `images-private/` by surprise.
-            Some("a permission whose prefix ends in a slash, such as read:shop/images/")
-        } else if rights & Right::Metrics.bit() != 0 {
-            Some("a valid permission: the metrics right cannot be limited to a bucket")
-        } else if rights & Right::Admin.bit() != 0 && !self.keys.is_empty() {
-            Some("a valid permission: the admin right cannot be limited to a prefix")
-        } else {
-            None
+            );
         }
+        // Otherwise `images` would also cover `images-private/` by surprise.
+        if !self.keys.is_empty() && !self.keys.ends_with(['/', '*']) {
+            return Err("a permission whose prefix ends in a slash, such as read:shop/images/");
+        }
+
+        if Right::Metrics.is_in(rights) {
+            return Err("a valid permission: the metrics right cannot be limited to a bucket");
+        }
+        if Right::Admin.is_in(rights) && !self.keys.is_empty() {
+            return Err("a valid permission: the admin right cannot be limited to a prefix");
+        }
+        Ok(())
     }
 }
 
 impl Permission {
+    /// Returns whether this permission has `right`, or a wider right that includes it.
     fn includes(&self, right: Right) -> bool {
-        let wider = match right {
-            Right::Create => Some(Right::Put),
-            Right::Put => Some(Right::Write),
-            Right::Metrics | Right::Get | Right::GetTags | Right::List => Some(Right::Read),
-            Right::Read | Right::Write | Right::Delete | Right::Destroy | Right::Lock => {
-                Some(Right::Admin)
-            }
-            Right::Admin => None,
-        };
-        self.rights & right.bit() != 0 || wider.is_some_and(|wider| self.includes(wider))
+        right.is_in(self.rights) || right.wider().is_some_and(|wider| self.includes(wider))
     }
 }
 
@@ -188,64 +216,68 @@ impl KeyScope {
     pub fn parse<T: AsRef<str>>(
         permissions: impl IntoIterator<Item = T>,
     ) -> Result<Self, NameError> {
-        permissions
-            .into_iter()
-            .map(|text| text.as_ref().parse())
-            .collect::<Result<Vec<Permission>, _>>()?
-            .try_into()
+        let mut parsed: Vec<Permission> = Vec::new();
+        for text in permissions {
+            parsed.push(text.as_ref().parse()?);
+        }
+        Self::try_from(parsed)
     }
 
-    /// The permissions.
+    /// Returns the permissions.
     pub fn permissions(&self) -> &[Permission] {
         &self.0
     }
 
-    /// The buckets that the permissions name. A name may end in `*`.
+    /// Returns the buckets that the permissions name. A name may end in `*`.
     pub fn buckets(&self) -> BTreeSet<&str> {
         self.0
             .iter()
-            .filter_map(|permission| Some(permission.within.as_ref()?.bucket.as_str()))
+            .filter_map(|permission| permission.within.as_ref())
+            .map(|place| place.bucket.as_str())
             .collect()
     }
 
-    /// Whether the scope has the right on everything.
+    /// Returns whether the scope has the right on everything.
     pub fn allows_everywhere(&self, right: Right) -> bool {
         self.places(right).any(|place| place.is_none())
     }
 
-    /// Whether the scope has the right on the object `key`, and so on every object whose key starts
-    /// with `key`.
+    /// Returns whether the scope has the right on the object `key`, and so on every object whose
+    /// key starts with `key`.
     pub fn allows(&self, right: Right, bucket: &str, key: &str) -> bool {
-        self.places(right).any(|place| {
-            place.is_none_or(|place| place.has_bucket(bucket) && key.starts_with(place.prefix()))
-        })
+        self.allows_in(right, bucket, |place| key.starts_with(place.prefix()))
     }
 
-    /// Whether the scope has the right on at least a part of the bucket.
+    /// Returns whether the scope has the right on at least some keys of the bucket.
     pub fn allows_part_of(&self, right: Right, bucket: &str) -> bool {
-        self.places(right)
-            .any(|place| place.is_none_or(|place| place.has_bucket(bucket)))
+        self.allows_in(right, bucket, |_| true)
     }
 
-    /// Whether the scope has the right on a whole bucket, with its settings.
+    /// Returns whether the scope has the right on a whole bucket, with its settings.
     pub fn allows_bucket(&self, right: Right, bucket: &str) -> bool {
-        self.places(right).any(|place| {
-            place.is_none_or(|place| place.has_bucket(bucket) && place.keys.is_empty())
-        })
+        self.allows_in(right, bucket, |place| place.keys.is_empty())
     }
 
-    /// Whether the scope allows creating the bucket.
+    /// Returns whether the scope allows creating the bucket.
     pub fn allows_making(&self, bucket: &str) -> bool {
-        self.places(Right::Create).any(|place| {
-            place.is_none_or(|place| place.has_bucket(bucket) && !place.keys.ends_with('*'))
-        })
+        self.allows_in(Right::Create, bucket, |place| !place.keys.ends_with('*'))
     }
 
-    /// Whether the scope has the right in at least one place.
+    /// Returns whether the scope has the right in at least one place.
     pub fn allows_anywhere(&self, right: Right) -> bool {
         self.places(right).next().is_some()
     }
 
+    /// Returns whether the scope has `right` everywhere, or at a place in `bucket` for which
+    /// `has_keys` returns true.
+    fn allows_in(&self, right: Right, bucket: &str, has_keys: impl Fn(&Place) -> bool) -> bool {
+        self.places(right).any(|place| match place {
+            Some(place) => place.has_bucket(bucket) && has_keys(place),
+            None => true,
+        })
+    }
+
+    /// Returns the places where the scope has `right`. `None` stands for everywhere.
     fn places(&self, right: Right) -> impl Iterator<Item = Option<&Place>> {
         self.0
             .iter()
@@ -258,56 +290,46 @@ impl TryFrom<Vec<Permission>> for KeyScope {
     type Error = NameError;
 
     fn try_from(permissions: Vec<Permission>) -> Result<Self, NameError> {
-        let texts: Vec<_> = permissions.iter().map(Permission::to_string).collect();
-        if (1..=MAX_PERMISSIONS).contains(&texts.len())
-            && texts.iter().map(String::len).sum::<usize>() <= MAX_SCOPE
-        {
-            return Ok(Self(permissions));
+        let texts: Vec<String> = permissions.iter().map(Permission::to_string).collect();
+        let total_length: usize = texts.iter().map(String::len).sum();
+        if texts.is_empty() || texts.len() > MAX_PERMISSIONS || total_length > MAX_SCOPE {
+            return Err(NameError::new(
+                &texts.join(" "),
+                "a list of 1 to 16 permissions with at most 512 bytes in total",
+            ));
         }
-        Err(NameError::new(
-            &texts.join(" "),
-            "a list of 1 to 16 permissions with at most 512 bytes in total",
-        ))
+        Ok(Self(permissions))
     }
 }
 
 impl FromStr for Permission {
     type Err = NameError;
 
+    /// Parses `RIGHT[,RIGHT...][:BUCKET[/PREFIX]]`.
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let (names, place) = text
-            .split_once(':')
-            .map_or((text, None), |(names, place)| (names, Some(place)));
-        let rights = names.split(',').try_fold(0, |rights, name| {
-            let right = Right::ALL
-                .into_iter()
-                .find(|right| right.name() == name.trim());
-            right.map(|right| rights | right.bit()).ok_or_else(|| {
-                NameError::new(
-                    name,
-                    "a right: read, get, get-tags, list, write, put, create, delete, destroy, \
-                     lock, metrics or admin",
-                )
-            })
-        })?;
-        let Some(place) = place else {
-            return Ok(Self {
-                rights,
-                within: None,
-            });
+        let (right_names, location) = match text.split_once(':') {
+            Some((right_names, location)) => (right_names, Some(location)),
+            None => (text, None),
         };
-        let (bucket, keys) = place.split_once('/').unwrap_or((place, ""));
-        let place = Place {
-            bucket: bucket.to_owned(),
-            keys: keys.to_owned(),
-        };
-        match place.flaw(rights) {
-            Some(expected) => Err(NameError::new(text, expected)),
-            None => Ok(Self {
-                rights,
-                within: Some(place),
-            }),
+
+        let mut rights = 0;
+        for name in right_names.split(',') {
+            rights |= Right::parse(name)?.bit();
         }
+
+        let mut within = None;
+        if let Some(location) = location {
+            let (bucket, keys) = location.split_once('/').unwrap_or((location, ""));
+            let place = Place {
+                bucket: bucket.to_owned(),
+                keys: keys.to_owned(),
+            };
+            place
+                .check(rights)
+                .map_err(|expected| NameError::new(text, expected))?;
+            within = Some(place);
+        }
+        Ok(Self { rights, within })
     }
 }
 
@@ -315,7 +337,7 @@ impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = Right::ALL
             .into_iter()
-            .filter(|right| self.rights & right.bit() != 0)
+            .filter(|right| right.is_in(self.rights))
             .map(Right::name)
             .collect();
         f.write_str(&names.join(","))?;

@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::link::Creator;
 use super::{Invalid, Secret};
-use crate::ids::{BlobId, ContentHash, NameError};
-use crate::item::first_eight;
+use crate::ids::{BlobId, ContentHash, NameError, first_eight};
 use crate::owner::OwnerId;
 use crate::owner::system::SystemRecord;
 use crate::record::Record;
@@ -38,40 +37,40 @@ pub struct StoredLink {
     /// The random bytes from which a node with the network secret can derive the link's secret
     /// again.
     pub seed: ContentHash,
-    /// What it opens: see [`super::link::LinkClaims::target`].
+    /// What the link opens: see [`super::link::LinkClaims::target`].
     pub target: BlobId,
-    /// If it opens a folder: the length of the folder's key prefix, in bytes.
+    /// If the link opens a folder: the length of the folder's key prefix, in bytes.
     pub folder: Option<u16>,
-    /// The path of its URL.
+    /// The path of the link's URL.
     pub path: String,
-    /// What it is for; may be empty.
+    /// What the link is for; may be empty.
     pub name: String,
-    /// The key that created it. The link ends with that key.
+    /// The key that created the link. The link stops working when that key does.
     pub creator: Creator,
-    /// The fingerprint of the owner's key, and the number of expulsions, at its creation. It ends
-    /// as an access key does.
+    /// The fingerprint of the owner's key and the number of expulsions when the link was created.
+    /// If either changes, the link becomes invalid, like an access key.
     pub generation: (u32, usize),
-    /// When it was created.
+    /// When the link was created.
     pub created: WallTime,
-    /// When it expires.
+    /// When the link expires.
     pub until: WallTime,
     /// A slow hash of the link's secret and its password, if it has one.
     pub password: Option<Secret>,
-    /// Whether it allows downloads and lists.
+    /// Whether the link allows downloads and lists.
     pub may_read: bool,
-    /// How many bytes may be uploaded with it in total; `None` if it allows no uploads.
+    /// How many bytes may be uploaded with the link in total; `None` if it allows no uploads.
     pub quota: Option<u64>,
-    /// How many bytes have been uploaded with it.
+    /// How many bytes have been uploaded with the link.
     pub used: u64,
 }
 
 impl LinkSecret {
-    /// What the record has of it.
+    /// Returns the hash of this secret, which is what the link's record stores.
     pub fn digest(&self) -> ContentHash {
         ContentHash(blake3::derive_key("gossip-cdn link digest 1", &self.0))
     }
 
-    /// The id of its link.
+    /// Returns the id of this secret's link.
     pub fn id(&self) -> LinkId {
         LinkId::of(self.digest())
     }
@@ -82,36 +81,36 @@ impl LinkId {
         Self(first_eight(&digest.0.into()))
     }
 
-    /// The GUID of the link's record.
+    /// Returns the GUID of the link's record.
     pub fn blob(self, owner: OwnerId) -> BlobId {
         BlobId::hidden(owner, &format!("link {self}"), true)
     }
 }
 
 impl StoredLink {
-    /// The link in a record. If a recovery has left concurrent versions, a revocation counts, or
-    /// else the greatest use.
+    /// Returns the link in `record`. A recovery may have left concurrent versions. The link is then
+    /// revoked if any of them is a delete, and otherwise the version with the most uploaded bytes
+    /// counts.
     pub fn of(record: &Record) -> Result<&Self, Invalid> {
-        let links = record
-            .versions()
-            .iter()
-            .map(|version| match version.content.system() {
-                Some(SystemRecord::Link(link)) => Ok(link),
-                _ => Err(Invalid::Revoked),
-            });
+        let mut links = Vec::new();
+        for version in record.versions() {
+            let Some(SystemRecord::Link(link)) = version.content.system() else {
+                return Err(Invalid::Revoked);
+            };
+            links.push(link);
+        }
         links
-            .collect::<Result<Vec<_>, _>>()?
             .into_iter()
             .max_by_key(|link| link.used)
             .ok_or(Invalid::Unknown)
     }
 
-    /// Its id.
+    /// Returns this link's id.
     pub fn id(&self) -> LinkId {
         LinkId::of(self.digest)
     }
 
-    /// How many more bytes may be uploaded with it.
+    /// Returns how many more bytes may be uploaded with this link.
     pub fn bytes_left(&self) -> u64 {
         self.quota.unwrap_or(0).saturating_sub(self.used)
     }
@@ -121,12 +120,8 @@ impl FromStr for LinkSecret {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        URL_SAFE_NO_PAD
-            .decode(text)
-            .ok()
-            .and_then(|bytes| bytes.try_into().ok())
-            .map(Self)
-            .ok_or(Invalid::Unknown)
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| Invalid::Unknown)?;
+        bytes.try_into().map(Self).map_err(|_| Invalid::Unknown)
     }
 }
 
@@ -140,11 +135,14 @@ impl FromStr for LinkId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let id = u64::from_str_radix(text, 16)
-            .ok()
-            .map(Self)
-            .filter(|id| id.to_string() == text);
-        id.ok_or_else(|| NameError::new(text, "the id of a link, such as 5f0a9fa17c1c8d6e"))
+        // Accept only the spelling that `Display` writes.
+        match u64::from_str_radix(text, 16).map(Self) {
+            Ok(id) if id.to_string() == text => Ok(id),
+            Ok(_) | Err(_) => Err(NameError::new(
+                text,
+                "the id of a link, such as 5f0a9fa17c1c8d6e",
+            )),
+        }
     }
 }
 

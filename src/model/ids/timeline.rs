@@ -11,66 +11,86 @@
 //! | 6 to 11 | hash of the log | the same bytes of the ancestor's id |
 //! | 12 to 15 | hash of the log | hash of the log |
 
+use std::ops::Range;
+
 use uuid::Uuid;
 
 use super::{ContentHash, NetworkId, NodeId};
 
-const FIRST: [u8; 4] = [0xff; 4];
-const LATER: [u8; 4] = [0xff, 0xff, 0xff, 0xfe];
+// The fields of an id, as in the table above.
+const MARKER: Range<usize> = 0..4;
+const TIMELINE: Range<usize> = 4..6;
+const ANCESTOR: Range<usize> = 6..12;
+const LOG: Range<usize> = 12..16;
+
+// The two values of the marker.
+const FIRST_TIMELINE: [u8; 4] = [0xff; 4];
+const LATER_TIMELINE: [u8; 4] = [0xff, 0xff, 0xff, 0xfe];
 
 impl NodeId {
-    /// The writer of the versions that a log of timeline 0 decides: a UUID of version 4, so that no
-    /// key can have it. It changes when the network is closed, because newcomers could not check
-    /// the unsigned versions from before.
+    /// Returns the writer id of the versions that `log` decides, if it is of timeline 0.
+    ///
+    /// The id is a UUID of version 4, so no node's key can have it. It changes when the network is
+    /// closed, because new nodes could not verify the unsigned versions from before.
     pub fn of_log(log: Uuid, network: Option<NetworkId>) -> Self {
-        let hash = ContentHash::of(
-            &[
-                &log.as_bytes()[..],
-                &network.map_or([0; 32], |id| ContentHash::of(id.0.as_bytes()).0),
-            ]
-            .concat(),
-        );
+        let network_hash = match network {
+            Some(id) => ContentHash::of(id.0.as_bytes()).0,
+            None => [0; 32],
+        };
+        let hash = ContentHash::of(&[&log.as_bytes()[..], &network_hash].concat());
+
         let mut bytes = hash.tag();
-        bytes[..4].copy_from_slice(&FIRST);
+        bytes[MARKER].copy_from_slice(&FIRST_TIMELINE);
         Self(uuid::Builder::from_random_bytes(bytes).into_uuid())
     }
 
-    /// The writer of the versions that a later timeline of `ancestor` decides.
+    /// Returns the writer id of the versions that `log` decides, if it continues `ancestor` as a
+    /// later `timeline`.
     pub fn of_timeline(
         log: Uuid,
         ancestor: Uuid,
         timeline: u16,
         network: Option<NetworkId>,
     ) -> Self {
-        let mut bytes = Self::of_log(ancestor, network).0.into_bytes();
-        bytes[..4].copy_from_slice(&LATER);
-        bytes[4..6].copy_from_slice(&timeline.to_be_bytes());
-        bytes[12..].copy_from_slice(&Self::of_log(log, network).0.as_bytes()[12..]);
+        let ancestor_id = Self::of_log(ancestor, network).0.into_bytes();
+        let log_id = Self::of_log(log, network).0.into_bytes();
+
+        let mut bytes = [0; 16];
+        bytes[MARKER].copy_from_slice(&LATER_TIMELINE);
+        bytes[TIMELINE].copy_from_slice(&timeline.to_be_bytes());
+        bytes[ANCESTOR].copy_from_slice(&ancestor_id[ANCESTOR]);
+        bytes[LOG].copy_from_slice(&log_id[LOG]);
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// Whether it stands for a log, and not for a node.
+    /// Returns whether this id stands for a log, and not for a node.
     pub fn is_log(self) -> bool {
         self.timeline().is_some()
     }
 
-    /// The timeline of the log that it stands for; `None` for a node.
+    /// Returns the timeline of the log that this id stands for; `None` for the id of a node.
     pub fn timeline(self) -> Option<u16> {
-        match *self.0.as_bytes() {
-            _ if self.0.get_version_num() != 4 => None,
-            ref bytes if bytes.starts_with(&FIRST) => Some(0),
-            ref bytes @ [_, _, _, _, high, low, ..] if bytes.starts_with(&LATER) => {
-                Some(u16::from_be_bytes([high, low]))
-            }
-            _ => None,
+        if self.0.get_version_num() != 4 {
+            return None;
+        }
+        let bytes = self.0.as_bytes();
+        if bytes[MARKER] == FIRST_TIMELINE {
+            Some(0)
+        } else if bytes[MARKER] == LATER_TIMELINE {
+            bytes[TIMELINE].try_into().ok().map(u16::from_be_bytes)
+        } else {
+            None
         }
     }
 
-    /// Whether it stands for a later timeline of the same ancestor as `log` does.
+    /// Returns whether this id and `log` stand for logs with the same ancestor, and this one has
+    /// the later timeline.
     pub fn succeeds(self, log: Self) -> bool {
-        log.is_log()
-            && self.timeline() > log.timeline()
-            && self.0.as_bytes()[6..12] == log.0.as_bytes()[6..12]
+        let (Some(timeline), Some(other_timeline)) = (self.timeline(), log.timeline()) else {
+            return false;
+        };
+        let has_same_ancestor = self.0.as_bytes()[ANCESTOR] == log.0.as_bytes()[ANCESTOR];
+        has_same_ancestor && timeline > other_timeline
     }
 }
 
@@ -101,7 +121,7 @@ mod tests {
             [None, Some(0), Some(1), Some(u16::MAX)]
         );
         let mut bytes = node(1).0.into_bytes();
-        bytes[..4].copy_from_slice(&LATER);
+        bytes[..4].copy_from_slice(&LATER_TIMELINE);
         assert!(
             !NodeId(Uuid::from_bytes(bytes)).is_log(),
             "no key can be made to look like a log"

@@ -1,5 +1,5 @@
 //! Weighted rendezvous hashing: selects a block's replicas, which are the nodes that store its
-//! replicas.
+//! copies.
 //!
 //! Each node gets a pseudo-random distance to the block, weighted by its capacity, and the
 //! nearest nodes are the replicas (Schindelhauer, Schomaker, "Weighted Distributed Hash Tables",
@@ -8,14 +8,14 @@
 //! 1. The first replica is a node of the founder (the owner who created the network). As far as
 //!    possible, no two replicas are in the same zone (failure domain) or belong to the same guest
 //!    (an owner other than the founder).
-//! 2. A node without room for a block is skipped, unless it already stores a replica of that
+//! 2. A node without room for a block is skipped, unless it already stores a copy of that
 //!    block.
 //! 3. Only the founder's nodes keep shards. If they are in several zones, a zone gets no more
 //!    shards than may be lost.
 
 use std::collections::BTreeSet;
 
-use crate::ids::{ContentHash, NodeId};
+use crate::ids::{ContentHash, NodeId, first_eight};
 use crate::layout::Offer;
 use crate::layout::code::Code;
 use crate::owner::OwnerId;
@@ -25,24 +25,27 @@ use crate::owner::OwnerId;
 pub struct Candidate {
     /// The node.
     pub id: NodeId,
-    /// Its owner.
+    /// The node's owner.
     pub owner: OwnerId,
-    /// Whether it is alive or suspect.
+    /// Whether the node is alive or suspect.
     pub is_live: bool,
-    /// What it gives.
+    /// The node's space and zone.
     pub offer: Offer,
 }
 
 impl Candidate {
-    /// The least distance to a block comes first. It is exponentially distributed, with the space
-    /// as its rate.
+    /// Returns this node's pseudo-random distance to the block `hash`. It is exponentially
+    /// distributed with the node's space as the rate, so a node is the nearest with a probability
+    /// that is proportional to its space.
     fn distance(&self, hash: ContentHash) -> f64 {
-        let drawn = blake3::keyed_hash(&hash.0, self.id.0.as_bytes());
-        let bits = u64::from_be_bytes(std::array::from_fn(|n| drawn.as_bytes()[n])) >> 11;
-        -((bits + 1) as f64 / (1_u64 << 53) as f64).ln() / self.offer.space as f64
+        // Draw a uniform number in (0, 1], with the 53 bits of precision that an `f64` has.
+        let random = first_eight(&blake3::keyed_hash(&hash.0, self.id.0.as_bytes()));
+        let random_bits = random >> (u64::BITS - f64::MANTISSA_DIGITS);
+        let uniform = (random_bits + 1) as f64 / (1_u64 << f64::MANTISSA_DIGITS) as f64;
+        -uniform.ln() / self.offer.space as f64
     }
 
-    /// Whether it takes part in keeping shards.
+    /// Returns whether this node may be assigned shards.
     pub fn takes_shards(&self) -> bool {
         self.owner == OwnerId::FOUNDER && self.offer.gives()
     }
@@ -56,43 +59,73 @@ impl Candidate {
     }
 }
 
-/// The candidates that give space, in the order in which they keep one block.
+/// What two replicas of a block must not have in common.
+#[derive(Debug, Clone, Copy)]
+enum Separation {
+    /// They belong to neither the same guest nor the same zone.
+    GuestAndZone,
+    /// They do not belong to the same guest.
+    Guest,
+    /// They only need to be different nodes.
+    Node,
+}
+
+impl Separation {
+    /// Returns whether these two nodes may both be replicas of one block.
+    fn allows(self, one: &Candidate, other: &Candidate) -> bool {
+        if one.id == other.id {
+            return false;
+        }
+        match self {
+            Self::GuestAndZone => !one.shares_guest(other) && !one.shares_zone(other),
+            Self::Guest => !one.shares_guest(other),
+            Self::Node => true,
+        }
+    }
+}
+
+/// The candidates that give space, in the order of their distance to one block.
 #[derive(Debug)]
 pub struct Ranking<'candidates>(Vec<&'candidates Candidate>);
 
 impl<'candidates> Ranking<'candidates> {
-    /// Ranks the candidates for a block.
+    /// Ranks the candidates that give space by their distance to the block `hash`, the nearest
+    /// first.
     pub fn new(hash: ContentHash, candidates: &'candidates [Candidate]) -> Self {
         let mut ranked: Vec<_> = candidates
             .iter()
             .filter(|candidate| candidate.offer.gives())
             .map(|candidate| (candidate.distance(hash), candidate))
             .collect();
-        ranked.sort_by(|one, other| one.0.total_cmp(&other.0));
+        ranked.sort_by(|(distance, _), (other_distance, _)| distance.total_cmp(other_distance));
         Self(ranked.into_iter().map(|(_, candidate)| candidate).collect())
     }
 
-    /// At most `copies` replicas among the candidates that are able to keep the block.
+    /// Chooses at most `copies` replicas among the candidates for which `is_able` returns true.
     pub fn replicas(&self, copies: usize, is_able: impl Fn(&Candidate) -> bool) -> Vec<NodeId> {
-        let able = || {
-            self.0
-                .iter()
-                .copied()
-                .filter(|candidate| is_able(candidate))
-        };
-        let mut chosen =
-            Vec::from_iter(able().find(|candidate| candidate.owner == OwnerId::FOUNDER));
-        let clashes: [fn(&Candidate, &Candidate) -> bool; 3] = [
-            |one, other| one.shares_guest(other) || one.shares_zone(other),
-            Candidate::shares_guest,
-            |_, _| false,
-        ];
-        for clash in clashes {
-            for candidate in able() {
+        let able = self
+            .0
+            .iter()
+            .copied()
+            .filter(|candidate| is_able(candidate));
+
+        // The first replica is a node of the founder.
+        let mut chosen = Vec::new();
+        if let Some(first) = able.clone().find(|node| node.owner == OwnerId::FOUNDER) {
+            chosen.push(first);
+        }
+
+        // Keep the replicas as far apart as possible, and relax that only if too few are found.
+        for separation in [
+            Separation::GuestAndZone,
+            Separation::Guest,
+            Separation::Node,
+        ] {
+            for candidate in able.clone() {
                 if chosen.len() < copies
-                    && !chosen
+                    && chosen
                         .iter()
-                        .any(|other| other.id == candidate.id || clash(candidate, other))
+                        .all(|other| separation.allows(candidate, other))
                 {
                     chosen.push(candidate);
                 }
@@ -101,102 +134,114 @@ impl<'candidates> Ranking<'candidates> {
         chosen.into_iter().map(|candidate| candidate.id).collect()
     }
 
-    /// At most `code.width()` replicas of shards among the able candidates, and whether they can
-    /// hold the code. If their zones cannot, they are filled up regardless, so that lost shards are
-    /// still rebuilt.
+    /// Chooses at most `code.width()` replicas for shards, among the candidates for which `is_able`
+    /// returns true. Also returns whether enough of them were found within the limit for each zone.
     pub fn shard_replicas(
         &self,
         code: Code,
         is_able: impl Fn(&Candidate) -> bool,
     ) -> (Vec<NodeId>, bool) {
-        let able = || {
-            self.0
-                .iter()
-                .copied()
-                .filter(|candidate| candidate.takes_shards() && is_able(candidate))
-        };
-        let mut replicas = within_zones(code, self.0.iter().copied(), able());
-        let hold_code = replicas.len() >= code.width();
-        let others = Vec::from_iter(
-            able()
-                .map(|candidate| candidate.id)
-                .filter(|id| !replicas.contains(id)),
-        );
-        replicas.extend(others);
+        let ranked = self.0.iter().copied();
+        let able = ranked
+            .clone()
+            .filter(|candidate| candidate.takes_shards() && is_able(candidate));
+        let mut replicas = within_zones(code, ranked, able.clone());
+        let can_hold_code = replicas.len() >= code.width();
+
+        // If the zones cannot hold the code, exceed their limit, so that lost shards are still
+        // rebuilt.
+        for candidate in able {
+            if !replicas.contains(&candidate.id) {
+                replicas.push(candidate.id);
+            }
+        }
         replicas.truncate(code.width());
-        (replicas, hold_code)
+        (replicas, can_hold_code)
     }
 
-    /// The nodes that may be replicas of a block of that size, depending on what the full ones
-    /// keep already.
+    /// Returns all nodes that may be replicas of a block of `size` bytes. A full node is a replica
+    /// only if it already has the block, so the caller must ask these nodes to know the true
+    /// replicas.
     pub fn possible_replicas(&self, copies: usize, size: u64) -> Vec<NodeId> {
-        let first = self.replicas(copies, |_| true);
-        let roomy = self.replicas(copies, |candidate| candidate.offer.fits(size));
-        let last = self
-            .0
-            .iter()
-            .rposition(|candidate| roomy.contains(&candidate.id))
-            .filter(|_| roomy.len() == copies)
-            .unwrap_or(usize::MAX);
-        let may_keep = |rank, candidate: &Candidate| {
-            first.contains(&candidate.id)
-                || roomy.contains(&candidate.id)
-                || rank < last && !candidate.offer.fits(size)
-        };
-        self.0
-            .iter()
-            .enumerate()
-            .filter(|(rank, candidate)| may_keep(*rank, candidate))
-            .map(|(_, candidate)| candidate.id)
-            .collect()
+        let replicas_ignoring_room = self.replicas(copies, |_| true);
+        let replicas_with_room = self.replicas(copies, |candidate| candidate.offer.fits(size));
+
+        // A full node can displace a replica with room only if it ranks before the last of them. If
+        // too few nodes have room, every full node may be a replica.
+        let mut cutoff = usize::MAX;
+        if replicas_with_room.len() == copies
+            && let Some(last_rank) = self
+                .0
+                .iter()
+                .rposition(|node| replicas_with_room.contains(&node.id))
+        {
+            cutoff = last_rank;
+        }
+
+        let mut possible = Vec::new();
+        for (rank, candidate) in self.0.iter().enumerate() {
+            let is_full = !candidate.offer.fits(size);
+            if replicas_ignoring_room.contains(&candidate.id)
+                || replicas_with_room.contains(&candidate.id)
+                || (is_full && rank < cutoff)
+            {
+                possible.push(candidate.id);
+            }
+        }
+        possible
     }
 }
 
-/// Those of `nodes` whose shards count in a network of `all` candidates, by rule 3. Within a zone
-/// the first ones do.
+/// Returns those of `nodes` whose shards count: the founder's nodes, and from each zone only the
+/// first ones, up to the limit for a zone. That limit depends on `all` candidates of the network.
 pub fn within_zones<'a>(
     code: Code,
     all: impl IntoIterator<Item = &'a Candidate>,
     nodes: impl Iterator<Item = &'a Candidate>,
 ) -> Vec<NodeId> {
-    let most = most_in_a_zone(code, all);
+    let zone_limit = most_in_a_zone(code, all);
     let mut counted: Vec<&Candidate> = Vec::new();
     for node in nodes.filter(|node| node.owner == OwnerId::FOUNDER) {
-        if counted
-            .iter()
-            .filter(|other| other.shares_zone(node))
-            .count()
-            < most
-        {
+        let in_same_zone = counted.iter().filter(|other| other.shares_zone(node));
+        if in_same_zone.count() < zone_limit {
             counted.push(node);
         }
     }
     counted.into_iter().map(|candidate| candidate.id).collect()
 }
 
-/// How many shards of a block one zone may have.
+/// Returns how many shards of a block one zone may have. If there are several zones, the block must
+/// survive the loss of one. Otherwise there is no limit.
 pub(super) fn most_in_a_zone<'a>(
     code: Code,
     candidates: impl IntoIterator<Item = &'a Candidate>,
 ) -> usize {
-    let zones = candidates
+    let zones: BTreeSet<&String> = candidates
         .into_iter()
         .filter(|candidate| candidate.takes_shards())
-        .filter_map(|candidate| candidate.offer.zone.as_ref());
-    if BTreeSet::from_iter(zones).len() > 1 {
+        .filter_map(|candidate| candidate.offer.zone.as_ref())
+        .collect();
+    if zones.len() > 1 {
         code.parity()
     } else {
         usize::MAX
     }
 }
 
-/// Whether the word of nodes with these owners stands for so many copies. All nodes of a guest
-/// count once, and guests alone never suffice: a guest may lie.
+/// Returns whether the nodes that report a copy count as at least `copies` copies. `owners` has the
+/// owner of each such node. A guest may lie, so all nodes of a guest count once, and at least one
+/// node must be the founder's.
 pub fn suffice(owners: impl IntoIterator<Item = OwnerId>, copies: usize) -> bool {
-    let (founders, guests): (Vec<_>, Vec<_>) = owners
-        .into_iter()
-        .partition(|owner| *owner == OwnerId::FOUNDER);
-    !founders.is_empty() && founders.len() + BTreeSet::from_iter(guests).len() >= copies
+    let mut founder_nodes = 0;
+    let mut guests = BTreeSet::new();
+    for owner in owners {
+        if owner == OwnerId::FOUNDER {
+            founder_nodes += 1;
+        } else {
+            guests.insert(owner);
+        }
+    }
+    founder_nodes > 0 && founder_nodes + guests.len() >= copies
 }
 
 #[cfg(test)]

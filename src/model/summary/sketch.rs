@@ -28,15 +28,19 @@
 
 use std::collections::BTreeSet;
 
+use crate::ids::first_eight;
+
 /// Cells of a sketch. They reveal differences of up to about 2800 items. A guess at what is worth
 /// keeping in memory for ever.
 pub const MAX_CELLS: usize = 4096;
+/// -1 modulo 2^16, as the count of a cell.
+const MINUS_ONE: u16 = u16::MAX;
 
 /// The checksum of an item, and where its cells are.
 #[derive(Debug, Clone, Copy)]
 struct Tag {
     check: u64,
-    places: Places,
+    indexes: CellIndexes,
 }
 
 /// Hashes items for the sketches of one cluster.
@@ -46,7 +50,7 @@ pub struct SketchHasher {
 }
 
 impl SketchHasher {
-    /// The hasher of the cluster with that name.
+    /// Creates the hasher for the cluster with the name `cluster`.
     pub fn new(cluster: &str) -> Self {
         Self {
             key: blake3::derive_key(
@@ -56,80 +60,90 @@ impl SketchHasher {
         }
     }
 
+    /// Derives the checksum and the cells of `item` from one keyed hash. Its first eight bytes are
+    /// the checksum, and the next eight seed the choice of cells.
     fn tag(&self, item: u128) -> Tag {
         let hash = blake3::keyed_hash(&self.key, &item.to_be_bytes());
-        let (check, rest) = hash.as_bytes().split_at(8);
-        let number = |bytes: &[u8]| {
-            bytes
-                .iter()
-                .take(8)
-                .fold(0, |bits, byte| bits << 8 | u64::from(*byte))
-        };
+        let seed = u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[8 + index]));
         Tag {
-            check: number(check),
-            places: Places {
-                state: number(rest),
+            check: first_eight(&hash),
+            indexes: CellIndexes {
+                state: seed,
                 next: 0,
             },
         }
     }
 }
 
-/// The cells of an item, in ascending order, without end.
+/// The endless, ascending sequence of the indexes of an item's cells.
 #[derive(Debug, Clone, Copy)]
-struct Places {
+struct CellIndexes {
     state: u64,
     next: usize,
 }
 
-impl Places {
-    /// The next cell below `end`.
-    ///
-    /// The gap after cell `i` is, for a uniform r, ceil((i + 3/2) (1/sqrt(r) - 1)) (section 4.2 of
-    /// the paper). The larger of two uniform numbers is distributed as the square root of one, so
-    /// no root is taken: with `s` that larger one in units of 2^-32, the gap is ceil((2i + 3)
-    /// (2^32 - s) / 2s).
-    fn below(&mut self, end: usize) -> Option<usize> {
-        let place = self.next;
-        if place >= end {
+impl CellIndexes {
+    /// Returns the next index and advances the sequence, unless that index is `end` or greater.
+    fn next_below(&mut self, end: usize) -> Option<usize> {
+        let index = self.next;
+        if index >= end {
             return None;
         }
-        // SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
+        let gap = gap_after(index, self.next_random());
+        self.next = index.saturating_add(gap);
+        Some(index)
+    }
+
+    /// Returns the next number of the generator SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
+    fn next_random(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.state;
-        mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^= mixed >> 31;
-        let s = (mixed >> 32).max(mixed & 0xffff_ffff) + 1;
-        // Below 2^14 times 2^32.
-        let gap = ((2 * place as u64 + 3) * ((1 << 32) - s))
-            .div_ceil(2 * s)
-            .max(1);
-        self.next = place.saturating_add(usize::try_from(gap).unwrap_or(usize::MAX));
-        Some(place)
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
     }
 }
 
-/// One cell: the items in it, summed up.
+/// Turns a uniform `random` number into the distance from an item's cell at `index` to its next
+/// cell.
+///
+/// For a uniform r between 0 and 1, the gap after cell i is ceil((i + 3/2) (1/sqrt(r) - 1))
+/// (section 4.2 of the paper). With s = sqrt(r), that is ceil((2i + 3) (1 - s) / 2s).
+fn gap_after(index: usize, random: u64) -> usize {
+    /// The number 1 in the fixed-point format of s.
+    const ONE: u64 = 1 << 32;
+
+    // The larger of two uniform numbers is distributed like the square root of one such number, so
+    // no root is taken.
+    let s = (random >> 32).max(random & 0xffff_ffff) + 1;
+    // The numerator is below 2^14 times 2^32, so it cannot overflow.
+    let numerator = (2 * index as u64 + 3) * (ONE - s);
+    let gap = numerator.div_ceil(2 * s).max(1);
+    usize::try_from(gap).unwrap_or(usize::MAX)
+}
+
+/// One cell: the sum of the items in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cell {
-    /// The items, exclusive-or.
+    /// The XOR of the items.
     pub items: u128,
-    /// Their checksums, exclusive-or.
+    /// The XOR of the items' checksums.
     pub checks: u64,
     /// How many items, modulo 2^16.
     pub count: u16,
 }
 
 impl Cell {
-    /// Adds `count` items, modulo 2^16, that are summed up in `items` and `checks`.
+    /// Adds `count` items, modulo 2^16. `items` and `checks` are the XORs of these items and of
+    /// their checksums.
     fn add(&mut self, items: u128, checks: u64, count: u16) {
         self.items ^= items;
         self.checks ^= checks;
         self.count = self.count.wrapping_add(count);
     }
 
-    fn less(self, other: Self) -> Self {
+    /// Subtracts `other` from this cell. Items that are in both cancel out.
+    fn minus(self, other: Self) -> Self {
         Self {
             items: self.items ^ other.items,
             checks: self.checks ^ other.checks,
@@ -154,7 +168,7 @@ impl std::fmt::Debug for Sketch {
 }
 
 impl Sketch {
-    /// The first `length` cells of the empty set, [`MAX_CELLS`] at most.
+    /// Creates the sketch of the empty set, with `length` cells but at most [`MAX_CELLS`].
     pub fn new(hasher: SketchHasher, length: usize) -> Self {
         Self {
             hasher,
@@ -162,7 +176,7 @@ impl Sketch {
         }
     }
 
-    /// The sketch that has these cells.
+    /// Returns the sketch that has these cells.
     pub fn of(hasher: SketchHasher, cells: Vec<Cell>) -> Self {
         Self { hasher, cells }
     }
@@ -174,13 +188,14 @@ impl Sketch {
 
     /// Removes an item that is in the set.
     pub fn remove(&mut self, item: u128) {
-        self.apply(item, u16::MAX);
+        self.apply(item, MINUS_ONE);
     }
 
+    /// Adds `item` to each of its cells `count` times, where `count` is 1 or [`MINUS_ONE`].
     fn apply(&mut self, item: u128, count: u16) {
-        let Tag { check, mut places } = self.hasher.tag(item);
-        while let Some(place) = places.below(self.cells.len()) {
-            self.cells[place].add(item, check, count);
+        let Tag { check, mut indexes } = self.hasher.tag(item);
+        while let Some(index) = indexes.next_below(self.cells.len()) {
+            self.cells[index].add(item, check, count);
         }
     }
 
@@ -191,12 +206,12 @@ impl Sketch {
         }
     }
 
-    /// The hasher of its items.
+    /// Returns the hasher of this sketch's items.
     pub fn hasher(&self) -> &SketchHasher {
         &self.hasher
     }
 
-    /// The cells.
+    /// Returns the cells.
     pub fn cells(&self) -> &[Cell] {
         &self.cells
     }
@@ -205,9 +220,9 @@ impl Sketch {
 /// Which of the two sets has a found item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
-    /// In the peer's, and not in this node's.
+    /// The item is only in the peer's set.
     Theirs,
-    /// In this node's, and not in the peer's.
+    /// The item is only in this node's set.
     Ours,
 }
 
@@ -218,37 +233,38 @@ pub enum Progress {
     Complete,
     /// More cells are needed.
     Incomplete,
-    /// These are not the cells of two sets, each at one instant.
+    /// The cells are inconsistent, for example because a set changed while its cells were read.
     Contradiction,
 }
 
 #[derive(Debug)]
-struct DecodedItems {
+struct DecodedItem {
     item: u128,
     side: Side,
     check: u64,
-    /// The cells of the item beyond those that have come.
-    places: Places,
+    /// The item's cells from which it has not been removed yet, because they have not arrived.
+    indexes: CellIndexes,
 }
 
-/// Finds the difference of two sets from their cells, which come piece by piece.
+/// Finds the difference of two sets from their cells, which arrive in batches.
 #[derive(Debug)]
 pub struct Decoder {
     hasher: SketchHasher,
     /// How many more items the peer has, by both sides' count.
     surplus: i128,
     cells: Vec<Cell>,
-    found: Vec<DecodedItems>,
+    found: Vec<DecodedItem>,
     seen: BTreeSet<u128>,
     /// Cells that may hold a single item.
     candidates: Vec<usize>,
     contradiction: bool,
-    /// What each cell but the first says of the size of the difference, summed up.
+    /// The sum of the estimates of the difference's size, one from each cell but the first.
     estimates: u128,
 }
 
 impl Decoder {
-    /// Starts without cells. The peer has `surplus` items more than this node.
+    /// Creates a decoder without cells. `surplus` is how many more items the peer has than this
+    /// node, and may be negative.
     pub fn new(hasher: SketchHasher, surplus: i128) -> Self {
         Self {
             hasher,
@@ -262,127 +278,153 @@ impl Decoder {
         }
     }
 
-    /// How many cells have come.
+    /// Returns how many cells the decoder has received.
     pub fn length(&self) -> usize {
         self.cells.len()
     }
 
-    /// What was found so far; the whole difference when the decoding is complete.
+    /// Returns the items that were decoded so far. When the decoding is complete, they are the
+    /// whole difference.
     pub fn found(&self) -> impl Iterator<Item = (u128, Side)> {
         self.found.iter().map(|found| (found.item, found.side))
     }
 
-    /// Takes the next cells of both sets, from [`Self::length`] on.
+    /// Adds the next cells of both sets, which start at the index [`Self::length`], and decodes as
+    /// many items as possible.
     pub fn extend(&mut self, theirs: &[Cell], ours: &[Cell]) -> Progress {
-        let from = self.cells.len();
-        for (theirs, ours) in theirs.iter().zip(ours) {
-            self.cells.push(theirs.less(*ours));
+        let first_new = self.cells.len();
+        for (their_cell, our_cell) in theirs.iter().zip(ours) {
+            self.cells.push(their_cell.minus(*our_cell));
             self.estimate_from(self.cells.len() - 1);
         }
-        for n in 0..self.found.len() {
-            self.take_out(n);
+
+        // The new cells still contain the items that were decoded earlier.
+        for position in 0..self.found.len() {
+            self.remove_from_cells(position);
         }
-        self.candidates.extend(from..self.cells.len());
-        self.peel();
+
+        self.candidates.extend(first_new..self.cells.len());
+        if !self.contradiction {
+            self.peel();
+        }
         self.progress()
     }
 
+    /// Decodes the item of each cell that contains exactly one. Removing that item from its other
+    /// cells may leave more such cells. Stops at a contradiction.
     fn peel(&mut self) {
-        while let Some(candidate) = self.candidates.pop().filter(|_| !self.contradiction) {
+        while let Some(candidate) = self.candidates.pop() {
             let cell = self.cells[candidate];
             let side = match cell.count {
                 1 => Side::Theirs,
-                u16::MAX => Side::Ours,
+                MINUS_ONE => Side::Ours,
                 _ => continue,
             };
-            let Tag { check, places } = self.hasher.tag(cell.items);
+            // Several items of both sides can add up to such a count too, but then the checksum is
+            // wrong.
+            let item = cell.items;
+            let Tag { check, indexes } = self.hasher.tag(item);
             if check != cell.checks {
                 continue;
             }
-            self.contradiction =
-                self.found.len() == self.cells.len() || !self.seen.insert(cell.items);
-            if !self.contradiction {
-                self.found.push(DecodedItems {
-                    item: cell.items,
-                    side,
-                    check,
-                    places,
-                });
-                self.take_out(self.found.len() - 1);
+
+            // Consistent cells yield at most one item for each cell, and no item twice.
+            if self.found.len() == self.cells.len() || !self.seen.insert(item) {
+                self.contradiction = true;
+                return;
             }
+            self.found.push(DecodedItem {
+                item,
+                side,
+                check,
+                indexes,
+            });
+            self.remove_from_cells(self.found.len() - 1);
         }
     }
 
-    /// Takes a found item out of those of its cells that still have it.
-    fn take_out(&mut self, n: usize) {
-        let DecodedItems {
-            item,
-            side,
-            check,
-            places,
-        } = &mut self.found[n];
-        let count = match side {
-            Side::Theirs => u16::MAX,
+    /// Removes the decoded item `self.found[position]` from the cells that still contain it. Cells
+    /// that may now contain a single item become candidates for peeling.
+    fn remove_from_cells(&mut self, position: usize) {
+        let decoded = &mut self.found[position];
+        // The cells count the peer's items as 1, and this node's as -1.
+        let opposite_count = match decoded.side {
+            Side::Theirs => MINUS_ONE,
             Side::Ours => 1,
         };
-        while let Some(place) = places.below(self.cells.len()) {
-            let cell = &mut self.cells[place];
-            cell.add(*item, *check, count);
-            if matches!(cell.count, 1 | u16::MAX) {
-                self.candidates.push(place);
+        while let Some(index) = decoded.indexes.next_below(self.cells.len()) {
+            let cell = &mut self.cells[index];
+            cell.add(decoded.item, decoded.check, opposite_count);
+            if matches!(cell.count, 1 | MINUS_ONE) {
+                self.candidates.push(index);
             }
         }
     }
 
+    /// Returns how far the decoding has come with the cells so far.
     fn progress(&self) -> Progress {
-        // Every item is in the first cell, so when that is empty, all must be.
-        let empty = |cell: &Cell| *cell == Cell::default();
-        match self.cells.first() {
-            _ if self.contradiction => Progress::Contradiction,
-            Some(first) if !empty(first) => Progress::Incomplete,
-            Some(_) if self.cells.iter().all(empty) => Progress::Complete,
-            Some(_) => Progress::Contradiction,
-            None => Progress::Incomplete,
+        if self.contradiction {
+            return Progress::Contradiction;
+        }
+        // Every item is in the first cell. So items remain until that cell is empty, and then all
+        // other cells must be empty too.
+        let empty = Cell::default();
+        if self.cells.first() != Some(&empty) {
+            Progress::Incomplete
+        } else if self.cells.iter().all(|cell| *cell == empty) {
+            Progress::Complete
+        } else {
+            Progress::Contradiction
         }
     }
 
-    /// Adds what a cell says of the size of the difference.
+    /// Estimates the size d of the difference from the count of the cell at `index`, and adds the
+    /// result to `self.estimates`.
     ///
-    /// The square of a cell's count less its mean is, on average, d rho (1 - rho) for d
-    /// differences, of which each is in the cell with probability rho; the mean is `surplus` rho.
-    /// Because gaps are whole numbers, rho is exactly 8(i + 1) / (2i + 3)^2, which the paper's 1 /
-    /// (1 + i/2) approaches. In early cells of one-sided differences, the small gap between the two
-    /// would count double.
-    fn estimate_from(&mut self, place: usize) {
-        // All items are in the first cell, so it says nothing.
-        let Some(i) = u32::try_from(place).ok().filter(|i| *i > 0).map(i128::from) else {
-            return;
+    /// Each differing item is in the cell with some probability p. So the cell's count has the mean
+    /// `surplus` p, and the variance d p (1 - p). The estimate is therefore (count - mean)^2 / (p
+    /// (1 - p)).
+    fn estimate_from(&mut self, index: usize) {
+        // All items are in the first cell, so its count has no variance.
+        let i = match u32::try_from(index) {
+            Ok(0) | Err(_) => return,
+            Ok(i) => i128::from(i),
         };
-        let share = 8 * (i + 1);
-        let whole = (2 * i + 3) * (2 * i + 3);
-        // Counts are modulo 2^16, so this is modulo 2^16 times the scale. The residue nearest to
-        // zero is the right one.
-        let turn = whole << 16;
-        let raw =
-            (whole * i128::from(self.cells[place].count) - share * self.surplus).rem_euclid(turn);
-        let deviation = raw.min(turn - raw);
-        self.estimates += (deviation * deviation / (share * (whole - share))).unsigned_abs();
+
+        // Because gaps are whole numbers, p is exactly 8(i + 1) / (2i + 3)^2. The paper's
+        // approximation 1 / (1 + i/2) would distort the early cells of one-sided differences.
+        let p_numerator = 8 * (i + 1);
+        let p_denominator = (2 * i + 3) * (2 * i + 3);
+
+        // To stay in integers, the count and the mean are multiplied by the denominator.
+        let count = p_denominator * i128::from(self.cells[index].count);
+        let mean = p_numerator * self.surplus;
+
+        // Counts wrap around at 2^16, so the true deviation is the residue that is nearest to zero.
+        let modulus = p_denominator << 16;
+        let residue = (count - mean).rem_euclid(modulus);
+        let deviation = residue.min(modulus - residue);
+
+        let estimate = deviation * deviation / (p_numerator * (p_denominator - p_numerator));
+        self.estimates += estimate.unsigned_abs();
     }
 
-    /// About how large the difference is. From k cells, the estimate is within sqrt(2/k) of the
-    /// truth in two of three cases, however large the difference is.
+    /// Estimates the number of items in the difference. With k cells, the relative error is below
+    /// sqrt(2/k) in two of three cases, however large the difference is.
     pub fn estimate(&self) -> usize {
-        let mean = self.estimates / self.cells.len().saturating_sub(1).max(1) as u128;
-        usize::try_from(mean)
-            .unwrap_or(usize::MAX)
-            .max(usize::try_from(self.surplus.unsigned_abs()).unwrap_or(usize::MAX))
+        // The first cell gives no estimate.
+        let estimate_count = self.cells.len().saturating_sub(1).max(1);
+        let mean = self.estimates / estimate_count as u128;
+        // The sets differ by at least the difference of their sizes.
+        let estimate = mean.max(self.surplus.unsigned_abs());
+        usize::try_from(estimate).unwrap_or(usize::MAX)
     }
 }
 
-/// How many cells are likely to be enough for so many differences. Sets with 12 differences decode
-/// in 32 cells in 97 of 100 cases, and large numbers need 1.35 cells for each difference (section 5
-/// of the paper). The form in between is fitted to measurements;
-/// `most_differences_decode_in_the_cells_planned` pins it.
+/// Returns how many cells are likely to be enough for so many differences. Sets with 12 differences
+/// decode in 32 cells in 97 of 100 cases, and large numbers need 1.35 cells for each difference
+/// (section 5 of the paper). The form in between is fitted to measurements; the test
+/// `most_differences_decode_in_the_cells_planned` checks it.
 pub fn cells_for(differences: usize) -> usize {
     differences.saturating_mul(7) / 5 + 2 * differences.isqrt() + 9
 }
@@ -523,9 +565,9 @@ mod tests {
         let items = 2000;
         let places: usize = (0..items)
             .map(|item| {
-                let mut places = SketchHasher::new("test").tag(item).places;
-                assert_eq!(places.below(MAX_CELLS), Some(0));
-                1 + std::iter::from_fn(|| places.below(MAX_CELLS)).count()
+                let mut places = SketchHasher::new("test").tag(item).indexes;
+                assert_eq!(places.next_below(MAX_CELLS), Some(0));
+                1 + std::iter::from_fn(|| places.next_below(MAX_CELLS)).count()
             })
             .sum();
         let mean = places * 100 / usize::try_from(items).unwrap();

@@ -66,8 +66,7 @@ use crate::log::send_queue::SendQueue;
 use crate::log::tail::Tail;
 use crate::log::transaction::Transaction;
 use crate::model::error::StoreError;
-use crate::model::ids::NodeId;
-use crate::model::item::first_eight;
+use crate::model::ids::{NodeId, first_eight};
 use crate::model::time::{Instant, Now};
 
 /// How many other nodes a node passes a rumor to.
