@@ -1,4 +1,4 @@
-//! The layout: the cluster map from which every node computes where blocks (file contents) are
+//! The layout: the cluster map from which every node computes where blocks are
 //! stored. It consists of the network's settings, such as the replication factor, and each node's
 //! offer, which states its capacity and its zone (failure domain).
 //!
@@ -32,7 +32,7 @@ pub const MAX_ZONE: usize = 64;
 /// How many nodes keep each block.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CopyCount {
-    /// So many.
+    /// This number of nodes.
     Of(NonZeroU8),
     /// Every node. No node ever hands off a copy.
     #[default]
@@ -40,25 +40,23 @@ pub enum CopyCount {
 }
 
 impl CopyCount {
-    /// The copies of a new network.
+    /// The number of copies in a new network.
     pub const USUAL: Self = Self::Of(NonZeroU8::new(3).expect("3 is not 0"));
 
-    /// The number; `None` for all.
+    /// Returns the number of copies; `None` if every node keeps everything.
     pub fn number(self) -> Option<usize> {
-        if let Self::Of(number) = self {
-            Some(number.get().into())
-        } else {
-            None
+        match self {
+            Self::Of(number) => Some(number.get().into()),
+            Self::All => None,
         }
     }
 }
 
 impl fmt::Display for CopyCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Self::Of(number) = self {
-            number.fmt(f)
-        } else {
-            f.write_str("all")
+        match self {
+            Self::Of(number) => number.fmt(f),
+            Self::All => f.write_str("all"),
         }
     }
 }
@@ -67,12 +65,12 @@ impl FromStr for CopyCount {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = |_| NameError::new(text, "a valid number of copies (1 to 255, or `all`)");
         if text == "all" {
-            Ok(Self::All)
-        } else {
-            text.parse().map(Self::Of).map_err(bad)
+            return Ok(Self::All);
         }
+        text.parse()
+            .map(Self::Of)
+            .map_err(|_| NameError::new(text, "a valid number of copies (1 to 255, or `all`)"))
     }
 }
 
@@ -81,8 +79,8 @@ text_serde!(CopyCount);
 /// The settings of a network. With the default, every node keeps everything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NetworkSettings {
-    /// 0 at the founding. A change takes the milliseconds since 1970, or the next number if that is
-    /// greater.
+    /// The version of the settings, which is 0 at the founding. A change sets it to the
+    /// milliseconds since 1970, or to the next number if that is greater.
     pub serial: u64,
     /// How many nodes keep each block.
     pub copies: CopyCount,
@@ -107,45 +105,48 @@ impl Default for NetworkSettings {
 /// What a node gives to its network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Offer {
-    /// Only the node itself raises it, with every change.
+    /// The version of the offer. Only the node itself raises it, with every change.
     pub serial: u64,
-    /// Another node found it away for too long. The node refutes that with its next offer.
+    /// Whether another node found this node absent for too long. The node refutes that with its
+    /// next offer.
     pub away: bool,
     /// Bytes for blocks.
     pub space: u64,
-    /// It can keep at least so many more bytes: 0 or a power of two, so that the offer rarely
-    /// changes.
+    /// A lower bound on the node's free space, in bytes. It is 0 or a power of two, so that the
+    /// offer rarely changes.
     pub room: u64,
     /// Nodes of one zone may fail together. At most [`MAX_ZONE`] bytes.
     pub zone: Option<String>,
-    /// An operator wants it to keep nothing.
+    /// Whether an operator wants the node to keep nothing.
     pub draining: bool,
 }
 
 impl Offer {
-    /// Whether the node keeps blocks at all.
+    /// Returns whether the node keeps blocks at all.
     pub fn gives(&self) -> bool {
         self.space > 0 && !self.draining
     }
 
-    /// Whether the node has room for a block of that size.
+    /// Returns whether the node has room for a block of that size.
     pub fn fits(&self, size: u64) -> bool {
         self.room >= size.max(1)
     }
 
-    /// A bound on the node's true room, in bytes.
+    /// Returns an upper bound on the node's true free space, in bytes.
     pub fn most_room(&self) -> u64 {
         self.room.saturating_mul(3)
     }
 
-    /// The room to offer next. It grows late, so that a disk near a power of two does not change it
-    /// all the time.
+    /// Returns the room to offer when the node has `free` bytes: `free` rounded down to a power of
+    /// two. The offered room grows only when `free` has reached three times as much, so that a disk
+    /// near a power of two does not change the offer all the time.
     pub fn next_room(&self, free: u64) -> u64 {
-        let holds = (self.room..self.most_room()).contains(&free);
-        if holds {
+        if (self.room..self.most_room()).contains(&free) {
             self.room
+        } else if free == 0 {
+            0
         } else {
-            free.checked_ilog2().map_or(0, |bits| 1 << bits)
+            1 << free.ilog2()
         }
     }
 }
@@ -153,26 +154,24 @@ impl Offer {
 /// The layout as one node knows it, stores it and sends it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
-    /// `None` at a new node until it hears of them. It acts on the default meanwhile.
+    /// The network's settings. A new node has none until it hears of them, and uses the default
+    /// meanwhile.
     pub settings: Option<NetworkSettings>,
     /// At most one for each member. Nodes make offers only while the copies are a number.
     pub offers: BTreeMap<NodeId, Offer>,
 }
 
 impl Layout {
-    /// A number that is equal for equal layouts; `None` with the default settings, so that those
-    /// cost no traffic.
+    /// Returns a hash that is equal for equal layouts. Returns `None` while the settings are
+    /// unknown or the default, so that such a layout costs no traffic.
     pub fn fingerprint(&self) -> Option<u32> {
-        self.settings
-            .filter(|settings| *settings != NetworkSettings::default())?;
-        let hash = blake3::hash(
-            &serde_json::to_vec(self)
-                .expect("the layout serializes to JSON because all map keys are strings"),
-        );
-        hash.as_bytes()
-            .first_chunk()
-            .copied()
-            .map(u32::from_be_bytes)
+        if self.settings? == NetworkSettings::default() {
+            return None;
+        }
+        let json = serde_json::to_vec(self)
+            .expect("the layout serializes to JSON because all map keys are strings");
+        let [a, b, c, d, ..] = *blake3::hash(&json).as_bytes();
+        Some(u32::from_be_bytes([a, b, c, d]))
     }
 }
 
@@ -222,7 +221,7 @@ pub enum LayoutError {
     Stopped,
 }
 
-/// How far placement is at one node.
+/// The progress of placement at one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementStatus {
     /// The settings of the network.
@@ -232,37 +231,38 @@ pub struct PlacementStatus {
     /// Blocks that concern this node and have too few copies on live nodes, as far as the repair
     /// queue lists them.
     pub short: usize,
-    /// Blocks in the repair queue: it will fetch them, hand them off or count them again.
+    /// Blocks in the repair queue, which the node will fetch, hand off or count again.
     pub open: usize,
-    /// Whether it is going through all blocks, or is about to.
+    /// Whether the node is scanning all blocks, or is about to.
     pub is_sweeping: bool,
 }
 
 impl PlacementStatus {
-    /// The zone of a node that takes part in placement.
+    /// Returns the zone of the node `id`; `None` if it has no zone, or takes no part in placement.
     pub fn zone_of(&self, id: NodeId) -> Option<&str> {
-        self.candidates
+        let candidate = self
+            .candidates
             .iter()
-            .find(|candidate| candidate.id == id)?
-            .offer
-            .zone
-            .as_deref()
+            .find(|candidate| candidate.id == id)?;
+        candidate.offer.zone.as_deref()
     }
 }
 
 /// How well one block is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Redundancy {
-    /// Its copies. Shards count as the copies that would survive as many losses.
+    /// The number of copies. Shards count as the number of copies that would survive as many
+    /// losses.
     pub copies: usize,
-    /// How many it should have by the settings, or the number of members if that is less.
+    /// The number of copies in the settings, or the number of members if that is less.
     pub wanted: usize,
-    /// Whether another trusted node has it in its cache. That is no copy, but a client can still
-    /// read it.
+    /// Whether another trusted node has the block in its cache. That does not count as a copy, but
+    /// a client can still read it.
     pub is_cached: bool,
-    /// Whether it still has pieces of another kind than the code in the settings asks for.
+    /// Whether the block still has pieces of another kind than the code in the settings asks for.
     pub is_converting: bool,
-    /// Why a node has a piece of it that does not count; the gravest cause if there are several.
+    /// Why a node has a piece of the block that does not count; the gravest cause if there are
+    /// several.
     pub suspect: Option<SuspectCause>,
 }
 
@@ -271,11 +271,11 @@ pub struct Redundancy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SuspectCause {
-    /// Its disk is offline.
+    /// The piece's disk is offline.
     Offline,
-    /// Its disk has failed a read, which says nothing about the bytes.
+    /// The piece's disk has failed a read, which says nothing about the bytes.
     ReadError,
-    /// Its bytes, its length or its Merkle tree did not match its hash.
+    /// The piece's bytes, its length or its Merkle tree did not match its hash.
     Mismatch,
 }
 
@@ -299,7 +299,7 @@ pub struct Contribution {
 }
 
 impl Contribution {
-    /// Whether the guest uses more than it gives.
+    /// Returns whether the guest uses more than it gives.
     pub fn is_overdrawn(&self) -> bool {
         self.uses > self.gives
     }
@@ -317,6 +317,11 @@ pub enum NoPlace {
     )]
     NetworkFull(usize),
     /// A guest would use more than it gives.
-    #[error("Your blobs and their copies would use {} bytes, but your nodes contribute only {} bytes. Delete blobs, or raise --space.", .0.uses, .0.gives)]
+    #[error(
+        "Your blobs and their copies would use {} bytes, but your nodes contribute only {} \
+         bytes. Delete blobs, or raise --space.",
+        .0.uses,
+        .0.gives
+    )]
     BeyondShare(Contribution),
 }

@@ -13,97 +13,122 @@ pub enum Misfit {
     #[error("a code and copies=all exclude each other; first set a number of copies, or code=off")]
     AllCopies,
     /// Small files would be less safe than large ones.
-    #[error("the code {0} needs copies={copies} or more, so that small files are as safe as large ones", copies = .0.parity() + 1)]
+    #[error(
+        "the code {0} needs copies={copies} or more, so that small files are as safe as large \
+         ones",
+        copies = .0.parity() + 1
+    )]
     TooFewCopies(Code),
     /// Only so many nodes take shards.
-    #[error("the code {0} needs {width} nodes that are not guests, and would have {1}; add nodes, or set a smaller code", width = .0.width())]
+    #[error(
+        "the code {0} needs {width} nodes that are not guests, and would have {1}; add nodes, or \
+         set a smaller code",
+        width = .0.width()
+    )]
     TooFewNodes(Code, usize),
     /// The zones have room for only so many shards.
     #[error(
-        "with at most {most} in each, the zones hold only {1} of the {width} shards of the code {0}; add nodes in other zones, or set a \
-         smaller code",
+        "with at most {most} in each, the zones hold only {1} of the {width} shards of the \
+         code {0}; add nodes in other zones, or set a smaller code",
         most = .0.parity(),
         width = .0.width()
     )]
     TooFewZones(Code, usize),
 }
 
-/// Checks that a code goes with a number of copies.
+/// Checks that whole copies survive as many losses as the shards of `code` do.
 pub fn check_copies(code: Code, copies: CopyCount) -> Result<(), Misfit> {
-    if copies.number().ok_or(Misfit::AllCopies)? > code.parity() {
-        Ok(())
-    } else {
-        Err(Misfit::TooFewCopies(code))
+    let copies = copies.number().ok_or(Misfit::AllCopies)?;
+    if copies <= code.parity() {
+        return Err(Misfit::TooFewCopies(code));
     }
+    Ok(())
 }
 
-/// Checks that these nodes can hold a code.
+/// Checks that `candidates` has enough nodes, in enough zones, for all shards of `code`.
 pub fn check_nodes(code: Code, candidates: &[Candidate]) -> Result<(), Misfit> {
-    let nodes = || {
-        candidates
-            .iter()
-            .filter(|candidate| candidate.takes_shards())
-    };
-    match (
-        nodes().count(),
-        within_zones(code, candidates, nodes()).len(),
-    ) {
-        (nodes, _) if nodes < code.width() => Err(Misfit::TooFewNodes(code, nodes)),
-        (_, places) if places < code.width() => Err(Misfit::TooFewZones(code, places)),
-        _ => Ok(()),
+    let eligible = candidates.iter().filter(|node| node.takes_shards());
+    let node_count = eligible.clone().count();
+    if node_count < code.width() {
+        return Err(Misfit::TooFewNodes(code, node_count));
     }
+
+    let count_within_zone_limits = within_zones(code, candidates, eligible).len();
+    if count_within_zone_limits < code.width() {
+        return Err(Misfit::TooFewZones(code, count_within_zone_limits));
+    }
+    Ok(())
 }
 
-/// The cheapest code that survives as many losses as the copies do, if these nodes can hold one. It
-/// has at most eight data shards, because more save little and make every read wait for more nodes.
+/// Returns the code with the least overhead that survives as many losses as `copies` do, if
+/// `candidates` can hold such a code. The code has at most eight data shards, because more save
+/// little and make every read wait for more nodes.
 pub fn cheapest_code(copies: CopyCount, candidates: &[Candidate]) -> Option<Code> {
     let parity = u8::try_from(copies.number()? - 1).ok()?;
     (2..=8)
         .rev()
-        .filter_map(|data| Code::new(data, parity))
+        .filter_map(|data_shards| Code::new(data_shards, parity))
         .find(|code| check_nodes(*code, candidates).is_ok())
 }
 
-/// How many bytes of large blocks these nodes can hold at best; `None` if every node keeps
+/// Returns how many bytes of large blocks `candidates` can hold at best; `None` if every node keeps
 /// everything.
 pub fn usable_space(settings: NetworkSettings, candidates: &[Candidate]) -> Option<u64> {
-    let code = settings
-        .code
-        .filter(|code| check_nodes(*code, candidates).is_ok());
-    let nodes = Vec::from_iter(candidates.iter().filter(|node| {
-        if code.is_some() {
-            node.takes_shards()
-        } else {
-            node.offer.gives()
+    let copies = settings.copies.number()?;
+
+    if let Some(code) = settings.code
+        && check_nodes(code, candidates).is_ok()
+    {
+        let nodes: Vec<_> = candidates
+            .iter()
+            .filter(|node| node.takes_shards())
+            .collect();
+        let zone_limit = most_in_a_zone(code, candidates);
+        let share = largest_share(&nodes, code.width(), zone_limit);
+        return Some(share.saturating_mul(code.data() as u64));
+    }
+
+    let nodes: Vec<_> = candidates
+        .iter()
+        .filter(|node| node.offer.gives())
+        .collect();
+    let possible_copies = copies.min(nodes.len()).max(1);
+    Some(largest_share(&nodes, possible_copies, usize::MAX))
+}
+
+/// Returns the largest share that `nodes` can hold `pieces` times, with at most `zone_limit` pieces
+/// of a block in one zone. A share is the total size of one piece of every block.
+fn largest_share(nodes: &[&Candidate], pieces: usize, zone_limit: usize) -> u64 {
+    // A binary search, which decides the bits of the result from the highest to the lowest.
+    let mut share = 0_u64;
+    for bit in (0..u64::BITS).rev() {
+        let larger = share | (1 << bit);
+        let needed = u128::from(larger) * pieces as u128;
+        if space_for_share(nodes, larger, zone_limit) >= needed {
+            share = larger;
         }
-    }));
-    let pieces = code.map_or(
-        settings.copies.number()?.min(nodes.len()).max(1),
-        Code::width,
-    ) as u128;
-    let most_in_a_zone = code.map_or(usize::MAX, |code| most_in_a_zone(code, candidates)) as u128;
-    // `share` is the size of one piece of every block. No node can take more than that.
-    let fits = |share: u64| {
-        let mut zones = BTreeMap::<_, u128>::new();
-        for node in &nodes {
-            *zones
-                .entry(node.offer.zone.as_ref().ok_or(node.id))
-                .or_default() += u128::from(node.offer.space.min(share));
+    }
+    share
+}
+
+/// Returns how many bytes of `nodes` can be used, if one piece of every block takes `share` bytes
+/// in total. A node can use at most one share, and a zone at most `zone_limit` shares.
+fn space_for_share(nodes: &[&Candidate], share: u64, zone_limit: usize) -> u128 {
+    let mut total = 0;
+    let mut by_zone: BTreeMap<&str, u128> = BTreeMap::new();
+    for node in nodes {
+        let space = u128::from(node.offer.space.min(share));
+        match &node.offer.zone {
+            Some(zone) => *by_zone.entry(zone).or_default() += space,
+            None => total += space,
         }
-        zones
-            .into_values()
-            .map(|space| space.min(u128::from(share) * most_in_a_zone))
-            .sum::<u128>()
-            >= u128::from(share) * pieces
-    };
-    let share = (0..u64::BITS).rev().fold(0, |share, bit| {
-        if fits(share | 1 << bit) {
-            share | 1 << bit
-        } else {
-            share
-        }
-    });
-    Some(share.saturating_mul(code.map_or(1, Code::data) as u64))
+    }
+
+    let max_zone_space = u128::from(share) * zone_limit as u128;
+    for space in by_zone.into_values() {
+        total += space.min(max_zone_space);
+    }
+    total
 }
 
 #[cfg(test)]

@@ -35,44 +35,45 @@ pub struct Shard {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Piece {
-    /// All its bytes.
+    /// A whole copy of the block.
     Whole,
     /// One shard.
     Shard(Shard),
 }
 
 impl Code {
-    /// `None` if a number is out of its range.
+    /// Creates a code with `data` data shards and `parity` parity shards. Returns `None` if a
+    /// number is out of range.
     pub fn new(data: u8, parity: u8) -> Option<Self> {
         ((2..=16).contains(&data) && (1..=4).contains(&parity)).then_some(Self { data, parity })
     }
 
-    /// How many shards it takes to read a block.
+    /// Returns how many shards it takes to read a block.
     pub fn data(self) -> usize {
         self.data.into()
     }
 
-    /// How many shards may be lost.
+    /// Returns how many shards may be lost.
     pub fn parity(self) -> usize {
         self.parity.into()
     }
 
-    /// How many shards a block has.
+    /// Returns how many shards a block has.
     pub fn width(self) -> usize {
         self.data() + self.parity()
     }
 
-    /// All shards, in the order of their indexes.
+    /// Returns all shards, in the order of their indexes.
     pub fn shards(self) -> impl Iterator<Item = Shard> {
         (0..self.data + self.parity).map(move |index| Shard { code: self, index })
     }
 
-    /// Whether a block of so many bytes is large enough.
+    /// Returns whether a block of `size` bytes is large enough for this code.
     pub fn applies_to(self, size: u64) -> bool {
         size >= MIN_SHARD * u64::from(self.data)
     }
 
-    /// A little more than the size of a shard of such a block, in bytes.
+    /// Returns a little more than the size of a shard of a block of `size` bytes.
     pub fn shard_size(self, size: u64) -> u64 {
         let share = size / u64::from(self.data);
         share + share / 64
@@ -80,46 +81,45 @@ impl Code {
 }
 
 impl Shard {
-    /// Its code.
+    /// Returns this shard's code.
     pub fn code(self) -> Code {
         self.code
     }
 
-    /// Its place among the shards of its code.
+    /// Returns this shard's position among the shards of its code.
     pub fn index(self) -> usize {
         self.index.into()
     }
 
-    /// The numbers of data and parity shards, and its index.
+    /// Encodes this shard as the number of data shards, the number of parity shards, and its index.
     pub fn to_bytes(self) -> [u8; 3] {
         [self.code.data, self.code.parity, self.index]
     }
 
-    /// The reverse of [`Self::to_bytes`].
+    /// Decodes the result of [`Self::to_bytes`]. Returns `None` if a number is out of range.
     pub fn from_bytes([data, parity, index]: [u8; 3]) -> Option<Self> {
         Code::new(data, parity)?.shards().nth(index.into())
     }
 }
 
 impl Piece {
-    /// The shard, if it is one.
+    /// Returns the shard, or `None` for a whole copy.
     pub fn shard(self) -> Option<Shard> {
-        if let Self::Shard(shard) = self {
-            Some(shard)
-        } else {
-            None
+        match self {
+            Self::Shard(shard) => Some(shard),
+            Self::Whole => None,
         }
     }
 }
 
-/// Whether a record with these blocks lets its blocks be coded: it is the founder's, and no part
-/// of a release.
+/// Returns whether the blocks of `blob`, whose record has `payloads`, may be erasure-coded. The
+/// blob must belong to the founder, and must not be a file of a site's release.
 pub fn allows_coding<'a>(blob: BlobId, payloads: impl IntoIterator<Item = &'a Payload>) -> bool {
-    blob.owner() == Some(OwnerId::FOUNDER)
-        && !payloads
-            .into_iter()
-            .filter_map(Payload::object)
-            .any(Object::is_of_release)
+    if blob.owner() != Some(OwnerId::FOUNDER) {
+        return false;
+    }
+    let mut objects = payloads.into_iter().filter_map(Payload::object);
+    !objects.any(Object::is_of_release)
 }
 
 impl fmt::Display for Code {
@@ -132,15 +132,14 @@ impl FromStr for Code {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let code = text
-            .split_once('+')
-            .and_then(|(data, parity)| Self::new(data.parse().ok()?, parity.parse().ok()?));
-        code.ok_or_else(|| {
-            NameError::new(
-                text,
-                "a code such as 4+2, with 2 to 16 data shards and 1 to 4 parity shards",
-            )
-        })
+        const EXPECTED: &str =
+            "a code such as 4+2, with 2 to 16 data shards and 1 to 4 parity shards";
+        let invalid = || NameError::new(text, EXPECTED);
+
+        let (data, parity) = text.split_once('+').ok_or_else(invalid)?;
+        let data = data.parse().map_err(|_| invalid())?;
+        let parity = parity.parse().map_err(|_| invalid())?;
+        Self::new(data, parity).ok_or_else(invalid)
     }
 }
 
@@ -154,10 +153,11 @@ impl FromStr for Shard {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let shard = text
-            .split_once('/')
-            .and_then(|(code, index)| code.parse::<Code>().ok()?.shards().nth(index.parse().ok()?));
-        shard.ok_or_else(|| NameError::new(text, "a shard such as 4+2/0"))
+        let invalid = || NameError::new(text, "a shard such as 4+2/0");
+        let (code, index) = text.split_once('/').ok_or_else(invalid)?;
+        let code: Code = code.parse().map_err(|_| invalid())?;
+        let index = index.parse().map_err(|_| invalid())?;
+        code.shards().nth(index).ok_or_else(invalid)
     }
 }
 

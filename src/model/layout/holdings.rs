@@ -16,32 +16,33 @@ use crate::planted::{Bug, is_planted};
 pub struct Holdings(pub BTreeSet<(NodeId, Piece)>);
 
 impl Holdings {
-    /// Whether that node has that piece.
+    /// Returns whether `node` has `piece`.
     pub fn has(&self, node: NodeId, piece: Piece) -> bool {
         self.0.contains(&(node, piece))
     }
 
-    /// The pieces of one node.
+    /// Returns the pieces that `node` has.
     pub fn at(&self, node: NodeId) -> impl Iterator<Item = Piece> {
+        // The set is sorted by node, and `Piece::Whole` is the smallest piece.
         self.0
             .range((node, Piece::Whole)..)
             .take_while(move |(holder, _)| *holder == node)
             .map(|(_, piece)| *piece)
     }
 
-    /// The shards of one code at one node.
+    /// Returns the shards of one code at one node.
     pub fn shards_at(&self, node: NodeId, code: Code) -> impl Iterator<Item = Shard> {
         self.at(node)
             .filter_map(Piece::shard)
             .filter(move |shard| shard.code() == code || is_planted(Bug::CodesMixed))
     }
 
-    /// The nodes that have any piece.
+    /// Returns the nodes that have any piece.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         self.0.iter().map(|(node, _)| *node).collect()
     }
 
-    /// The nodes that have a whole copy.
+    /// Returns the nodes that have a whole copy.
     pub fn wholes(&self) -> impl Iterator<Item = NodeId> {
         self.0
             .iter()
@@ -49,7 +50,7 @@ impl Holdings {
             .map(|(node, _)| *node)
     }
 
-    /// The shards that any node has.
+    /// Returns the shards that any node has.
     pub fn shards(&self) -> BTreeSet<Shard> {
         self.0
             .iter()
@@ -57,97 +58,109 @@ impl Holdings {
             .collect()
     }
 
-    /// The codes of those shards.
+    /// Returns the codes of which any node has a shard.
     pub fn codes(&self) -> BTreeSet<Code> {
         self.shards().into_iter().map(Shard::code).collect()
     }
 
-    /// Of the codes whose shards suffice to read the block, the one with the most to spare.
+    /// Returns a code that has enough distinct shards to read the block. Of several such codes,
+    /// returns the one with the most spare shards.
     pub fn readable_code(&self) -> Option<Code> {
         let shards = self.shards();
-        let spare = |code: Code| {
-            Some((
-                code.shards()
-                    .filter(|shard| shards.contains(shard))
-                    .count()
-                    .checked_sub(code.data())?,
-                code,
-            ))
-        };
-        self.codes()
-            .into_iter()
-            .filter_map(spare)
-            .max()
-            .map(|(_, code)| code)
+        let mut readable = Vec::new();
+        for code in self.codes() {
+            let available = code.shards().filter(|shard| shards.contains(shard)).count();
+            if let Some(spare) = available.checked_sub(code.data()) {
+                readable.push((spare, code));
+            }
+        }
+        let (_, code) = readable.into_iter().max()?;
+        Some(code)
     }
 
-    /// How many whole copies the pieces are worth at least: one more than the nodes that may be
-    /// lost. It is 0 exactly if the block cannot be read.
+    /// Returns how many whole copies the pieces are worth at least: one more than the number of
+    /// nodes that may be lost. The result is 0 exactly if the block cannot be read.
     pub fn copies(&self) -> usize {
-        let of_codes = self
-            .codes()
-            .into_iter()
-            .map(|code| (self.matched(code, self.nodes()) + 1).saturating_sub(code.data()));
-        of_codes
-            .fold(self.wholes().count(), usize::max)
-            .max(self.readable_code().is_some().into())
+        let mut copies = self.wholes().count();
+        for code in self.codes() {
+            let useful_nodes = self.count_useful_nodes(code, self.nodes());
+            if let Some(spare_nodes) = useful_nodes.checked_sub(code.data()) {
+                copies = copies.max(spare_nodes + 1);
+            }
+        }
+        // A few nodes with several shards each may still have enough shards for a read.
+        if self.readable_code().is_some() {
+            copies = copies.max(1);
+        }
+        copies
     }
 
-    /// The rule of the handoff for a coded block: whether these pieces survive the loss of any
-    /// `code.parity()` nodes.
+    /// Returns whether these pieces survive the loss of any `code.parity()` nodes, either as whole
+    /// copies or as shards of `code`. The handoff of a coded block requires this.
     pub fn suffice_for(&self, code: Code, candidates: &[Candidate]) -> bool {
-        let wholes = candidates
+        let needed_copies = if is_planted(Bug::WholesTooFew) {
+            code.parity()
+        } else {
+            code.parity() + 1
+        };
+        let owners_of_copies = candidates
             .iter()
             .filter(|candidate| self.has(candidate.id, Piece::Whole))
             .map(|candidate| candidate.owner);
-        let counts = |candidate: &&Candidate| {
+        if suffice(owners_of_copies, needed_copies) {
+            return true;
+        }
+
+        let holders = candidates.iter().filter(|candidate| {
             self.has(candidate.id, Piece::Whole)
                 || self.shards_at(candidate.id, code).next().is_some()
-        };
-        suffice(
-            wholes,
-            code.parity() + usize::from(!is_planted(Bug::WholesTooFew)),
-        ) || self.matched(
-            code,
-            within_zones(code, candidates, candidates.iter().filter(counts)),
-        ) >= code.width()
+        });
+        let counted_holders = within_zones(code, candidates, holders);
+        self.count_useful_nodes(code, counted_holders) >= code.width()
     }
 
-    /// How many of these nodes have a whole copy, or a shard of that code with an index of its own.
-    fn matched(&self, code: Code, nodes: impl IntoIterator<Item = NodeId>) -> usize {
+    /// Counts those of `nodes` that can each contribute a different shard of `code`. A node with a
+    /// whole copy always counts, because it can compute any shard.
+    fn count_useful_nodes(&self, code: Code, nodes: impl IntoIterator<Item = NodeId>) -> usize {
         let mut matching = BTreeMap::new();
         let mut count = 0;
         for node in nodes {
             if is_planted(Bug::IndexTwice) {
                 matching.clear();
             }
-            count += usize::from(
-                self.has(node, Piece::Whole)
-                    || self.augment(code, node, &mut matching, &mut BTreeSet::new()),
-            );
-            count += usize::from(
-                is_planted(Bug::NodeTwice)
-                    && self.augment(code, node, &mut matching, &mut BTreeSet::new()),
-            );
+            if self.has(node, Piece::Whole)
+                || self.augment(code, node, &mut matching, &mut BTreeSet::new())
+            {
+                count += 1;
+            }
+            if is_planted(Bug::NodeTwice)
+                && self.augment(code, node, &mut matching, &mut BTreeSet::new())
+            {
+                count += 1;
+            }
         }
         count
     }
 
-    /// Finds a shard for a node, moving other nodes to other shards of theirs if necessary.
+    /// Matches `node` with one of its shards, and returns whether that was possible. This is the
+    /// search for an augmenting path in Kuhn's algorithm: if another node has taken the shard, that
+    /// node moves to another shard of its own. `visited` has the shards that the search has tried.
     fn augment(
         &self,
         code: Code,
         node: NodeId,
         matching: &mut BTreeMap<Shard, NodeId>,
-        seen: &mut BTreeSet<Shard>,
+        visited: &mut BTreeSet<Shard>,
     ) -> bool {
         for shard in self.shards_at(node, code) {
-            if seen.insert(shard)
-                && matching
-                    .get(&shard)
-                    .copied()
-                    .is_none_or(|other| self.augment(code, other, matching, seen))
-            {
+            if !visited.insert(shard) {
+                continue;
+            }
+            let is_available = match matching.get(&shard) {
+                Some(&other_node) => self.augment(code, other_node, matching, visited),
+                None => true,
+            };
+            if is_available {
                 matching.insert(shard, node);
                 return true;
             }
@@ -155,25 +168,28 @@ impl Holdings {
         false
     }
 
-    /// The shard that each replica should have. `replicas` are in the order of their ranking.
+    /// Returns the shard that each replica should have. `replicas` are in the order of their
+    /// ranking.
     ///
-    /// A replica stays with a shard that it has, unless an earlier replica stays with the same. The
+    /// A replica keeps a shard that it has, unless an earlier replica keeps the same shard. The
     /// others take the free indexes in order. So a new replica moves only the shard of the node
     /// that it replaces.
     pub fn assign(&self, code: Code, replicas: &[NodeId]) -> BTreeMap<NodeId, Shard> {
-        let mut free = BTreeSet::from_iter(code.shards());
+        let mut free_shards: BTreeSet<Shard> = code.shards().collect();
         let mut assigned = BTreeMap::new();
-        let mut others = Vec::new();
+        let mut unassigned = Vec::new();
         for &replica in replicas {
-            match self
+            let own_shard = self
                 .shards_at(replica, code)
-                .find(|shard| free.remove(shard))
-            {
-                Some(shard) => _ = assigned.insert(replica, shard),
-                None => others.push(replica),
+                .find(|shard| free_shards.contains(shard));
+            if let Some(shard) = own_shard {
+                free_shards.remove(&shard);
+                assigned.insert(replica, shard);
+            } else {
+                unassigned.push(replica);
             }
         }
-        assigned.extend(others.into_iter().zip(free));
+        assigned.extend(unassigned.into_iter().zip(free_shards));
         assigned
     }
 }

@@ -1,20 +1,20 @@
-//! The rules of retention: which blocks (file contents) a store must keep, and which it may evict
+//! The rules of retention: which blocks a store must keep, and which it may evict
 //! or delete. The real store and the simulator's disk both decide with the functions of this
 //! module, and differ in their bookkeeping.
 //!
-//! To a store, each block of a file is a block of its own ([`crate::blocks`]).
+//! A store handles each block of a file on its own ([`crate::blocks`]).
 //!
-//! A copy is either **kept** (a replica that counts towards the replication factor) or **cache**.
+//! A copy is either **kept** (it counts towards the replication factor) or **cache**.
 //!
-//! 1. A record **claims** the blocks of its live versions. It also claims the block of a
+//! 1. A record **uses** the blocks of its live versions. It also uses the blocks of a
 //!    version that it has lost ([`removed_versions`]) for as long as that version has to [`wait`].
 //! 2. A store deletes a block when nothing refers to it any more ([`References::is_garbage`]). It
-//!    may evict a cached copy at any time, unless a write in progress uses it.
+//!    may evict a cached copy at any time, unless a write in progress needs it.
 //! 3. An uploaded block is kept, and one that was fetched for a reader is cache
 //!    ([`arrives_as_cache`]).
 //! 4. A cached copy becomes kept in the commit that stores a new version with that block
 //!    ([`newly_kept`]), or the pin of an undecided write.
-//! 5. Only [`KeepingChange::HandOff`] turns a claimed copy into cache
+//! 5. Only [`KeepingChange::HandOff`] turns a kept copy that a record uses into cache
 //!    ([`References::allow_handoff`]).
 //! 6. A block whose garbage collection is **deferred** stays as if it were pinned
 //!    ([`KeepingChange::Defer`]).
@@ -36,21 +36,21 @@ use crate::record::Record;
 use crate::record::floors::Floors;
 use crate::version::Version;
 
-/// A copy that is here durably.
+/// A whole copy of a block that this node stores durably.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalCopy {
-    /// Its length in bytes.
+    /// The copy's length in bytes.
     pub size: u64,
-    /// Whether it is kept. If not, it is cache.
+    /// Whether the copy is kept. If not, it is cache.
     pub is_kept: bool,
 }
 
-/// A shard that is here durably.
+/// A shard that this node stores durably.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalShard {
-    /// Which one it is.
+    /// The code and the index of the shard.
     pub shard: Shard,
-    /// The block that holds it.
+    /// The hash and the size of the shard's own bytes.
     pub file: Block,
 }
 
@@ -59,16 +59,17 @@ pub struct LocalShard {
 pub struct Names(ContentHash);
 
 impl Names {
-    /// Adds a record to those `before`. Records come in the order of their keys.
+    /// Extends the hash `before` by one more record, which has `key` and `state`. `before` is
+    /// `None` for the first record. Records must be added in the order of their keys.
     pub fn and(before: Option<Self>, key: RecordKey, state: StateHash) -> Self {
-        let mut hasher = blake3::Hasher::new_keyed(&before.map_or([0; 32], |names| names.0.0));
-        Self(ContentHash(
-            hasher
-                .update(key.blob.0.as_bytes())
-                .update(&state.0.to_be_bytes())
-                .finalize()
-                .into(),
-        ))
+        let previous_hash = match before {
+            Some(Self(hash)) => hash.0,
+            None => [0; 32],
+        };
+        let mut hasher = blake3::Hasher::new_keyed(&previous_hash);
+        hasher.update(key.blob.0.as_bytes());
+        hasher.update(&state.0.to_be_bytes());
+        Self(ContentHash(hasher.finalize().into()))
     }
 }
 
@@ -80,14 +81,14 @@ pub enum KeepingChange {
     /// A whole copy becomes cache, and a shard is deleted. Nothing happens unless
     /// [`References::allow_handoff`] still holds for these names.
     HandOff(Piece, Names),
-    /// Other nodes keep the block, so it will not come. Its damage is forgotten, and the bytes of
-    /// the versions that it covers go.
+    /// Other nodes keep the block, so this node stops waiting for it. The store forgets that the
+    /// block was damaged, and releases the blocks of the covered versions that waited for it.
     Waive,
-    /// The block loses a claim or a pin in this commit, but a version that has yet to arrive may
-    /// have taken it over. If it is here, it is neither collected nor handed off until
+    /// The block loses a record or a pin in this commit, but a version that has yet to arrive may
+    /// have taken it over. If the block is here, it is neither deleted nor handed off until
     /// [`Self::Collect`].
     Defer,
-    /// Ends the deferral. The block is collected unless something else refers to it.
+    /// Ends the deferral. The block is deleted unless something else refers to it.
     Collect,
 }
 
@@ -96,68 +97,70 @@ pub enum KeepingChange {
 pub struct Space {
     /// Bytes that the node gives to blocks.
     pub given: u64,
-    /// Bytes that it can still keep. Cache counts as room, and so does what a remote tier is about
-    /// to take.
+    /// Bytes that the store can still keep. Cache counts as room, and so does what a remote tier is
+    /// about to take.
     pub room: u64,
     /// Whether any copy is cache.
     pub has_cache: bool,
-    /// Whether it knows of any shard of its own, intact or not.
+    /// Whether the store knows of any shard of its own, intact or not.
     pub has_shards: bool,
-    /// How many suspects have come back since it was opened, after the repair had finished without
-    /// them. They may be surplus.
+    /// How many suspect pieces have become usable again since the store was opened, after the
+    /// repair had finished without them. They may be surplus.
     pub late_returns: u64,
 }
 
 /// What refers to one block in a store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct References {
-    /// A record claims it.
+    /// Whether a record uses the block.
     pub is_claimed: bool,
-    /// An undecided write has pinned it.
+    /// Whether an undecided write has pinned the block.
     pub is_pinned: bool,
-    /// Its garbage collection is deferred.
+    /// Whether the garbage collection of the block is deferred.
     pub is_deferred: bool,
-    /// An upload or a transfer uses it. A restart ends this.
+    /// Whether an upload or a transfer is working with the block. A restart ends this.
     pub is_in_use: bool,
 }
 
 impl References {
-    /// Whether any reference survives a restart.
+    /// Returns whether any reference survives a restart.
     pub fn are_durable(self) -> bool {
         self.is_claimed || self.is_pinned || self.is_deferred
     }
 
-    /// Whether the block may be deleted.
+    /// Returns whether the block may be deleted.
     pub fn is_garbage(self) -> bool {
         !self.are_durable() && !self.is_in_use
     }
 
-    /// Whether a piece may be handed off. The replicas have `confirmed` their pieces for those
-    /// names, and the block has the `current` ones here.
+    /// Returns whether `piece` may be handed off. `confirmed` is the hash of the block's records
+    /// for which the replicas have confirmed their pieces. It must still equal the `current` hash
+    /// in this store.
     pub fn allow_handoff(self, piece: Piece, confirmed: Names, current: Option<Names>) -> bool {
         let is_needed_whole = piece == Piece::Whole && (self.is_pinned || self.is_in_use);
         !is_needed_whole && !self.is_deferred && current == Some(confirmed)
     }
 }
 
-/// Whether a block that was fetched only for a reader becomes cache. `before` is the copy that
-/// was here already.
+/// Returns whether a block that was fetched only for a reader becomes cache. `before` is the copy
+/// that the store already had.
 pub fn arrives_as_cache(before: Option<LocalCopy>, is_pinned: bool) -> bool {
     !is_pinned && !before.is_some_and(|copy| copy.is_kept)
 }
 
-/// The blocks whose cached copies become kept when a record changes from `old` to `new`.
+/// Returns the blocks whose cached copies become kept when a record changes from `old` to `new`.
 pub fn newly_kept<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = ContentHash> {
     versions_only_in(new, old)
         .flat_map(|version| version.content.blocks())
         .map(|block| block.hash)
 }
 
-/// The versions with a block that a record loses when it changes from `old` to `new`.
+/// Returns the versions with a payload that a record loses when it changes from `old` to `new`.
 pub fn removed_versions<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = &'a Version> {
     versions_only_in(old, new)
 }
 
+/// Returns the versions of `record` that have a payload and are not in `other`.
 fn versions_only_in<'a>(
     record: &'a Record,
     other: &'a Record,
@@ -167,24 +170,23 @@ fn versions_only_in<'a>(
     })
 }
 
-/// What must arrive in a store before it releases the block of a covered version.
+/// What must arrive in a store before it releases the blocks of a covered version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
-    /// The record with that GUID, which archives the version.
+    /// The record with this GUID, which archives the version.
     Archive(BlobId),
-    /// That block of a version which covers it.
+    /// The block with this hash, which belongs to a version that covers the old one.
     Block(ContentHash),
 }
 
-/// What a store waits for before it releases the block of `covered`, which `record` of `blob` no
-/// longer has. `None`: it may release the block now.
+/// Returns what a store must wait for before it releases the blocks of `covered`, a version that
+/// the `record` of `blob` no longer has. Returns `None` if the store may release them now.
 ///
-/// In a bucket with versioning it waits for the archived record. It also waits until it has the
-/// block of any version that covers this one, so that an overwrite never leaves a node without
-/// readable bytes. A delete has no block to wait for. Of several blocks it waits for the last new
-/// one, because a node need not keep all of them.
+/// In a bucket with versioning, the store waits for the archived record. It also waits until it has
+/// the new block ([`awaited_block`]) of any version that covers the old one, so that an overwrite
+/// never leaves a node without readable bytes.
 ///
-/// `record_of` and `has_block` look into the store, and their errors are passed on.
+/// `record_of` and `has_block` read from the store, and their errors are passed on.
 pub fn wait<E>(
     blob: BlobId,
     covered: &Version,
@@ -192,98 +194,115 @@ pub fn wait<E>(
     record_of: impl Fn(BlobId) -> Result<Option<Record>, E>,
     has_block: impl Fn(ContentHash) -> Result<bool, E>,
 ) -> Result<Option<Wait>, E> {
-    let has_arrived =
-        |archived| Ok(record_of(archived)?.is_some_and(|stored| has_caught_up(&stored, covered)));
-    if let Some(archived) = archived_as(blob, covered, record)
-        && !has_arrived(archived)?
-        && !archived_as_loser(blob, covered).map_or(Ok(false), has_arrived)?
-    {
-        return Ok(Some(Wait::Archive(archived)));
-    }
-    let mut first_absent = None;
-    for successor in record
-        .versions()
-        .iter()
-        .filter(|version| version.dominates(covered))
-    {
-        match awaited_block(successor, covered) {
-            Some(last) if !has_block(last.hash)? => first_absent = first_absent.or(Some(last.hash)),
-            Some(_) | None => return Ok(None),
+    if let Some(archived) = archived_as(blob, covered, record) {
+        let mut is_archived = has_archived(archived, covered, &record_of)?;
+        // A null version that has lost a conflict is archived under another GUID.
+        if !is_archived && let Some(as_loser) = archived_as_loser(blob, covered) {
+            is_archived = has_archived(as_loser, covered, &record_of)?;
+        }
+        if !is_archived {
+            return Ok(Some(Wait::Archive(archived)));
         }
     }
-    Ok(first_absent.map(Wait::Block))
+
+    let mut first_missing = None;
+    for successor in record.versions() {
+        if !successor.dominates(covered) {
+            continue;
+        }
+        // A delete has no block to wait for.
+        let Some(block) = awaited_block(successor, covered) else {
+            return Ok(None);
+        };
+        if has_block(block.hash)? {
+            return Ok(None);
+        }
+        first_missing.get_or_insert(block.hash);
+    }
+    Ok(first_missing.map(Wait::Block))
 }
 
-/// The block of `successor` that must arrive before the block of `covered` can go: the last one
-/// that `covered` lacks, or else the very last. `None` for a delete.
+/// Returns whether the store has the archived record `guid`, in a state from after `covered` was
+/// replaced.
+fn has_archived<E>(
+    guid: BlobId,
+    covered: &Version,
+    record_of: impl Fn(BlobId) -> Result<Option<Record>, E>,
+) -> Result<bool, E> {
+    let record = record_of(guid)?;
+    Ok(record.is_some_and(|record| has_caught_up(&record, covered)))
+}
+
+/// Returns the block of `successor` that must arrive before the blocks of `covered` are released;
+/// `None` if `successor` has no payload. A node need not keep all blocks of a file, so it waits for
+/// only one: the last block that `covered` lacks, or else the very last block.
 pub fn awaited_block(successor: &Version, covered: &Version) -> Option<Block> {
     let payload = successor.content.payload()?;
-    let old = BTreeSet::from_iter(covered.content.blocks());
-    payload
-        .blocks()
-        .rfind(|block| !old.contains(block))
-        .or_else(|| payload.blocks().next_back())
+    let old_blocks: BTreeSet<Block> = covered.content.blocks().collect();
+    let last_new_block = payload.blocks().rfind(|block| !old_blocks.contains(block));
+    last_new_block.or_else(|| payload.blocks().next_back())
 }
 
-/// The GUID under which `covered` was archived when the record of `key` became `new`; `None` if it
-/// was not archived.
+/// Returns the GUID under which `covered` was archived when the record of `key` became `new`;
+/// `None` if it was not archived.
 fn archived_as(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
     let object = covered.object()?;
     let winner = new.winner()?;
-    let since = winner.archived_since()?;
-    let is_replaced = since <= covered.written()
-        && winner.written() != covered.written()
-        && !is_planted(Bug::ArchiveNotAwaited);
-    is_replaced.then_some(BlobId::of_archived(
-        key.owner()?,
-        &object.bucket,
-        &object.key,
-        object.version_id(),
-    ))
+    let predates_versioning = covered.written() < winner.archived_since()?;
+    // A change of tags or locks makes a new version of the record, but archives nothing.
+    let is_same_upload = winner.written() == covered.written();
+    if predates_versioning || is_same_upload || is_planted(Bug::ArchiveNotAwaited) {
+        return None;
+    }
+    archive_guid(key, object, object.version_id())
 }
 
-/// The archived record for which `covered`, a version of `key`, stops waiting at the end of a
-/// catch-up. If it is not here then, it was destroyed, and its tombstone is collected.
+/// Returns the GUID under which the version `id` of `object` is archived. `blob` is any GUID of the
+/// object's owner. Returns `None` if `blob` names no owner.
+fn archive_guid(blob: BlobId, object: &Object, id: ObjectVersionId) -> Option<BlobId> {
+    let owner = blob.owner()?;
+    Some(BlobId::of_archived(owner, &object.bucket, &object.key, id))
+}
+
+/// Returns the GUID of the archived record that `covered`, a version of `key`, need not wait for
+/// after a catch-up. If that record is still missing then, it was destroyed, and garbage collection
+/// has removed its tombstone.
+///
+/// Returns `None` if `covered` is not an object, or is newer than all `floors`.
 pub fn awaited_until_caught_up(key: BlobId, covered: &Version, floors: &Floors) -> Option<BlobId> {
-    let object = covered
-        .object()
-        .filter(|_| covered.stamp <= floors.clock().greatest())?;
-    Some(BlobId::of_archived(
-        key.owner()?,
-        &object.bucket,
-        &object.key,
-        object.version_id(),
-    ))
+    let object = covered.object()?;
+    if covered.stamp > floors.clock().greatest() {
+        return None;
+    }
+    archive_guid(key, object, object.version_id())
 }
 
-/// The GUID under which a null version is archived if it has lost a conflict; `None` for other
-/// versions. `blob` is any GUID of its owner. A store cannot tell whether a version has lost, so
-/// this record ends its wait for the null version.
+/// Returns the GUID under which the null version `covered` is archived if it loses a conflict;
+/// `None` for other versions. `blob` is any GUID of the version's owner.
+///
+/// A store cannot tell whether a version has lost, so this record also ends the store's wait for
+/// the archived null version.
 pub fn archived_as_loser(blob: BlobId, covered: &Version) -> Option<BlobId> {
-    let object = covered
-        .object()
-        .filter(|object| object.version_id() == ObjectVersionId::Null)?;
-    Some(BlobId::of_archived(
-        blob.owner()?,
-        &object.bucket,
-        &object.key,
-        ObjectVersionId::Stamp(covered.written()),
-    ))
+    let object = covered.object()?;
+    if object.version_id() != ObjectVersionId::Null {
+        return None;
+    }
+    archive_guid(blob, object, ObjectVersionId::Stamp(covered.written()))
 }
 
-/// Whether the block of `covered`, which waits for an archived record, must go on waiting
-/// although that record has changed. The record of the null version is used again and again, so a
-/// state from before the overwrite may arrive.
+/// Returns whether `covered` must go on waiting for the archived record `blob`, although that
+/// record has just changed to `archived`. The record of the null version is reused for every
+/// overwrite, so a state from before this overwrite may arrive.
 pub fn still_waits(covered: &Version, blob: BlobId, archived: &Record) -> bool {
-    let is_own = |object: &Object| {
-        blob.owner().map(|owner| {
-            BlobId::of_archived(owner, &object.bucket, &object.key, object.version_id())
-        }) == Some(blob)
+    let Some(object) = covered.object() else {
+        return false;
     };
-    covered.object().is_some_and(is_own) && !has_caught_up(archived, covered)
+    let is_own_archive = archive_guid(blob, object, object.version_id()) == Some(blob);
+    is_own_archive && !has_caught_up(archived, covered)
 }
 
-/// Whether an archived record is from after the version `covered` of its key was replaced.
+/// Returns whether the record `archived` was written after the version `covered` of its key was
+/// replaced.
 fn has_caught_up(archived: &Record, covered: &Version) -> bool {
     archive::key_of(archived).is_some_and(|(_, stamp)| stamp > covered.stamp)
 }
@@ -376,30 +395,30 @@ mod tests {
                 StateHash(state),
             )
         };
-        let claimed = References {
+        let used = References {
             is_claimed: true,
             ..References::default()
         };
-        assert!(claimed.allow_handoff(Piece::Whole, names(1), Some(names(1))));
-        assert!(!claimed.allow_handoff(Piece::Whole, names(1), Some(names(2))));
+        assert!(used.allow_handoff(Piece::Whole, names(1), Some(names(1))));
+        assert!(!used.allow_handoff(Piece::Whole, names(1), Some(names(2))));
         assert!(
             !References {
                 is_pinned: true,
-                ..claimed
+                ..used
             }
             .allow_handoff(Piece::Whole, names(1), Some(names(1)))
         );
         assert!(
             !References {
                 is_deferred: true,
-                ..claimed
+                ..used
             }
             .allow_handoff(Piece::Whole, names(1), Some(names(1)))
         );
         assert!(
             !References {
                 is_in_use: true,
-                ..claimed
+                ..used
             }
             .allow_handoff(Piece::Whole, names(1), Some(names(1)))
         );
