@@ -30,7 +30,7 @@ pub const BLOCK_SIZE: u64 = 16 << 20;
 const MAX_PART_BLOCK: u64 = 128 << 20;
 /// The size of the blocks doubles after this many.
 const BLOCKS_OF_ONE_SIZE: usize = 2048;
-/// How often it doubles at most.
+/// How often the size of the blocks doubles at most.
 const MAX_DOUBLINGS: usize = 6;
 /// The bytes of a packed block: its hash, and its size as a big-endian number.
 const PACKED: usize = 32 + 4;
@@ -43,7 +43,7 @@ const COMPRESSED: u64 = 1 << 31;
 pub struct Block {
     /// BLAKE3 of its bytes.
     pub hash: ContentHash,
-    /// Its length in bytes.
+    /// The block's length in bytes.
     pub size: u64,
 }
 
@@ -76,7 +76,7 @@ pub struct Extent {
     pub list: BlockList,
 }
 
-/// The blocks do not fit into a list.
+/// The error for a file whose blocks do not fit into a [`BlockList`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a file may have at most {MAX_BLOCKS} blocks, each of less than 2 GiB")]
 pub struct TooManyBlocks;
@@ -91,26 +91,35 @@ pub enum Cutting {
 }
 
 impl Cutting {
-    /// The size of the block with that index, unless it is the last.
+    /// Returns the size of the block at `index`. The last block of an upload may be smaller.
     pub fn block_size(self, index: usize) -> u64 {
         match self {
-            Self::File => BLOCK_SIZE << (index / BLOCKS_OF_ONE_SIZE).min(MAX_DOUBLINGS),
-            Self::Part(Some(length @ 1..)) => length.div_ceil(length.div_ceil(MAX_PART_BLOCK)),
-            Self::Part(_) => MAX_PART_BLOCK,
+            Self::File => {
+                let doublings = (index / BLOCKS_OF_ONE_SIZE).min(MAX_DOUBLINGS);
+                BLOCK_SIZE << doublings
+            }
+            Self::Part(None | Some(0)) => MAX_PART_BLOCK,
+            Self::Part(Some(length)) => {
+                // Use as few blocks as possible, and spread the bytes evenly over them.
+                let block_count = length.div_ceil(MAX_PART_BLOCK);
+                length.div_ceil(block_count)
+            }
         }
     }
 }
 
 impl Segment {
-    /// Whether its block must be decompressed for a client.
+    /// Returns whether this segment's block must be decompressed for a client.
     pub fn is_compressed(&self) -> bool {
         self.block != self.plain
     }
 
-    /// Quotas count plain bytes, so a block must not be able to hide much more than those.
+    /// Returns whether both sizes can be packed, and the block exceeds its plain bytes by at most a
+    /// thousandth. Quotas count only plain bytes, so a block must not be able to hide much more.
     fn is_valid(&self) -> bool {
-        (1..COMPRESSED).contains(&self.plain.size)
-            && (1..COMPRESSED).contains(&self.block.size)
+        let packable_sizes = 1..COMPRESSED;
+        packable_sizes.contains(&self.plain.size)
+            && packable_sizes.contains(&self.block.size)
             && self.block.size <= self.plain.size + self.plain.size / 1000
     }
 }
@@ -125,104 +134,127 @@ impl From<Block> for Segment {
 }
 
 impl BlockList {
+    /// Creates a list that is not empty. Returns `None` if the segments break the limits of a list,
+    /// or if the file needs no list because it is at most one plain block.
     fn new(segments: Vec<Segment>) -> Option<Self> {
         let is_needed = segments.len() > 1 || segments.iter().any(Segment::is_compressed);
-        (is_needed && segments.len() <= MAX_BLOCKS && segments.iter().all(Segment::is_valid))
-            .then(|| Self(Some(segments.into())))
+        if !is_needed || segments.len() > MAX_BLOCKS || !segments.iter().all(Segment::is_valid) {
+            return None;
+        }
+        Some(Self(Some(segments.into())))
     }
 
-    /// The segments.
+    /// Returns the segments.
     pub fn as_slice(&self) -> &[Segment] {
         self.0.as_deref().unwrap_or_default()
     }
 
-    /// Whether its file is one plain block.
+    /// Returns whether the list is empty, which means that its file is one plain block.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The segments of a file with this list, that hash and that size.
+    /// Returns the segments of the file that has this list, `hash` and `size`. If the list is
+    /// empty, the whole file is the only segment.
     pub fn or_whole(
         &self,
         hash: ContentHash,
         size: u64,
     ) -> impl DoubleEndedIterator<Item = Segment> + Clone {
-        self.is_empty()
-            .then(|| Block { hash, size }.into())
-            .into_iter()
-            .chain(self.as_slice().iter().copied())
+        let whole_file = self.is_empty().then(|| Segment::from(Block { hash, size }));
+        let listed = self.as_slice().iter().copied();
+        whole_file.into_iter().chain(listed)
     }
 
-    /// The segment of such a file, if it has only one.
+    /// Returns the only segment of the file that has this list, `hash` and `size`; `None` if the
+    /// file has several segments.
     pub fn only(&self, hash: ContentHash, size: u64) -> Option<Segment> {
-        self.or_whole(hash, size)
-            .next()
-            .filter(|_| self.as_slice().len() <= 1)
+        match self.as_slice() {
+            [] => Some(Block { hash, size }.into()),
+            [segment] => Some(*segment),
+            _ => None,
+        }
     }
 
-    /// The list in binary.
+    /// Encodes the list in binary. A plain segment has one entry. A compressed segment has two: the
+    /// stored block, with a flag in its size, and then the plain bytes.
     pub fn pack(&self) -> Vec<u8> {
-        let entries = |segment: &Segment| {
-            let marked = Block {
-                size: segment.block.size | COMPRESSED,
-                ..segment.block
-            };
-            segment
-                .is_compressed()
-                .then_some(marked)
-                .into_iter()
-                .chain([segment.plain])
-        };
-        pack(self.as_slice().iter().flat_map(entries))
+        let mut bytes = Vec::new();
+        for segment in self.as_slice() {
+            if segment.is_compressed() {
+                let flagged = Block {
+                    hash: segment.block.hash,
+                    size: segment.block.size | COMPRESSED,
+                };
+                pack_entry(&mut bytes, flagged);
+            }
+            pack_entry(&mut bytes, segment.plain);
+        }
+        bytes
     }
 
-    /// The list that [`Self::pack`] has made these bytes of; `None` if it is empty or invalid.
+    /// Decodes the result of [`Self::pack`]. Returns `None` if the list is empty or invalid.
     pub fn unpack(bytes: &[u8]) -> Option<Self> {
-        let (entries, []) = bytes.as_chunks::<PACKED>() else {
+        let (entries, remainder) = bytes.as_chunks::<PACKED>();
+        if !remainder.is_empty() {
             return None;
-        };
+        }
+
         let mut segments = Vec::with_capacity(entries.len());
-        let mut entries = entries.iter().filter_map(|entry| {
-            Some(Block {
-                hash: ContentHash(*entry.first_chunk()?),
-                size: u32::from_be_bytes(*entry.last_chunk()?).into(),
-            })
-        });
+        let mut entries = entries.iter().map(unpack_entry);
         while let Some(entry) = entries.next() {
-            segments.push(match entry.size.checked_sub(COMPRESSED) {
-                Some(size) => Segment {
-                    block: Block { size, ..entry },
-                    plain: entries.next()?,
-                },
-                None => entry.into(),
-            });
+            if entry.size & COMPRESSED == 0 {
+                segments.push(Segment::from(entry));
+            } else {
+                // The next entry describes the plain bytes of this compressed block.
+                let block = Block {
+                    hash: entry.hash,
+                    size: entry.size & !COMPRESSED,
+                };
+                let plain = entries.next()?;
+                segments.push(Segment { block, plain });
+            }
         }
         Self::new(segments)
     }
 
-    /// A hash of the list. It differs from the hash of any block.
+    /// Returns a hash of the list. It differs from the hash of any block.
     pub fn hash(&self) -> ContentHash {
         hash_of_list(&self.pack())
     }
 
-    /// The length of its text.
+    /// Returns the length of this list as text.
     pub fn text_size(&self) -> usize {
-        let compressed = self
-            .as_slice()
-            .iter()
-            .filter(|segment| segment.is_compressed())
-            .count();
-        (self.as_slice().len() + compressed) * PACKED / 3 * 4
+        let segments = self.as_slice();
+        let compressed = segments.iter().filter(|segment| segment.is_compressed());
+        // A compressed segment has two entries, and base64 writes three bytes as four characters.
+        let entry_count = segments.len() + compressed.count();
+        entry_count * PACKED / 3 * 4
     }
 }
 
-fn pack(entries: impl Iterator<Item = Block>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for Block { hash, size } in entries {
-        bytes.extend_from_slice(&hash.0);
-        bytes.extend_from_slice(&size.to_be_bytes()[4..]);
+/// Appends the hash of `block`, and the lower four bytes of its size.
+fn pack_entry(bytes: &mut Vec<u8>, block: Block) {
+    bytes.extend_from_slice(&block.hash.0);
+    bytes.extend_from_slice(&block.size.to_be_bytes()[4..]);
+}
+
+/// Decodes what [`pack_entry`] has appended.
+fn unpack_entry(entry: &[u8; PACKED]) -> Block {
+    let [hash @ .., a, b, c, d] = *entry;
+    Block {
+        hash: ContentHash(hash),
+        size: u32::from_be_bytes([a, b, c, d]).into(),
     }
-    bytes
+}
+
+/// Hashes the list that these segments would have without compression.
+fn hash_of_plain_list(segments: &[Segment]) -> ContentHash {
+    let mut packed = Vec::new();
+    for segment in segments {
+        pack_entry(&mut packed, segment.plain);
+    }
+    hash_of_list(&packed)
 }
 
 fn hash_of_list(packed: &[u8]) -> ContentHash {
@@ -233,8 +265,7 @@ fn hash_of_list(packed: &[u8]) -> ContentHash {
 }
 
 impl Extent {
-    /// The file that consists of these segments or plain blocks. Empty ones are left out, unless
-    /// the file is empty.
+    /// Returns the file that consists of these segments or plain blocks, leaving out empty ones.
     pub fn join(
         segments: impl IntoIterator<Item = impl Into<Segment>>,
     ) -> Result<Self, TooManyBlocks> {
@@ -243,52 +274,52 @@ impl Extent {
             .map(Into::into)
             .filter(|segment| segment.plain.size > 0)
             .collect();
+
+        // An empty file and a file of one plain block need no list.
         let hash = match segments[..] {
             [] => {
-                return Ok(Block {
-                    hash: ContentHash::of(b""),
-                    size: 0,
-                }
-                .into());
+                let hash = ContentHash::of(b"");
+                return Ok(Self::from(Block { hash, size: 0 }));
             }
-            [only] if !only.is_compressed() => return Ok(only.block.into()),
+            [only] if !only.is_compressed() => return Ok(Self::from(only.block)),
             [only] => only.plain.hash,
-            _ => hash_of_list(&pack(segments.iter().map(|segment| segment.plain))),
+            _ => hash_of_plain_list(&segments),
         };
+
         let list = BlockList::new(segments).ok_or(TooManyBlocks)?;
-        Ok(Self {
-            hash,
-            size: list
-                .as_slice()
-                .iter()
-                .map(|segment| segment.plain.size)
-                .sum(),
-            list,
-        })
+        let size = list
+            .as_slice()
+            .iter()
+            .map(|segment| segment.plain.size)
+            .sum();
+        Ok(Self { hash, size, list })
     }
 
-    /// Its segments, in their order.
+    /// Returns this file's segments, in their order.
     pub fn segments(&self) -> impl DoubleEndedIterator<Item = Segment> + Clone {
         self.list.or_whole(self.hash, self.size)
     }
 
-    /// Its segment, if it has only one.
+    /// Returns this file's segment, if it has only one.
     pub fn only_segment(&self) -> Option<Segment> {
         self.list.only(self.hash, self.size)
     }
 
-    /// Its blocks as they are stored, in their order.
+    /// Returns this file's blocks as they are stored, in their order.
     pub fn blocks(&self) -> impl DoubleEndedIterator<Item = Block> + Clone {
         self.segments().map(|segment| segment.block)
     }
 
-    /// The segments that a range of its bytes touches, each with its own range in the file.
+    /// Returns the segments that overlap the byte range `wanted`, each with its own range in the
+    /// file.
     pub fn segments_in(&self, wanted: Range<u64>) -> impl Iterator<Item = (Segment, Range<u64>)> {
-        let placed = self.segments().scan(0, |end, segment| {
-            *end += segment.plain.size;
-            Some((segment, *end - segment.plain.size..*end))
+        let mut offset = 0;
+        let with_ranges = self.segments().map(move |segment| {
+            let start = offset;
+            offset += segment.plain.size;
+            (segment, start..offset)
         });
-        placed
+        with_ranges
             .skip_while(move |(_, range)| range.end <= wanted.start)
             .take_while(move |(_, range)| range.start < wanted.end)
     }

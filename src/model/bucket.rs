@@ -24,7 +24,7 @@ pub mod site;
 use serde::{Deserialize, Serialize};
 
 pub use self::config::BucketConfig;
-use crate::object::{ObjectError, check_place};
+use crate::object::{ObjectError, check_place, has_control};
 use crate::record::Record;
 use crate::record::json::{self, is_default};
 use crate::time::WallTime;
@@ -46,7 +46,7 @@ pub struct Incarnation(pub u64);
 pub struct BucketSettings {
     /// The name: see [`crate::object::is_bucket_name`].
     pub name: String,
-    /// It stays the same until the bucket is removed.
+    /// Identifies this bucket. It does not change until the bucket is removed.
     pub incarnation: Incarnation,
     /// When the bucket was created; `None` in the version that creates it, whose stamp tells that.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -60,7 +60,7 @@ pub struct BucketSettings {
 }
 
 impl BucketSettings {
-    /// The settings of a new bucket.
+    /// Creates the settings of a new bucket.
     pub fn new(name: &str, incarnation: Incarnation, config: BucketConfig) -> Self {
         Self {
             name: name.to_owned(),
@@ -71,41 +71,56 @@ impl BucketSettings {
         }
     }
 
-    /// The settings in force, with the time of creation filled in; `None` if the bucket is unknown
-    /// or removed.
+    /// Returns the settings in force, with the time of creation filled in; `None` if the bucket is
+    /// unknown or removed. Concurrent versions are resolved by the rules of this module.
     pub fn of(record: &Record) -> Option<Self> {
+        // A bucket whose winner is a tombstone has no settings.
         record.winner()?.content.bucket()?;
-        let live = || {
-            record
-                .versions()
-                .iter()
-                .filter_map(|version| Some((version.date().time, version.content.bucket()?)))
-        };
-        let (_, first) = live().min_by_key(|(_, settings)| settings.is_provisional)?;
-        let rivals =
-            || live().filter(|(_, settings)| settings.is_provisional == first.is_provisional);
-        let (created, incarnation) = rivals()
-            .map(|(written, settings)| (settings.created_by(written), settings.incarnation))
+
+        // Start with the settings of the bucket that was created last.
+        let contenders = Self::contenders(record);
+        let (created, incarnation) = contenders
+            .clone()
+            .map(|(written, settings)| (settings.creation_time(written), settings.incarnation))
             .max()?;
-        let (_, newest) = rivals().find(|(_, settings)| settings.incarnation == incarnation)?;
-        let mut settings = Self {
-            created: Some(created),
-            ..newest.clone()
-        };
-        for (_, other) in rivals().filter(|(_, other)| !other.is_provisional && *other != newest) {
-            settings.config = settings.config.restricted_by(&other.config);
+        let (_, newest) = contenders
+            .clone()
+            .find(|(_, settings)| settings.incarnation == incarnation)?;
+        let mut merged = newest.clone();
+        merged.created = Some(created);
+
+        // Then take the stricter value of each setting.
+        for (_, other) in contenders {
+            if !other.is_provisional && other != newest {
+                merged.config = merged.config.restricted_by(&other.config);
+            }
         }
-        settings.config.is_eventual = Self::is_eventual(record);
-        Some(settings)
+        merged.config.is_eventual = Self::is_eventual(record);
+        Some(merged)
     }
 
-    /// When the bucket was created, if these settings were written at that time.
-    fn created_by(&self, written: WallTime) -> WallTime {
-        self.created.map_or(written, |created| created.min(written))
+    /// Returns the concurrent settings in `record`, each with the time of its write. Provisional
+    /// settings are left out, unless there are no others.
+    fn contenders(record: &Record) -> impl Iterator<Item = (WallTime, &Self)> + Clone {
+        let live = record.versions().iter().filter_map(|version| {
+            let settings = version.content.bucket()?;
+            Some((version.date().time, settings))
+        });
+        let are_all_provisional = live.clone().all(|(_, settings)| settings.is_provisional);
+        live.filter(move |(_, settings)| are_all_provisional || !settings.is_provisional)
     }
 
-    /// Whether a record makes its bucket eventual. Among concurrent versions, strong wins even if
-    /// it is provisional.
+    /// Returns when the bucket was created, given that these settings were written at `written`.
+    /// The result is never later than the write.
+    fn creation_time(&self, written: WallTime) -> WallTime {
+        match self.created {
+            Some(created) => created.min(written),
+            None => written,
+        }
+    }
+
+    /// Returns whether the bucket of `record` exists and is eventually consistent. If any
+    /// concurrent version makes the bucket strong, even a provisional one, the bucket is strong.
     pub fn is_eventual(record: &Record) -> bool {
         let mut live = record
             .versions()
@@ -114,22 +129,24 @@ impl BucketSettings {
         record.is_live() && live.all(|settings| settings.config.is_eventual)
     }
 
-    /// Checks the name and the limits.
+    /// Checks the bucket's name, the size of its settings, its public prefixes and its event rules.
     pub fn validate(&self) -> Result<(), ObjectError> {
         check_place(&self.name, "")?;
-        let has_control = |prefix: &String| {
-            prefix.contains(|letter: char| letter.is_ascii_control() && letter != '\t')
-        };
-        let rules = json::size(&self.config.lifecycle);
-        if rules > MAX_LIFECYCLE || json::size(&self.config) > MAX_CONFIG + rules {
-            Err(ObjectError::SettingsTooLarge)
-        } else if self.config.public.iter().any(has_control) {
-            Err(ObjectError::Key)
-        } else if events::EventRule::check_all(&self.config.events).is_err() {
-            Err(ObjectError::Inconsistent)
-        } else {
-            Ok(())
+
+        let lifecycle_size = json::size(&self.config.lifecycle);
+        if lifecycle_size > MAX_LIFECYCLE || json::size(&self.config) > MAX_CONFIG + lifecycle_size
+        {
+            return Err(ObjectError::SettingsTooLarge);
         }
+        if self
+            .config
+            .public
+            .iter()
+            .any(|prefix| has_control(prefix, b"\t"))
+        {
+            return Err(ObjectError::Key);
+        }
+        events::EventRule::check_all(&self.config.events).map_err(|_| ObjectError::Inconsistent)
     }
 }
 

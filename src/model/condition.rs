@@ -20,6 +20,9 @@ use crate::stamp::Stamp;
 use crate::vector_clock::VectorClock;
 use crate::version::{Content, Payload, PayloadKind, VersionId};
 
+/// The most bytes that one byte of a string takes in JSON, as in `\u0001`.
+const MAX_ESCAPED_BYTE: usize = 6;
+
 /// What a write does to a blob.
 #[derive(Debug, Clone)]
 pub enum Change {
@@ -40,7 +43,7 @@ pub enum Change {
     Edit(Box<Edit>),
 }
 
-/// Where a write comes from, as far as its change does not show that.
+/// What has caused a write, if its [`Change`] does not show that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
@@ -130,7 +133,7 @@ pub struct Condition(pub Vec<Precondition>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rejection {
-    /// A precondition does not hold. This is the winner's payload, if it has one.
+    /// A precondition does not hold. This is the hash of the winner's payload, if it has one.
     Unexpected(Option<ContentHash>),
     /// The blob to delete or restore was never written.
     Unknown,
@@ -156,105 +159,125 @@ pub enum Rejection {
     Archived,
     /// The object's tags would exceed [`crate::object::MAX_HEADERS`].
     MetadataTooLarge,
-    /// The write brings no bytes, and the records that were to keep them for it do not.
+    /// The write takes its blocks from other records, but those records no longer have them.
     SourceGone,
 }
 
-impl Payload {
-    /// Its entity tag at both APIs, without the quotation marks: the one that an S3 client's upload
-    /// has given it, or else `b3-` and the beginning of its hash. The hyphen tells clients that
-    /// this is no MD5.
-    pub fn entity_tag(&self) -> String {
-        let noted = self.object().and_then(|object| object.etag.clone());
-        noted.unwrap_or_else(|| format!("b3-{:032x}", u128::from_be_bytes(self.hash.tag())))
-    }
-}
-
 impl Tag {
-    /// Whether it is a tag of that payload.
+    /// Returns whether this is an entity tag of `payload`.
     pub fn names(&self, payload: &Payload) -> bool {
         match self {
             Self::Content(tag) => *tag == payload.hash.tag(),
             Self::S3(tag) => *tag == payload.entity_tag(),
         }
     }
-}
 
-impl Precondition {
-    fn check(&self, record: &Record, content: &Content) -> Result<(), Rejection> {
-        let live = record
-            .winner()
-            .filter(|winner| !winner.content.is_tombstone());
-        let payload = live.and_then(|winner| winner.content.payload());
-        let written = live.map(|winner| winner.date().time.0 / 1000);
-        let has_tag =
-            |tags: &[Tag]| payload.is_some_and(|payload| tags.iter().any(|tag| tag.names(payload)));
-        let holds = match self {
-            Self::Exists => live.is_some(),
-            Self::Absent => live.is_none(),
-            Self::HasTag(tags) => has_tag(tags),
-            Self::LacksTag(tags) => !has_tag(tags),
-            Self::Size(size) => {
-                live.is_none() || payload.map_or(0, |payload| payload.size) == *size
-            }
-            Self::ModifiedAt(second) => written.is_none_or(|written| written == *second),
-            Self::UnmodifiedSince(second) => written.is_none_or(|written| written <= *second),
-            Self::Unchanged(stamp) => record.winner().is_some_and(|winner| winner.stamp == *stamp),
-            Self::Clock(clock) => *clock == record.join(),
-            Self::HasVersion(version) => {
-                return record
-                    .version(*version)
-                    .map(drop)
-                    .ok_or(Rejection::NoSuchVersion);
-            }
-            Self::AbsentOrSame => {
-                let is_same = |held: &Content| {
-                    held.is_tombstone()
-                        || held
-                            .payload()
-                            .zip(content.payload())
-                            .is_some_and(|(held, new)| is_repeat(held, new))
-                };
-                return if record
-                    .versions()
-                    .iter()
-                    .all(|version| is_same(&version.content))
-                {
-                    Ok(())
-                } else {
-                    Err(Rejection::Exists)
-                };
-            }
-            // The record does not tell: see `Condition::empty_bucket` and `Condition::fits_bucket`.
-            Self::BucketIsEmpty(_) | Self::Incarnation(_) => true,
-        };
-        if holds {
-            Ok(())
-        } else {
-            Err(Rejection::Unexpected(record.winning_hash()))
+    /// Returns an upper bound on the size of this tag as JSON, in bytes.
+    fn weight(&self) -> usize {
+        match self {
+            Self::Content(_) => 96,
+            Self::S3(text) => 16 + MAX_ESCAPED_BYTE * text.len(),
         }
     }
 }
 
-/// Whether a new payload repeats the one that is held. A later attempt expires later, but never
-/// sooner.
-fn is_repeat(held: &Payload, new: &Payload) -> bool {
-    let expiry = |payload: &Payload| {
-        if let PayloadKind::Blob(blob) = &payload.kind {
-            blob.expires
+impl Precondition {
+    /// Checks this precondition for a write of `content` to the blob that has `record`.
+    fn check(&self, record: &Record, content: &Content) -> Result<(), Rejection> {
+        let current = record
+            .winner()
+            .filter(|winner| !winner.content.is_tombstone());
+        let payload = current.and_then(|version| version.content.payload());
+        let modified_second = current.map(|version| version.date().time.0 / 1000);
+
+        let holds = match self {
+            Self::Exists => current.is_some(),
+            Self::Absent => current.is_none(),
+            Self::HasTag(tags) => has_any_tag(payload, tags),
+            Self::LacksTag(tags) => !has_any_tag(payload, tags),
+            Self::Size(size) => {
+                current.is_none() || payload.map_or(0, |payload| payload.size) == *size
+            }
+            Self::ModifiedAt(second) => modified_second.is_none_or(|actual| actual == *second),
+            Self::UnmodifiedSince(second) => modified_second.is_none_or(|actual| actual <= *second),
+            Self::Unchanged(stamp) => record.winner().is_some_and(|winner| winner.stamp == *stamp),
+            Self::Clock(clock) => *clock == record.join(),
+            Self::HasVersion(id) => record.version(*id).is_some(),
+            Self::AbsentOrSame => is_absent_or_same(record, content),
+            // These are about the bucket: see `Condition::empty_bucket` and
+            // `Condition::fits_bucket`.
+            Self::BucketIsEmpty(_) | Self::Incarnation(_) => true,
+        };
+
+        if holds {
+            Ok(())
+        } else if matches!(self, Self::HasVersion(_)) {
+            Err(Rejection::NoSuchVersion)
+        } else if matches!(self, Self::AbsentOrSame) {
+            Err(Rejection::Exists)
         } else {
-            None
+            Err(Rejection::Unexpected(record.winning_hash()))
         }
-    };
-    let keeps_expiry = match (expiry(held), expiry(new)) {
-        (Some(held), Some(new)) => held <= new,
-        (held, new) => held == new,
-    };
-    keeps_expiry && without_attempt(held) == without_attempt(new)
+    }
+
+    /// Returns an upper bound on the size of this precondition as JSON, in bytes.
+    fn weight(&self) -> usize {
+        const FIXED: usize = 80;
+        const CLOCK_ENTRY: usize = 64;
+
+        let variable = match self {
+            Self::HasTag(tags) | Self::LacksTag(tags) => tags.iter().map(Tag::weight).sum(),
+            Self::Clock(clock) => CLOCK_ENTRY * clock.iter().len(),
+            Self::BucketIsEmpty(name) => MAX_ESCAPED_BYTE * name.len(),
+            Self::Exists
+            | Self::Absent
+            | Self::Size(_)
+            | Self::ModifiedAt(_)
+            | Self::UnmodifiedSince(_)
+            | Self::HasVersion(_)
+            | Self::Incarnation(_)
+            | Self::Unchanged(_)
+            | Self::AbsentOrSame => 0,
+        };
+        FIXED + variable
+    }
 }
 
-/// Removes what differs between the attempts of a client: the multipart upload, the version id, the
-/// time of expiry and the compression.
+/// Returns whether there is a payload, and one of `tags` is its entity tag.
+fn has_any_tag(payload: Option<&Payload>, tags: &[Tag]) -> bool {
+    let Some(payload) = payload else {
+        return false;
+    };
+    tags.iter().any(|tag| tag.names(payload))
+}
+
+/// Returns whether a write of `content` would replace only tombstones, and earlier attempts of the
+/// same upload.
+fn is_absent_or_same(record: &Record, content: &Content) -> bool {
+    record.versions().iter().all(
+        |version| match (version.content.payload(), content.payload()) {
+            (Some(stored), Some(new)) => is_retry(stored, new),
+            _ => version.content.is_tombstone(),
+        },
+    )
+}
+
+/// Returns whether `new` is another attempt at the upload that wrote `stored`. A later attempt may
+/// expire later, but never sooner.
+fn is_retry(stored: &Payload, new: &Payload) -> bool {
+    let stored_expiry = stored.blob().and_then(|blob| blob.expires);
+    let new_expiry = new.blob().and_then(|blob| blob.expires);
+    let keeps_expiry = match (stored_expiry, new_expiry) {
+        (Some(stored_expiry), Some(new_expiry)) => stored_expiry <= new_expiry,
+        (None, None) => true,
+        (Some(_), None) | (None, Some(_)) => false,
+    };
+    keeps_expiry && without_attempt(stored) == without_attempt(new)
+}
+
+/// Returns `payload` without the fields that differ between two attempts at one upload: the id of
+/// the multipart upload, the version id, the time of expiry, and the list of blocks, which depends
+/// on compression.
 fn without_attempt(payload: &Payload) -> Payload {
     let mut payload = Payload {
         list: Default::default(),
@@ -272,6 +295,20 @@ fn without_attempt(payload: &Payload) -> Payload {
     payload
 }
 
+/// Returns whether the deleted `blob` still has a concurrent version in `record` that only another
+/// delete can remove.
+fn needs_another_delete(blob: BlobId, record: &Record) -> bool {
+    // S3 clients cannot see a sibling behind a tombstone, so a delete is their only way to remove
+    // its bytes.
+    let has_object_sibling = blob.is_of_key() && record.place().is_some();
+    // Two logs can also leave a part behind a tombstone, and nothing else would ever remove it.
+    let has_upload_sibling = record
+        .versions()
+        .iter()
+        .any(|version| version.content.place_in_upload().is_some());
+    has_object_sibling || has_upload_sibling
+}
+
 impl Condition {
     /// Adds a precondition.
     #[must_use]
@@ -280,54 +317,57 @@ impl Condition {
         self
     }
 
-    /// Whether a client relies on it as a compare-and-swap, so that the write must be ordered in
-    /// any bucket. The other preconditions guard the node's own decisions, and are judged wherever
-    /// the write is.
+    /// Returns whether a client relies on this condition as a compare-and-swap, so that the write
+    /// must be ordered in any bucket.
     pub fn needs_order(&self) -> bool {
-        let is_own = |precondition: &Precondition| {
-            use Precondition as P;
-            matches!(
-                precondition,
-                P::Clock(_)
-                    | P::Unchanged(_)
-                    | P::AbsentOrSame
-                    | P::BucketIsEmpty(_)
-                    | P::Incarnation(_)
-            )
-        };
-        !self.0.iter().all(is_own)
-    }
-
-    /// The bucket that must be empty. The caller of [`Self::judge`] looks that up in the store.
-    pub fn empty_bucket(&self) -> Option<&str> {
-        self.0.iter().find_map(|precondition| {
-            if let Precondition::BucketIsEmpty(name) = precondition {
-                Some(name.as_str())
-            } else {
-                None
-            }
+        self.0.iter().any(|precondition| match precondition {
+            Precondition::Exists
+            | Precondition::Absent
+            | Precondition::HasTag(_)
+            | Precondition::LacksTag(_)
+            | Precondition::Size(_)
+            | Precondition::ModifiedAt(_)
+            | Precondition::UnmodifiedSince(_)
+            | Precondition::HasVersion(_) => true,
+            // These guard a node's own decisions, and are judged wherever the write is judged.
+            Precondition::Clock(_)
+            | Precondition::Unchanged(_)
+            | Precondition::AbsentOrSame
+            | Precondition::BucketIsEmpty(_)
+            | Precondition::Incarnation(_) => false,
         })
     }
 
-    /// Whether the write may go into a bucket of that incarnation.
-    pub fn fits_bucket(&self, incarnation: Incarnation) -> bool {
-        !self.0.iter().any(|precondition| matches!(precondition, Precondition::Incarnation(wanted) if *wanted != incarnation))
+    /// Returns the name of the bucket that must be empty, if there is one. The caller of
+    /// [`Self::judge`] must check that in the store.
+    pub fn empty_bucket(&self) -> Option<&str> {
+        for precondition in &self.0 {
+            if let Precondition::BucketIsEmpty(name) = precondition {
+                return Some(name);
+            }
+        }
+        None
     }
 
-    /// Whether `blob`, whose record is `before`, may get that content. The preconditions are
-    /// checked only if the write could succeed otherwise (RFC 9110 section 13.2.1).
+    /// Returns whether the write may go into the bucket that has `incarnation`.
+    pub fn fits_bucket(&self, incarnation: Incarnation) -> bool {
+        for precondition in &self.0 {
+            if let Precondition::Incarnation(expected) = precondition
+                && *expected != incarnation
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Decides whether `content` may be written to `blob`, whose record is `before`. A delete fails
+    /// if there is nothing to delete. The preconditions are checked only if the write could succeed
+    /// otherwise (RFC 9110 section 13.2.1).
     pub fn judge(&self, blob: BlobId, before: &Record, content: &Content) -> Result<(), Rejection> {
         if content.is_tombstone() {
             let winner = before.winner().ok_or(Rejection::Unknown)?;
-            // S3 clients cannot see a sibling behind a tombstone, so a delete is their only way to
-            // remove its bytes. Two logs can also leave a part there, which nothing else would ever
-            // remove.
-            let is_unfinished = before
-                .versions()
-                .iter()
-                .any(|version| version.content.place_in_upload().is_some());
-            let has_sibling = blob.is_of_key() && before.place().is_some() || is_unfinished;
-            if winner.content.is_tombstone() && !has_sibling {
+            if winner.content.is_tombstone() && !needs_another_delete(blob, before) {
                 return Err(Rejection::Deleted(winner.id()));
             }
         }
@@ -337,45 +377,20 @@ impl Condition {
     /// Checks only the preconditions, so that an upload can be refused before its bytes have
     /// arrived.
     pub fn check(&self, before: &Record, content: &Content) -> Result<(), Rejection> {
-        self.0
-            .iter()
-            .try_for_each(|precondition| precondition.check(before, content))
+        for precondition in &self.0 {
+            precondition.check(before, content)?;
+        }
+        Ok(())
     }
 
-    /// About how many bytes of JSON it takes; never too few.
+    /// Returns an upper bound on the size of this condition as JSON, in bytes.
     pub fn weight(&self) -> usize {
-        let of_tag = |tag: &Tag| {
-            if let Tag::S3(text) = tag {
-                16 + 6 * text.len()
-            } else {
-                96
-            }
-        };
-        let of_one = |precondition: &Precondition| match precondition {
-            Precondition::HasTag(tags) | Precondition::LacksTag(tags) => {
-                tags.iter().map(of_tag).sum()
-            }
-            Precondition::Clock(clock) => 64 * clock.iter().len(),
-            Precondition::BucketIsEmpty(name) => 6 * name.len(),
-            Precondition::Exists
-            | Precondition::Absent
-            | Precondition::Size(_)
-            | Precondition::ModifiedAt(_)
-            | Precondition::UnmodifiedSince(_)
-            | Precondition::HasVersion(_)
-            | Precondition::Incarnation(_)
-            | Precondition::Unchanged(_)
-            | Precondition::AbsentOrSame => 0,
-        };
-        self.0
-            .iter()
-            .map(|precondition| 80 + of_one(precondition))
-            .sum()
+        self.0.iter().map(Precondition::weight).sum()
     }
 }
 
 impl Change {
-    /// The content that it gives a blob whose record is `before`.
+    /// Returns the content that this change gives a blob whose record is `before`.
     pub fn content(&self, before: &Record) -> Result<Content, Rejection> {
         match self {
             Self::Put(payload) => Ok(Content::Payload(payload.clone())),
@@ -383,16 +398,15 @@ impl Change {
             Self::Begin(upload) => Ok(Content::Upload(Arc::clone(upload))),
             Self::System(record) => Ok(Content::System(Arc::clone(record))),
             Self::Delete => Ok(Content::Tombstone),
-            Self::Edit(edit) => edit
-                .annotated(before.winner().ok_or(Rejection::Unknown)?)
-                .map(Content::Payload),
-            Self::Restore(version) => {
-                before.winner().ok_or(Rejection::Unknown)?;
-                let source = before
-                    .version(*version)
-                    .filter(|source| !source.content.is_tombstone());
-                Ok(source.ok_or(Rejection::NoSuchVersion)?.content.clone())
+            Self::Edit(edit) => {
+                let winner = before.winner().ok_or(Rejection::Unknown)?;
+                Ok(Content::Payload(edit.annotated(winner)?))
             }
+            Self::Restore(_) if before.winner().is_none() => Err(Rejection::Unknown),
+            Self::Restore(id) => match before.version(*id) {
+                Some(source) if !source.content.is_tombstone() => Ok(source.content.clone()),
+                Some(_) | None => Err(Rejection::NoSuchVersion),
+            },
         }
     }
 }
@@ -435,7 +449,7 @@ mod tests {
         };
         Content::Payload(Payload {
             kind: object.into(),
-            ..block(1).payload().unwrap().clone()
+            ..payload(1).payload().unwrap().clone()
         })
     }
 
@@ -498,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_exists_although_it_has_no_block() {
+    fn a_bucket_exists_although_it_has_no_payload() {
         let bucket =
             Content::Bucket(BucketSettings::new("app", Incarnation(1), Default::default()).into());
         let live = over(&Record::default(), bucket.clone());
@@ -534,7 +548,7 @@ mod tests {
             1,
             Content::Payload(Payload {
                 kind,
-                ..block(1).payload().unwrap().clone()
+                ..payload(1).payload().unwrap().clone()
             }),
         );
         let tombstone = write(&Record::default(), node(2), 2, Content::Tombstone);
@@ -607,7 +621,7 @@ mod tests {
             });
             Content::Payload(Payload {
                 kind,
-                ..block(1).payload().unwrap().clone()
+                ..payload(1).payload().unwrap().clone()
             })
         };
         let repeats = |(held, new)| {

@@ -11,12 +11,12 @@ use crate::version::{Content, Payload, Version};
 /// The id of a closed network.
 pub const NETWORK: crate::ids::NetworkId = crate::ids::NetworkId(uuid::Uuid::from_u128(1));
 
-/// The id of node number `n`.
+/// Returns the id of node number `n`.
 pub fn node(n: u8) -> NodeId {
     NodeId::from_public_key(&[n; 32])
 }
 
-/// A text file whose only byte is `n`.
+/// Returns a text file whose only byte is `n`.
 pub fn payload(n: u8) -> Content {
     Content::Payload(Payload {
         hash: ContentHash::of(&[n]),
@@ -28,7 +28,8 @@ pub fn payload(n: u8) -> Content {
     })
 }
 
-/// A write by `writer` that has seen `record`.
+/// Returns a version that `writer` writes after it has seen `record`. Its stamp is at least
+/// `at_least`.
 pub fn write(record: &Record, writer: NodeId, at_least: u64, content: Content) -> Version {
     let mut clock = record.join();
     let stamp = Stamp(at_least.max(clock.greatest().0 + 1));
@@ -36,12 +37,12 @@ pub fn write(record: &Record, writer: NodeId, at_least: u64, content: Content) -
     Version::new(stamp, writer, content, clock)
 }
 
-/// The horizon of a clock that was never set.
+/// Returns the horizon of a clock that was never set.
 pub fn horizon() -> Horizon {
     Horizon::at(WallTime(0))
 }
 
-/// A sketch of `items` with `length` cells.
+/// Returns a sketch of `items` with `length` cells.
 pub fn sketch(length: usize, items: impl IntoIterator<Item = u128>) -> Sketch {
     let mut sketch = Sketch::new(SketchHasher::new("test"), length);
     for item in items {

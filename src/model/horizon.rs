@@ -21,14 +21,14 @@ use crate::time::WallTime;
 /// How many milliseconds a stamp may lie in the future: a hundred years. Clocks that were never set
 /// show 2099 or 2106 at worst, and their writes must reach the other nodes too.
 pub const MAX_FUTURE: u64 = 100 * 365 * 86_400_000;
-/// A count that lies within every horizon, and that no honest node reaches. A node takes no greater
-/// one from another owner: if it passed that on, nodes with slower clocks would refuse its whole
-/// message.
+/// A counter value that is within every horizon, and that no honest node reaches. A node accepts no
+/// greater value from another owner: if it forwarded such a value, nodes with slower clocks would
+/// refuse its whole message.
 pub const MODEST: u64 = 1 << 48;
 /// The start of 2026. A clock that shows an earlier time was never set.
 const EARLIEST: WallTime = WallTime(1_767_225_600_000);
 
-/// The greatest numbers at one moment.
+/// The greatest counter value and the greatest stamp that are valid at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Horizon {
     count: u64,
@@ -41,28 +41,32 @@ pub struct Horizon {
 pub struct BeyondHorizon(pub u64);
 
 impl Horizon {
-    /// The horizon when the local clock shows `wall`.
+    /// Returns the horizon when the local clock shows `wall`.
     pub fn at(wall: WallTime) -> Self {
-        let wall = wall.clamp(EARLIEST, Stamp::END.wall());
+        let millis = wall.clamp(EARLIEST, Stamp::END.wall()).0;
+        let micros = millis * 1000;
         Self {
-            count: wall.0 * 1000,
-            stamp: Stamp::at(WallTime(wall.0 + MAX_FUTURE)),
+            count: micros,
+            stamp: Stamp::at(WallTime(millis + MAX_FUTURE)),
         }
     }
 
-    /// Checks numbers that count things which happen one after the other.
+    /// Checks that counter values, such as incarnation or sequence numbers, are within this
+    /// horizon.
     pub fn counts(self, numbers: impl IntoIterator<Item = u64>) -> Result<(), BeyondHorizon> {
-        let beyond = numbers.into_iter().find(|number| *number > self.count);
-        beyond.map_or(Ok(()), |number| Err(BeyondHorizon(number)))
+        match numbers.into_iter().find(|number| *number > self.count) {
+            Some(number) => Err(BeyondHorizon(number)),
+            None => Ok(()),
+        }
     }
 
-    /// Whether a stamp lies within it.
+    /// Returns whether `stamp` is within this horizon.
     pub fn reaches(self, stamp: Stamp) -> bool {
         stamp <= self.stamp && stamp < Stamp::END
     }
 
-    /// Whether a stamp lies so far within it that other nodes take it too, whatever their clocks
-    /// say.
+    /// Returns whether `stamp` is so far within this horizon that other nodes accept it too,
+    /// whatever their clocks show.
     pub fn reaches_easily(self, stamp: Stamp) -> bool {
         stamp.wall().0 + MAX_FUTURE / 2 <= self.stamp.wall().0
     }

@@ -24,7 +24,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use self::checksum::{Checksum, Digest};
+use self::checksum::{Algorithm, Checksum, Digest};
 use self::import::Imported;
 use self::lock::Retention;
 use self::parts::{MAX_PARTS_BYTES, Part, Parts};
@@ -74,38 +74,38 @@ const MARK: u8 = 0b10_0000;
 pub struct Object {
     /// The name of its bucket: see [`is_bucket_name`].
     pub bucket: String,
-    /// Its key, at most [`MAX_KEY`] bytes.
+    /// The object's key, at most [`MAX_KEY`] bytes.
     pub key: String,
     /// The headers that its uploader sent for its readers, by their names in lower case: see
     /// [`is_kept_header`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: BTreeMap<String, String>,
-    /// Its entity tag without the quotation marks, if an S3 client uploaded it.
+    /// The object's entity tag without the quotation marks, if an S3 client uploaded it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub etag: Option<String>,
     /// The checksum that its uploader asked for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub checksum: Option<Checksum>,
-    /// The parts in which it was uploaded.
+    /// The parts in which the object was uploaded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub parts: Parts,
     /// The MD5 of each part, one after the other. With these, a copy by parts gets its entity tags
     /// without reading.
     #[serde(default, skip_serializing_if = "is_default")]
     pub part_md5s: Digest,
-    /// The multipart upload that made it.
+    /// The multipart upload that made the object.
     #[serde(default, skip_serializing_if = "is_default")]
     pub upload: Option<UploadId>,
-    /// Who may read it; `None` if it follows its bucket.
+    /// Who may read the object; `None` if the bucket's settings decide.
     #[serde(default, skip_serializing_if = "is_default")]
     pub acl: Option<Acl>,
-    /// Its tags.
+    /// The object's tags.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tags: Tags,
-    /// Its retention, even if that has ended.
+    /// The object's retention, even if that has ended.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retention: Option<Retention>,
-    /// Whether its legal hold is on; `None` if it never had one.
+    /// Whether the object's legal hold is on; `None` if it never had one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub legal_hold: Option<bool>,
     /// The stamp of its upload, if that may differ from the stamp of its record.
@@ -114,10 +114,10 @@ pub struct Object {
     /// Whether [`Self::written`] is also the id of this version. Otherwise it is the null version.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_id: bool,
-    /// Whether it is an earlier version of its key: see [`archive`].
+    /// Whether the object is an earlier version of its key: see [`archive`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_archived: bool,
-    /// Its id and its date, if it was imported.
+    /// The version id and the date at the other server, if the object was imported.
     #[serde(default, skip_serializing_if = "is_default")]
     pub imported: Option<Imported>,
 }
@@ -169,7 +169,7 @@ pub enum ObjectError {
          size, or fewer parts"
     )]
     PartsTooLarge,
-    /// No node makes such an object.
+    /// The fields contradict each other. No honest node makes such an object.
     #[error(
         "the entity tag, the checksum, the parts or the version id of the object are malformed"
     )]
@@ -188,44 +188,48 @@ pub enum ObjectError {
     Misplaced,
 }
 
-/// Whether S3 allows a bucket of that name.
+/// Returns whether S3 allows `name` as the name of a bucket.
 pub fn is_bucket_name(name: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_label = |label: &str| {
-        !label.is_empty() && label.trim_matches('-') == label && label.bytes().all(is_plain)
-    };
     (3..=63).contains(&name.len())
-        && name.split('.').all(is_label)
+        && name.split('.').all(is_dns_label)
         && name.parse::<Ipv4Addr>().is_err()
         && !name.starts_with("xn--")
 }
 
-/// Whether an object keeps the header of that name, which is in lower case.
+/// Returns whether `label` consists of lowercase letters, digits and inner hyphens.
+fn is_dns_label(label: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    !label.is_empty()
+        && !label.starts_with('-')
+        && !label.ends_with('-')
+        && label.bytes().all(is_allowed)
+}
+
+/// Returns whether an object keeps the header of that name, which is in lower case.
 pub fn is_kept_header(name: &str) -> bool {
     HEADERS.contains(&name) || name.starts_with(USER_HEADERS)
 }
 
-/// Checks the name of a bucket and a key, which may be empty.
+/// Checks the name of a bucket, and a key in it. The key may be empty.
 pub fn check_place(bucket: &str, key: &str) -> Result<(), ObjectError> {
     if !is_bucket_name(bucket) {
-        Err(ObjectError::Bucket)
-    } else if key.len() > MAX_KEY
-        || has_control(key, b"\t\n\r")
-        || key.split('/').any(|part| matches!(part, "." | ".."))
-    {
-        Err(ObjectError::Key)
-    } else {
-        Ok(())
+        return Err(ObjectError::Bucket);
     }
+    let has_dot_segment = key.split('/').any(|segment| matches!(segment, "." | ".."));
+    if key.len() > MAX_KEY || has_control(key, b"\t\n\r") || has_dot_segment {
+        return Err(ObjectError::Key);
+    }
+    Ok(())
 }
 
-fn has_control(text: &str, allowed: &[u8]) -> bool {
+/// Returns whether `text` contains an ASCII control character that is not in `allowed`.
+pub(crate) fn has_control(text: &str, allowed: &[u8]) -> bool {
     text.bytes()
         .any(|byte| byte.is_ascii_control() && !allowed.contains(&byte))
 }
 
 impl Acl {
-    /// Its name in S3.
+    /// Returns this ACL's name in S3.
     pub fn name(self) -> &'static str {
         match self {
             Self::Private => "private",
@@ -235,12 +239,12 @@ impl Acl {
 }
 
 impl Object {
-    /// Whether its key is among those that sites use for their releases.
+    /// Returns whether this object's key is among those that sites use for their releases.
     pub fn is_of_release(&self) -> bool {
         self.key.starts_with(RELEASE_PREFIX)
     }
 
-    /// An object without headers.
+    /// Creates an object without metadata.
     pub fn new(bucket: &str, key: &str) -> Self {
         Self {
             bucket: bucket.to_owned(),
@@ -249,66 +253,86 @@ impl Object {
         }
     }
 
-    /// Its parts in their order. There are none if it was uploaded in one piece.
+    /// Returns this object's parts in their order. There are none unless it came from a multipart
+    /// upload.
     pub fn part_list(&self) -> Vec<Part> {
-        self.parts
-            .list(self.checksum.as_ref().map(|checksum| checksum.algorithm))
+        self.parts.list(self.checksum_algorithm())
+    }
+
+    fn checksum_algorithm(&self) -> Option<Algorithm> {
+        self.checksum.as_ref().map(|checksum| checksum.algorithm)
     }
 
     /// Checks all fields. Each has a limit of its own, so a later tag, lock or version id never
     /// makes an object too large.
     pub fn validate(&self) -> Result<(), ObjectError> {
         check_place(&self.bucket, &self.key)?;
-        let thumbnail = THUMBNAIL_HEADERS.iter().filter_map(|name| {
-            Some(name.len() + self.headers.get(*name)?.len().min(MAX_THUMBNAIL_HEADER))
-        });
-        for (map, most) in [
-            (&self.headers, MAX_HEADERS + thumbnail.sum::<usize>()),
-            (&self.tags.0, MAX_HEADERS),
-        ] {
-            if texts(map).map(String::len).sum::<usize>() > most {
-                return Err(ObjectError::HeadersTooLarge);
-            } else if texts(map).any(|text| has_control(text, b"\t")) {
-                return Err(ObjectError::Header);
-            }
-        }
+        check_metadata(&self.headers, MAX_HEADERS + self.thumbnail_allowance())?;
+        check_metadata(&self.tags.0, MAX_HEADERS)?;
         if !self.headers.keys().all(|name| is_kept_header(name)) {
             return Err(ObjectError::Header);
         }
+
         let has_bad_etag = self
             .etag
             .as_ref()
             .is_some_and(|etag| etag.len() > MAX_ETAG || has_control(etag, b""));
-        let has_bad_md5s = ![0, 16 * self.parts.count()].contains(&self.part_md5s.0.len());
-        if has_bad_etag
-            || has_bad_md5s
-            || !self.checksum.iter().all(Checksum::is_whole)
-            || self.has_id && self.written.is_none()
-        {
+        let md5_bytes = self.part_md5s.0.len();
+        let has_bad_md5s =
+            md5_bytes != 0 && md5_bytes != Algorithm::Md5.digest_size() * self.parts.count();
+        let has_bad_checksum = self
+            .checksum
+            .as_ref()
+            .is_some_and(|checksum| !checksum.is_whole());
+        let has_id_without_stamp = self.has_id && self.written.is_none();
+        if has_bad_etag || has_bad_md5s || has_bad_checksum || has_id_without_stamp {
             return Err(ObjectError::Inconsistent);
         }
-        self.parts
-            .validate(self.checksum.as_ref().map(|checksum| checksum.algorithm))
+
+        self.parts.validate(self.checksum_algorithm())
+    }
+
+    /// Returns how many bytes of the headers belong to a thumbnail, and so do not count towards
+    /// [`MAX_HEADERS`].
+    fn thumbnail_allowance(&self) -> usize {
+        let mut allowance = 0;
+        for name in THUMBNAIL_HEADERS {
+            if let Some(value) = self.headers.get(name) {
+                allowance += name.len() + value.len().min(MAX_THUMBNAIL_HEADER);
+            }
+        }
+        allowance
     }
 }
 
-fn texts(map: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
-    map.iter().flat_map(|(name, value)| [name, value])
+/// Checks that the names and values of headers or tags have at most `max_bytes` in total, and no
+/// control character but tabs.
+fn check_metadata(
+    metadata: &BTreeMap<String, String>,
+    max_bytes: usize,
+) -> Result<(), ObjectError> {
+    let mut texts = metadata.iter().flat_map(|(name, value)| [name, value]);
+    if texts.clone().map(String::len).sum::<usize>() > max_bytes {
+        return Err(ObjectError::HeadersTooLarge);
+    }
+    if texts.any(|text| has_control(text, b"\t")) {
+        return Err(ObjectError::Header);
+    }
+    Ok(())
 }
 
 impl BlobId {
-    /// The GUID of a key in a bucket of that owner. It has 89 bits of a hash where a random GUID
-    /// has random ones.
+    /// Returns the GUID of `key` in the `bucket` of `owner`. It is like a random GUID, but its 89
+    /// free bits come from a hash, and one more bit marks it as the GUID of a key.
     pub fn of_key(owner: OwnerId, bucket: &str, key: &str) -> Self {
         let hash = blake3::hash(["gossip-cdn object 1", bucket, key].join("\0").as_bytes());
-        let mut bytes = Self::random(owner, std::array::from_fn(|n| hash.as_bytes()[n]))
-            .0
-            .into_bytes();
+        let first_half = std::array::from_fn(|index| hash.as_bytes()[index]);
+        let mut bytes = Self::random(owner, first_half).0.into_bytes();
         bytes[8] |= MARK;
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// Whether it is made from a bucket and a key.
+    /// Returns whether this GUID is made from a bucket and a key.
     pub fn is_of_key(self) -> bool {
         self.owner().is_some() && self.0.as_bytes()[8] & MARK != 0
     }

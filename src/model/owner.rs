@@ -9,7 +9,8 @@
 //! ```text
 //! 67e55044-10b1-826f-9247-bb6800000000
 //!               |    |        ^^^^^^^^ the owner, 32 bits
-//!               |    the variant, then one bit that is 0 for a random GUID, and 1 for the GUID of an object in a bucket
+//!               |    the variant, then one bit that is 0 for a random GUID,
+//!               |    and 1 for the GUID of an object in a bucket
 //!               the version
 //! ```
 //!
@@ -43,31 +44,33 @@ impl OwnerId {
 /// An owner that the founder has invited.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guest {
-    /// Its number.
+    /// The guest's number.
     pub id: OwnerId,
-    /// Its name, for people: see [`is_name`].
+    /// The guest's name, for people: see [`is_name`].
     pub name: String,
 }
 
-/// Whether a guest may have this name: up to [`MAX_NAME`] small letters, digits and hyphens, a
-/// letter first.
+/// Returns whether a guest may have this name: up to [`MAX_NAME`] lowercase letters, digits and
+/// hyphens, starting with a letter.
 pub fn is_name(name: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.len() <= MAX_NAME
-        && name.bytes().all(is_plain)
+        && name.bytes().all(is_allowed)
         && name != FOUNDER
 }
 
 impl BlobId {
-    /// A new GUID of that owner.
+    /// Creates a GUID that belongs to `owner`, from `random` bytes.
     pub fn random(owner: OwnerId, mut random: [u8; 16]) -> Self {
+        // Clear the two bits of the UUID's variant, and the bit that marks the GUID of a key.
         random[8] &= 0b1_1111;
         random[12..].copy_from_slice(&owner.0.to_be_bytes());
         Self(uuid::Builder::from_custom_bytes(random).into_uuid())
     }
 
-    /// The owner that it names; `None` if it is common.
+    /// Returns the owner that this GUID names; `None` if it is common, so that every owner may
+    /// write it.
     pub fn owner(self) -> Option<OwnerId> {
         let [.., a, b, c, d] = *self.0.as_bytes();
         (self.0.get_version_num() == 8).then_some(OwnerId(u32::from_be_bytes([a, b, c, d])))

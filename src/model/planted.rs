@@ -185,7 +185,7 @@ bugs! {
     GuidBypassesMode = "guid-bypasses-mode",
     /// A node says that it serves a record before its store has it.
     VisibleEarly = "visible-early",
-    /// A client can write any block under the GUID of a key.
+    /// A client can write any content under the GUID of a key.
     KeyUnchecked = "key-unchecked",
     /// An import looks only at the record of its key, and not at the archived record of its
     /// version.
@@ -202,12 +202,14 @@ bugs! {
     VersionNotArchived = "version-not-archived",
     /// A store releases the bytes of a replaced version before it has the archived record.
     ArchiveNotAwaited = "archive-not-awaited",
-    /// A node collects a block that has lost its claim, even if its records are not those of one
-    /// slot.
+    /// A node deletes a block that has lost its last record, even if the node's records are not
+    /// those of one slot.
     CollectedUnsettled = "collected-unsettled",
-    /// The same for a block that has lost its pin.
+    /// A node deletes a block that has lost its pin, even if the node's records are not those of
+    /// one slot.
     UnpinnedUnsettled = "unpinned-unsettled",
-    /// The same for a block whose record changes twice in one commit.
+    /// A node deletes a block whose record changes twice in one commit, even if the node's records
+    /// are not those of one slot.
     FirstRemovalMissed = "first-removal-missed",
     /// A node stays settled although gossip brings it an ordered version.
     StaysSettled = "stays-settled",
@@ -277,7 +279,7 @@ bugs! {
     NothingDropped = "nothing-dropped",
     /// A catch-up drops a version without asking a second node.
     NoWitness = "no-witness",
-    /// A catch-up drops a version although a witness has sent a later one.
+    /// A catch-up drops a version although the second node has sent a later one.
     WitnessNotMerged = "witness-not-merged",
     /// A node that has given up its catch-up still vouches for what it lacks.
     GiverUpVouches = "giver-up-vouches",
@@ -298,7 +300,7 @@ pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
 
-/// Whether that bug is active.
+/// Returns whether `bug` is active on this thread.
 #[inline]
 pub fn is_planted(bug: Bug) -> bool {
     POSSIBLE && PLANTED.get() == Some(bug)

@@ -4,7 +4,7 @@
 //! A record is a multi-value register, a state-based CRDT (Shapiro et al., INRIA RR-7506).
 //! Concurrent writes are all kept as siblings, and readers see one deterministic winner. A delete
 //! is stored as a version too, called a tombstone. Only the tombstones of ordered writes are ever
-//! collected ([`floors`]).
+//! removed by garbage collection ([`floors`]).
 //!
 //! 1. No version in a record supersedes another one in it, according to their vector clocks.
 //! 2. Merging is associative, commutative and idempotent, so nodes converge in whatever order
@@ -35,9 +35,11 @@ pub const MAX_BYTES: usize = 1 << 20;
 /// lists fit.
 pub const MAX_LIST_BYTES: usize = 4200 << 10;
 /// Most live versions of a blob. A node neither reads more from outside nor makes more by merging,
-/// because it compares each with each. This many nodes may write one blob before they hear of each
-/// other.
+/// because it compares all pairs of versions. This many nodes may write one blob before they hear
+/// of each other.
 pub const MAX_VERSIONS: usize = 256;
+/// An upper bound on the bytes of JSON around the versions of a record.
+const RECORD_OVERHEAD: usize = 64;
 
 /// The live versions of one blob, the winner first.
 ///
@@ -63,7 +65,7 @@ impl From<Vec<Version>> for Record {
 impl<'de> Deserialize<'de> for Record {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let versions = Vec::<Version>::deserialize(deserializer)?;
-        // This check comes before the versions are compared, each with each.
+        // Check the limit first, because merging compares all pairs of versions.
         if versions.len() > MAX_VERSIONS {
             return Err(D::Error::custom(format_args!(
                 "a blob has {} versions, but at most {MAX_VERSIONS} are allowed",
@@ -75,78 +77,81 @@ impl<'de> Deserialize<'de> for Record {
 }
 
 impl Record {
-    /// The live versions, the winner first.
+    /// Returns the live versions, the winner first.
     pub fn versions(&self) -> &[Version] {
         &self.versions
     }
 
-    /// The payloads of the live versions, in the same order. Only blobs and objects have one.
+    /// Returns the payloads of the live versions, in the same order. Only blobs and objects have
+    /// one.
     pub fn payloads(&self) -> impl Iterator<Item = &Payload> {
         self.versions
             .iter()
             .filter_map(|version| version.content.payload())
     }
 
-    /// The blocks of these payloads. A block may come more than once.
+    /// Returns the blocks of all live versions. A block may occur more than once.
     pub fn blocks(&self) -> impl Iterator<Item = Block> {
         self.payloads().flat_map(Payload::blocks)
     }
 
-    /// The version that counts; `None` only if the blob was never written.
+    /// Returns the version that reads see; `None` only if the blob was never written.
     pub fn winner(&self) -> Option<&Version> {
         self.versions.first()
     }
 
-    /// Whether the blob was written and is not deleted.
+    /// Returns whether the blob was written and is not deleted.
     pub fn is_live(&self) -> bool {
         self.winner()
             .is_some_and(|winner| !winner.content.is_tombstone())
     }
 
-    /// The bucket and the key that its versions name: see [`Content::place`].
+    /// Returns the bucket and the key that this record's versions name: see [`Content::place`].
     pub fn place(&self) -> Option<(&str, &str)> {
         self.versions
             .iter()
             .find_map(|version| version.content.place())
     }
 
-    /// The payload of the winner, if it has one.
+    /// Returns the hash of the winner's payload, if it has one.
     pub fn winning_hash(&self) -> Option<ContentHash> {
         Some(self.winner()?.content.payload()?.hash)
     }
 
-    /// The live version of that name.
+    /// Returns the live version that has `id`.
     pub fn version(&self, id: VersionId) -> Option<&Version> {
         self.versions.iter().find(|version| version.id() == id)
     }
 
-    /// The live version of that name or, if it was overwritten, a live version whose writer had
-    /// seen it.
+    /// Returns the live version that has `id`. If that was overwritten, returns a live version
+    /// whose writer had seen it.
     pub fn version_or_successor(&self, id: VersionId) -> Option<&Version> {
-        self.version(id).or_else(|| {
-            self.versions
-                .iter()
-                .find(|version| version.clock.entry(id.writer) >= id.stamp)
-        })
-    }
-
-    /// The clock of everything in this record, which is what a write at this node has seen.
-    pub fn join(&self) -> VectorClock {
-        let mut join = VectorClock::default();
+        if let Some(version) = self.version(id) {
+            return Some(version);
+        }
         self.versions
             .iter()
-            .for_each(|version| join.join(&version.clock));
-        join
+            .find(|version| version.clock.entry(id.writer) >= id.stamp)
     }
 
-    /// Whether this record has that version, or one that dominates it.
+    /// Returns the join of the clocks of all live versions, which is what a write at this node has
+    /// seen.
+    pub fn join(&self) -> VectorClock {
+        let mut clock = VectorClock::default();
+        for version in &self.versions {
+            clock.join(&version.clock);
+        }
+        clock
+    }
+
+    /// Returns whether this record has `version`, or a version that dominates it.
     pub fn covers(&self, version: &Version) -> bool {
         self.versions
             .iter()
             .any(|held| held == version || held.dominates(version))
     }
 
-    /// Drops the version that comes last in the order of winners.
+    /// Removes the version with the lowest rank.
     pub fn drop_last(&mut self) {
         self.versions.pop();
     }
@@ -161,10 +166,11 @@ impl Record {
         }
         self.versions
             .retain(|held| is_planted(Bug::CoveredKept) || !version.dominates(held));
-        let place = self
+        // The versions are sorted by descending rank, so that the winner is the first.
+        let index = self
             .versions
             .partition_point(|held| rank(held) > rank(&version));
-        self.versions.insert(place, version);
+        self.versions.insert(index, version);
         true
     }
 
@@ -180,127 +186,137 @@ impl Record {
         changed
     }
 
-    /// Checks the rules for every record from outside, except its size.
+    /// Checks that a record from another node has versions, and that each is valid. Its size is not
+    /// checked.
     pub fn validate(&self, horizon: Horizon) -> Result<(), Malformed> {
         if self.versions.is_empty() {
             return Err(Malformed::NoVersion);
         }
-        self.versions
-            .iter()
-            .try_for_each(|version| version.validate(horizon))
+        for version in &self.versions {
+            version.validate(horizon)?;
+        }
+        Ok(())
     }
 }
 
-/// The order of versions: the winner is the greatest.
+/// Returns the key by which concurrent versions are compared. The greatest one wins.
+///
+/// The timeline counts first. A plain write has none, so it loses to any ordered write. Then come
+/// the stamp and the writer. The content and the clock only break ties.
 fn rank(version: &Version) -> (Option<u16>, VersionId, &Content, &VectorClock) {
-    let timeline = version
-        .writer
-        .timeline()
-        .filter(|_| !is_planted(Bug::LogOutranked));
-    (
-        timeline.map(|timeline| {
-            if is_planted(Bug::TimelineUnranked) {
-                0
-            } else {
-                timeline
-            }
-        }),
-        version.id(),
-        &version.content,
-        &version.clock,
-    )
+    let mut timeline = version.writer.timeline();
+    if is_planted(Bug::LogOutranked) {
+        timeline = None;
+    }
+    if is_planted(Bug::TimelineUnranked) && timeline.is_some() {
+        timeline = Some(0);
+    }
+    (timeline, version.id(), &version.content, &version.clock)
 }
 
-/// About how many bytes of JSON a record takes; never too few.
+/// Returns an upper bound on the size of `record` as JSON, in bytes.
 pub fn record_size(record: &Record) -> usize {
-    64 + record.versions().iter().map(version_size).sum::<usize>()
+    RECORD_OVERHEAD + record.versions().iter().map(version_size).sum::<usize>()
 }
 
-/// Whether a record of these versions is within [`MAX_BYTES`] and [`MAX_LIST_BYTES`], with `spare`
-/// bytes more.
+/// Returns whether a record of `versions` is within [`MAX_LIST_BYTES`], and within [`MAX_BYTES`]
+/// with `spare` bytes to spare.
 pub fn is_within_limits(versions: &[Version], spare: usize) -> bool {
-    let lists: usize = versions
+    let list_bytes: usize = versions
         .iter()
         .map(|version| list_size(&version.content))
         .sum();
-    lists <= MAX_LIST_BYTES
-        && 64 + versions.iter().map(version_size).sum::<usize>() - lists + spare <= MAX_BYTES
+    if list_bytes > MAX_LIST_BYTES {
+        return false;
+    }
+    let total_bytes = RECORD_OVERHEAD + versions.iter().map(version_size).sum::<usize>();
+    total_bytes - list_bytes + spare <= MAX_BYTES
 }
 
-/// The bytes of JSON that grow with the size of a file: its blocks, and the MD5s of its parts.
+/// Returns the bytes of JSON in `content` that grow with the size of a file: the list of its
+/// blocks, and the MD5s of its parts.
 pub fn list_size(content: &Content) -> usize {
-    let md5s = content
+    let Some(payload) = content.payload() else {
+        return 0;
+    };
+    let md5_bytes = payload
         .object()
-        .map_or(0, |object| object.part_md5s.0.len() / 3 * 4);
-    md5s + content
-        .payload()
-        .map_or(0, |payload| payload.list.text_size())
+        .map_or(0, |object| object.part_md5s.0.len());
+    // Base64 writes three bytes as four characters.
+    payload.list.text_size() + md5_bytes / 3 * 4
 }
 
-/// About how many bytes of JSON a version takes; never too few.
+/// Returns an upper bound on the size of `version` as JSON, in bytes.
 pub fn version_size(version: &Version) -> usize {
-    let more: usize = version
-        .more
-        .iter()
-        .map(|(name, value)| text_size(name) + text_size(value) + 8)
-        .sum();
-    let clock_entry = 60;
-    let optional = [
-        (version.shares_second, 24),
-        (version.archive.is_some(), 96),
-        (version.leader.is_some(), 56),
-        (version.signature.is_some(), 104),
-    ];
-    let optional: usize = optional
-        .into_iter()
-        .filter_map(|(is_present, size)| is_present.then_some(size))
-        .sum();
-    let heir = version.heir.as_ref().map_or(0, |heir| 8 + json::size(heir));
-    content_size(&version.content)
-        + optional
-        + heir
-        + more
-        + clock_entry * version.clock.iter().len()
+    // Upper bounds for single fields, with their names and punctuation.
+    const CLOCK_ENTRY: usize = 60;
+    const SHARES_SECOND: usize = 24;
+    const ARCHIVE: usize = 96;
+    const LEADER: usize = 56;
+    const SIGNATURE: usize = 104;
+    const FIELD_OVERHEAD: usize = 8;
+
+    let mut size = content_size(&version.content) + CLOCK_ENTRY * version.clock.iter().len();
+    if version.shares_second {
+        size += SHARES_SECOND;
+    }
+    if version.archive.is_some() {
+        size += ARCHIVE;
+    }
+    if version.leader.is_some() {
+        size += LEADER;
+    }
+    if version.signature.is_some() {
+        size += SIGNATURE;
+    }
+    if let Some(heir) = &version.heir {
+        size += FIELD_OVERHEAD + json::size(heir);
+    }
+    for (name, value) in &version.more {
+        size += FIELD_OVERHEAD + text_size(name) + text_size(value);
+    }
+    size
 }
 
-/// The same for a version without its clock and its optional fields.
+/// Returns an upper bound on the bytes of JSON in a version with `content`, not counting the
+/// version's clock and optional fields.
 pub fn content_size(content: &Content) -> usize {
-    let own = match content {
+    /// Covers the fields of a version and a payload that have a fixed size.
+    const FIXED_FIELDS: usize = 340;
+
+    let variable = match content {
         Content::Tombstone => 0,
-        Content::Payload(Payload {
-            media_type,
-            kind: PayloadKind::Blob(blob),
-            ..
-        }) => text_size(media_type) + json::size(blob),
-        Content::Payload(Payload {
-            media_type,
-            kind: PayloadKind::Object(object),
-            ..
-        }) => text_size(media_type) + json::size(object),
-        Content::Payload(Payload {
-            media_type,
-            kind: PayloadKind::Part(part),
-            ..
-        }) => text_size(media_type) + json::size(part),
+        Content::Payload(payload) => payload_size(payload),
         Content::Upload(upload) => json::size(upload),
         Content::System(record) => json::size(record),
         Content::DeleteMarker(marker) => json::size(marker),
         Content::Bucket(settings) => json::size(settings),
     };
-    let list = content
-        .payload()
-        .filter(|payload| !payload.list.is_empty())
-        .map_or(0, |payload| 12 + payload.list.text_size());
-    340 + own + list
+    FIXED_FIELDS + variable
 }
 
+/// Returns the bytes of JSON in those fields of `payload` whose size varies.
+fn payload_size(payload: &Payload) -> usize {
+    /// The name and the punctuation of the field `blocks`.
+    const LIST_OVERHEAD: usize = 12;
+
+    let mut size = text_size(&payload.media_type);
+    size += match &payload.kind {
+        PayloadKind::Blob(blob) => json::size(blob),
+        PayloadKind::Object(object) => json::size(object),
+        PayloadKind::Part(part) => json::size(part),
+    };
+    if !payload.list.is_empty() {
+        size += LIST_OVERHEAD + payload.list.text_size();
+    }
+    size
+}
+
+/// Returns the length of `text` in a JSON string.
 fn text_size(text: &str) -> usize {
-    // These five take two bytes each; other control characters are refused.
-    text.len()
-        + text
-            .bytes()
-            .filter(|byte| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r'))
-            .count()
+    // These five take two bytes each. Other control characters are refused.
+    let escaped = text.matches(['"', '\\', '\t', '\n', '\r']).count();
+    text.len() + escaped
 }
 
 #[cfg(test)]

@@ -39,17 +39,17 @@ impl Stamp {
     /// malformed.
     pub const END: Self = Self(253_402_300_800_000 << 16);
 
-    /// The first stamp of a millisecond.
+    /// Returns the first stamp of a millisecond.
     pub fn at(wall: WallTime) -> Self {
         Self(wall.0.min(Self::END.0 >> 16) << 16)
     }
 
-    /// The milliseconds in it.
+    /// Returns the wall-clock time in this stamp, without the counter.
     pub fn wall(self) -> WallTime {
         WallTime(self.0 >> 16)
     }
 
-    /// Whether it is more than [`MAX_AHEAD`] later than `wall`.
+    /// Returns whether this stamp is more than [`MAX_AHEAD`] later than `wall`.
     pub fn is_far_ahead(self, wall: WallTime) -> bool {
         u128::from(self.wall().0) > u128::from(wall.0) + MAX_AHEAD.as_millis()
     }
@@ -65,10 +65,13 @@ impl FromStr for Stamp {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let digits = Some(text).filter(|text| text.len() == 16 && is_lower_hex(text));
-        let bits = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        bits.map(Self)
-            .ok_or_else(|| NameError::new(text, "a timestamp of 16 lower-case hexadecimal digits"))
+        let invalid = || NameError::new(text, "a timestamp of 16 lower-case hexadecimal digits");
+        if text.len() != 16 || !is_lower_hex(text) {
+            return Err(invalid());
+        }
+        u64::from_str_radix(text, 16)
+            .map(Self)
+            .map_err(|_| invalid())
     }
 }
 
@@ -81,33 +84,37 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Makes a stamp that is greater than `floor` and all stamps made or observed here, and not
-    /// before `wall`.
-    ///
-    /// If `floor` lies far ahead, the stamp does too, and the clock itself stays where it was.
+    /// Returns a new stamp that is greater than `floor` and than all stamps that this clock has
+    /// made or observed, and not earlier than `wall`.
     pub fn stamp(&mut self, wall: WallTime, floor: Stamp) -> Stamp {
-        if Duration::from_millis(self.last.wall().0.saturating_sub(wall.0)) > MAX_LEAD {
+        // If the wall clock has stepped far back, follow it, as after a restart.
+        let lead = Duration::from_millis(self.last.wall().0.saturating_sub(wall.0));
+        if lead > MAX_LEAD {
             self.last = Stamp::default();
         }
-        let own = Stamp(self.last.0 + 1).max(Stamp::at(wall));
-        if floor < own {
-            self.last = own;
-            return own;
+
+        let next = Stamp(self.last.0 + 1).max(Stamp::at(wall));
+        if next > floor {
+            self.last = next;
+            return next;
         }
-        let stamp = Stamp(floor.0 + 1);
-        if !stamp.is_far_ahead(wall) {
-            self.last = stamp;
+
+        // A floor far in the future raises this one stamp, but must not advance the clock.
+        let above_floor = Stamp(floor.0 + 1);
+        if !above_floor.is_far_ahead(wall) {
+            self.last = above_floor;
         }
-        stamp
+        above_floor
     }
 
-    /// Follows a stamp made elsewhere. Returns false, and follows nothing, if it is too far ahead.
+    /// Advances this clock to a `stamp` from another node. Returns false, and leaves the clock
+    /// unchanged, if the stamp is too far ahead of `wall`.
     pub fn observe(&mut self, wall: WallTime, stamp: Stamp) -> bool {
-        let near = !stamp.is_far_ahead(wall);
-        if near {
-            self.last = self.last.max(stamp);
+        if stamp.is_far_ahead(wall) {
+            return false;
         }
-        near
+        self.last = self.last.max(stamp);
+        true
     }
 }
 

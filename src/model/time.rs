@@ -14,12 +14,12 @@ use crate::planted::{Bug, is_planted};
 /// as exact as a measurement over the network, and runs more evenly.
 pub const TOLERANCE: u64 = 1000;
 
-/// A point on the monotonic clock of one process: microseconds since a start of the shell's choice.
+/// A point on the monotonic clock of one process: microseconds since an arbitrary start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// The time since `earlier`; zero if `earlier` lies ahead.
+    /// Returns the time since `earlier`; zero if `earlier` lies ahead.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -29,10 +29,8 @@ impl Add<Duration> for Instant {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
-        Self(
-            self.0
-                .saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
-        )
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        Self(self.0.saturating_add(micros))
     }
 }
 
@@ -53,8 +51,8 @@ pub struct Now {
 }
 
 impl Now {
-    /// The wall time at an earlier or later `moment`, counted from this wall time on the monotonic
-    /// clock. So changes of the wall clock in between do not matter.
+    /// Returns the wall time at an earlier or later `moment`, counted from this wall time on the
+    /// monotonic clock. So changes of the wall clock in between do not matter.
     pub fn wall_at(self, moment: Instant) -> WallTime {
         let ago = self.instant.0.saturating_sub(moment.0) / 1000;
         let ahead = moment.0.saturating_sub(self.instant.0) / 1000;
@@ -105,8 +103,8 @@ pub struct TimeMemory {
 }
 
 impl NetworkTime {
-    /// The time by which a lock may end or an object expire, when the node's clocks show `own`.
-    /// `None` if no time can be relied on.
+    /// Returns the time by which a lock may end or an object may expire, when the node's own clocks
+    /// show `own`. Returns `None` if no time can be relied on.
     pub fn reached(self, own: Now) -> Option<WallTime> {
         match self {
             Self::Own => Some(own.wall),
@@ -115,20 +113,26 @@ impl NetworkTime {
         }
     }
 
-    /// The best estimate of the time, when the node's clocks show `own`.
+    /// Returns the best estimate of the time, when the node's own clocks show `own`. That is the
+    /// voters' last agreed time, advanced to the present, unless the node's wall clock is within
+    /// [`TOLERANCE`] of it. Without an agreed time, returns `own`.
     pub fn correct(self, own: Now) -> Now {
         let (Self::Agreed(agreed) | Self::Measuring(Some(agreed))) = self else {
             return own;
         };
-        let wall = agreed.wall_at(own.instant);
-        if wall.0.abs_diff(own.wall.0) <= TOLERANCE || is_planted(Bug::OwnClockTrusted) {
-            own
-        } else {
-            Now { wall, ..own }
+        let network_wall = agreed.wall_at(own.instant);
+        let is_own_clock_right = network_wall.0.abs_diff(own.wall.0) <= TOLERANCE;
+        if is_own_clock_right || is_planted(Bug::OwnClockTrusted) {
+            return own;
+        }
+        Now {
+            wall: network_wall,
+            ..own
         }
     }
 
-    /// Whether a retention may begin. A single voter will never know better.
+    /// Returns whether the time is reliable enough to begin a retention period. A doubt about a
+    /// jump of the clock does not prevent that, because a single voter will never know better.
     pub fn may_begin_retention(self) -> bool {
         matches!(
             self,

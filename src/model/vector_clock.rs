@@ -23,7 +23,7 @@ pub struct VectorClock {
 }
 
 impl VectorClock {
-    /// The stamp of `node`'s last included write; zero if none is.
+    /// Returns the stamp of `node`'s last included write; zero if none is.
     pub fn entry(&self, node: NodeId) -> Stamp {
         self.entries.get(&node).copied().unwrap_or_default()
     }
@@ -36,44 +36,44 @@ impl VectorClock {
 
     /// Includes everything that `other` includes: the least upper bound of both.
     pub fn join(&mut self, other: &Self) {
-        other
-            .entries
-            .iter()
-            .for_each(|(node, stamp)| self.include(*node, *stamp));
+        for (node, stamp) in other.iter() {
+            self.include(node, stamp);
+        }
     }
 
-    /// The greatest entry; zero in an empty clock.
+    /// Returns the greatest entry; zero in an empty clock.
     pub fn greatest(&self) -> Stamp {
         self.entries.values().copied().max().unwrap_or_default()
     }
 
-    /// The entries, in the order of node ids.
+    /// Returns the entries, in the order of node ids.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (NodeId, Stamp)> {
         self.entries.iter().map(|(node, stamp)| (*node, *stamp))
     }
 
-    /// Which of two clocks includes the other; `None` if neither does: the writes were concurrent.
+    /// Compares two clocks: the one that includes the other is greater. Returns `None` if neither
+    /// includes the other, which means that the writes were concurrent.
     pub fn causal_cmp(&self, other: &Self) -> Option<Ordering> {
-        let includes = |a: &Self, b: &Self| {
-            b.entries
-                .iter()
-                .all(|(node, stamp)| a.entry(*node) >= *stamp)
-        };
-        match (includes(self, other), includes(other, self)) {
+        match (self.includes_all(other), other.includes_all(self)) {
             (true, true) => Some(Ordering::Equal),
             (true, false) => Some(Ordering::Greater),
             (false, true) => Some(Ordering::Less),
             (false, false) => None,
         }
     }
+
+    /// Returns whether this clock includes every write that `other` includes.
+    fn includes_all(&self, other: &Self) -> bool {
+        other.iter().all(|(node, stamp)| self.entry(node) >= stamp)
+    }
 }
 
 impl FromIterator<(NodeId, Stamp)> for VectorClock {
     fn from_iter<I: IntoIterator<Item = (NodeId, Stamp)>>(entries: I) -> Self {
         let mut clock = Self::default();
-        entries
-            .into_iter()
-            .for_each(|(node, stamp)| clock.include(node, stamp));
+        for (node, stamp) in entries {
+            clock.include(node, stamp);
+        }
         clock
     }
 }

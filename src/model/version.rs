@@ -4,6 +4,7 @@
 mod content;
 mod date;
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -36,9 +37,9 @@ pub const MAX_SIZE: u64 = 1 << 50;
 /// The name of one version of a blob: `<stamp in hex>.<writer>`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VersionId {
-    /// When it was written, on the hybrid clock of its writer.
+    /// When the version was written, on the hybrid clock of its writer.
     pub stamp: Stamp,
-    /// The node that wrote it.
+    /// The node that wrote the version.
     pub writer: NodeId,
 }
 
@@ -52,16 +53,16 @@ impl FromStr for VersionId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || {
+        let invalid = || {
             NameError::new(
                 text,
                 "a version id of the form <16 hexadecimal digits>.<node id>",
             )
         };
-        let (stamp, writer) = text.split_once('.').ok_or_else(bad)?;
+        let (stamp, writer) = text.split_once('.').ok_or_else(invalid)?;
         Ok(Self {
-            stamp: stamp.parse().map_err(|_| bad())?,
-            writer: writer.parse().map_err(|_| bad())?,
+            stamp: stamp.parse().map_err(|_| invalid())?,
+            writer: writer.parse().map_err(|_| invalid())?,
         })
     }
 }
@@ -72,17 +73,17 @@ text_serde!(VersionId);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
-    /// Its place in the order of writes, on the hybrid clock of its writer. For the time, see
-    /// [`Self::date`].
+    /// The version's place in the order of writes, on the hybrid clock of its writer. For the time,
+    /// see [`Self::date`].
     pub stamp: Stamp,
-    /// The node that wrote it, or the log if it was an ordered write.
+    /// The node that wrote the version, or the log if it was an ordered write.
     pub writer: NodeId,
     /// What was written.
     pub content: Content,
     /// All writes of this blob that its writer had seen, this one included.
     pub clock: VectorClock,
-    /// Whether it covers a version of the same second. A date in whole seconds, as in HTTP, cannot
-    /// tell the two apart.
+    /// Whether the version covers a version of the same second. A date in whole seconds, as in
+    /// HTTP, cannot tell the two apart.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shares_second: bool,
     /// In a bucket with versioning, the link between a key and its archived versions.
@@ -92,7 +93,7 @@ pub struct Version {
     /// blocks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub heir: Option<Box<Heir>>,
-    /// The node that has made and signed it, if the write was ordered in a closed network.
+    /// The node that has made and signed the version, if the write was ordered in a closed network.
     #[serde(default, skip_serializing_if = "is_default")]
     pub leader: Option<NodeId>,
     /// In a closed network, the signature of the GUID and all other fields.
@@ -108,22 +109,22 @@ pub struct Version {
 /// Why a node rejects a version from outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// Its stamp must be its writer's entry in its clock.
+    /// A version's stamp must equal its writer's entry in its clock.
     #[error(
         "a blob version's timestamp differs from the writing node's entry in the version's vector \
          clock"
     )]
     StampNotInClock,
-    /// What it covers must be older than it is.
+    /// The writes that a version covers must be older than the version.
     #[error("a blob version's timestamp is not the latest timestamp in its vector clock")]
     StampNotGreatest,
-    /// No write could follow it for a long time, or ever.
+    /// No write could follow the version for a long time, or ever.
     #[error("a blob version's timestamp is more than 100 years in the future")]
     StampBeyondHorizon,
     /// Beyond [`MAX_SIZE`].
     #[error("a blob's content is larger than 1 PiB")]
     TooLarge,
-    /// Its list of blocks belongs to other bytes.
+    /// The list of blocks does not match the size of the payload.
     #[error("the sizes of a blob's blocks do not add up to its size")]
     BlocksDiffer,
     /// Media type or file name beyond [`MAX_TEXT`].
@@ -133,7 +134,7 @@ pub enum Malformed {
     /// bytes of JSON.
     #[error("a blob's media type or file name contains a control character")]
     ControlCharacter,
-    /// Its bucket, key or headers break a rule.
+    /// The bucket, the key or the headers break a rule.
     #[error(transparent)]
     Object(#[from] ObjectError),
     /// A record without versions says nothing.
@@ -145,7 +146,7 @@ pub enum Malformed {
 }
 
 impl Version {
-    /// An unsigned version that has only the fields which every version has.
+    /// Creates an unsigned version without any optional fields.
     pub fn new(stamp: Stamp, writer: NodeId, content: Content, clock: VectorClock) -> Self {
         let more = BTreeMap::new();
         Self {
@@ -162,12 +163,12 @@ impl Version {
         }
     }
 
-    /// Its object, if it has one.
+    /// Returns this version's object, if it has one.
     pub fn object(&self) -> Option<&Object> {
         self.content.object()
     }
 
-    /// Its name.
+    /// Returns this version's id.
     pub fn id(&self) -> VersionId {
         VersionId {
             stamp: self.stamp,
@@ -175,55 +176,62 @@ impl Version {
         }
     }
 
-    /// Marks this version if one of those that it covers was written in the same second.
+    /// Sets [`Self::shares_second`] to whether one of the `covered` versions was written in the
+    /// same second as this one.
     pub fn compare_seconds(&mut self, covered: &[Self]) {
         let second = |version: &Self| version.stamp.wall().0 / 1000;
         self.shares_second = covered.iter().any(|other| second(other) == second(self));
     }
 
-    /// When the blob is to be deleted, if its writer has asked for that.
+    /// Returns when the blob is to be deleted, if its writer has asked for that.
     pub fn expires(&self) -> Option<WallTime> {
         self.content.payload()?.blob()?.expires
     }
 
-    /// Whether this version replaces `other`: its writer had seen it.
-    ///
-    /// Two versions have equal clocks only after a disk was cloned. Then the greater content wins,
-    /// so that every node keeps the same one.
+    /// Returns whether this version replaces `other`, because its writer had seen `other`.
     pub fn dominates(&self, other: &Self) -> bool {
         // This check rules out most pairs of concurrent versions without comparing both clocks.
         if self.clock.entry(other.writer) < other.stamp {
             return false;
         }
         match self.clock.causal_cmp(&other.clock) {
-            Some(std::cmp::Ordering::Greater) => true,
-            Some(std::cmp::Ordering::Equal) => (&self.content, self) > (&other.content, other),
-            Some(std::cmp::Ordering::Less) | None => false,
+            Some(Ordering::Greater) => true,
+            Some(Ordering::Less) | None => false,
+            // Two versions have equal clocks only after a disk was cloned. Every node must keep the
+            // same one, so the greater content wins, and the other fields break a tie.
+            Some(Ordering::Equal) => {
+                let order = self
+                    .content
+                    .cmp(&other.content)
+                    .then_with(|| self.cmp(other));
+                order.is_gt()
+            }
         }
     }
 
-    /// Checks the rules for every version, whichever node sent it.
+    /// Checks the stamp, the clock and the limits of a version from any node. The signature is not
+    /// checked.
     pub fn validate(&self, horizon: Horizon) -> Result<(), Malformed> {
         if self.clock.entry(self.writer) != self.stamp {
             return Err(Malformed::StampNotInClock);
         }
-        if self
-            .clock
-            .iter()
-            .any(|(node, stamp)| node != self.writer && stamp >= self.stamp)
-        {
-            return Err(Malformed::StampNotGreatest);
+        for (node, stamp) in self.clock.iter() {
+            if node != self.writer && stamp >= self.stamp {
+                return Err(Malformed::StampNotGreatest);
+            }
         }
         if !horizon.reaches(self.stamp) {
             return Err(Malformed::StampBeyondHorizon);
         }
-        let more = || self.more.iter().flat_map(|(name, text)| [name, text]);
-        if more().map(String::len).sum::<usize>() > MAX_MORE {
+
+        let mut extra_texts = self.more.iter().flat_map(|(name, text)| [name, text]);
+        if extra_texts.clone().map(String::len).sum::<usize>() > MAX_MORE {
             return Err(Malformed::TextTooLong);
         }
-        if more().any(|text| text.chars().any(char::is_control)) {
+        if extra_texts.any(|text| text.contains(char::is_control)) {
             return Err(Malformed::ControlCharacter);
         }
+
         self.content.validate()
     }
 }

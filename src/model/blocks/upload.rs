@@ -7,7 +7,7 @@
 //!
 //! 1. The parts of an **ordered** upload are written and removed through the log, by any node.
 //! 2. Those of a **plain** upload are written and removed only by the node where it began, unless
-//!    that is forgotten. Whatever covers such a part names an [`Heir`].
+//!    that node is forgotten. Whatever covers such a part names an [`Heir`].
 //! 3. The GUID of a hidden record tells that it is one, and whether it is ordered. So its tombstone
 //!    is hidden too.
 
@@ -29,6 +29,8 @@ use crate::vector_clock::VectorClock;
 
 /// The bits of a GUID's ninth byte that mark a hidden record. No GUID of RFC 9562 has both.
 const HIDDEN: u8 = 0b1100_0000;
+/// The bit of an upload id's last byte that marks an ordered upload.
+const ORDERED: u8 = 1;
 
 /// The name of an upload: `<GUID>.<node>`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,7 +46,7 @@ pub struct UploadId {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Upload {
-    /// Its name.
+    /// The upload's name.
     pub id: UploadId,
     /// The bucket, the key and the headers of the object that it will become.
     pub object: Object,
@@ -54,7 +56,8 @@ pub struct Upload {
     pub checksum: Option<(Algorithm, ChecksumType)>,
     /// Distinguishes its bucket from later buckets of the same name.
     pub incarnation: Incarnation,
-    /// Whose share of the limit on unfinished uploads it uses; `None` at an open node.
+    /// The key whose limit on unfinished uploads this upload counts against; `None` at an open
+    /// node.
     pub charged_to: Option<ChargedKey>,
 }
 
@@ -72,9 +75,9 @@ pub struct ChargedKey {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UploadPart {
-    /// Its upload.
+    /// The part's upload.
     pub upload: UploadId,
-    /// Its place among the parts, from 1 on.
+    /// The part's number, which starts at 1.
     pub number: u16,
     /// The record that is to take its blocks over.
     pub target: BlobId,
@@ -89,7 +92,7 @@ pub struct UploadPart {
 pub struct ClientPart {
     /// The bucket towards whose quota it counts.
     pub bucket: String,
-    /// Its digests.
+    /// The part's digests.
     pub digests: Digests,
 }
 
@@ -97,7 +100,7 @@ pub struct ClientPart {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Digests {
-    /// Their MD5, which is also their entity tag.
+    /// The MD5 of the bytes, which is also their entity tag.
     pub md5: [u8; 16],
     /// The checksum that the client asked for.
     pub checksum: Option<Checksum>,
@@ -108,34 +111,37 @@ pub struct Digests {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Heir {
-    /// Its GUID.
+    /// The GUID of the record.
     pub blob: BlobId,
-    /// Its clock at the node that has removed the part.
+    /// The record's clock at the node that has removed the part.
     pub clock: VectorClock,
 }
 
 impl UploadId {
-    /// The name of an upload that begins now at that node.
+    /// Creates the id of an upload that begins at `node` at the time `now`.
     pub fn new(node: NodeId, is_ordered: bool, now: WallTime, mut random: [u8; 10]) -> Self {
-        random[9] = random[9] & !1 | u8::from(is_ordered);
-        Self {
-            uuid: uuid::Builder::from_unix_timestamp_millis(now.0, &random).into_uuid(),
-            node,
+        // The last random byte becomes the last byte of the UUID.
+        if is_ordered {
+            random[9] |= ORDERED;
+        } else {
+            random[9] &= !ORDERED;
         }
+        let uuid = uuid::Builder::from_unix_timestamp_millis(now.0, &random).into_uuid();
+        Self { uuid, node }
     }
 
-    /// Whether the log orders its records.
+    /// Returns whether the log orders the records of this upload.
     pub fn is_ordered(self) -> bool {
-        self.uuid.as_bytes()[15] & 1 == 1
+        self.uuid.as_bytes()[15] & ORDERED != 0
     }
 
-    /// The GUID of its [`Upload`].
+    /// Returns the GUID of this upload's own record, the [`Upload`].
     pub fn record(self, owner: OwnerId) -> BlobId {
         self.part(owner, 0)
     }
 
-    /// The GUID of its part with that number. That of an ordered part counts as the GUID of a key
-    /// ([`BlobId::is_of_key`]), because the same rules release its blocks.
+    /// Returns the GUID of this upload's part `number`. The GUID of an ordered part counts as the
+    /// GUID of a key ([`BlobId::is_of_key`]), because the same rules release its blocks.
     pub fn part(self, owner: OwnerId, number: u16) -> BlobId {
         BlobId::hidden(owner, &format!("{self} {number}"), self.is_ordered())
     }
@@ -151,52 +157,54 @@ impl FromStr for UploadId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let id = text.split_once('.').and_then(|(uuid, node)| {
-            Some(Self {
-                uuid: uuid.parse().ok()?,
-                node: node.parse().ok()?,
-            })
-        });
-        id.ok_or_else(|| NameError::new(text, "the id of an upload"))
+        let invalid = || NameError::new(text, "the id of an upload");
+        let (uuid, node) = text.split_once('.').ok_or_else(invalid)?;
+        Ok(Self {
+            uuid: uuid.parse().map_err(|_| invalid())?,
+            node: node.parse().map_err(|_| invalid())?,
+        })
     }
 }
 
 text_serde!(UploadId);
 
 impl UploadPart {
-    /// Checks all fields.
+    /// Checks the part's number and, in a multipart upload, its bucket name and checksum.
     pub fn validate(&self) -> Result<(), ObjectError> {
-        let is_sound = |ClientPart { bucket, digests }: &ClientPart| {
-            is_bucket_name(bucket) && digests.checksum.iter().all(Checksum::is_whole)
-        };
-        if self.number > 0 && self.multipart.iter().all(is_sound) {
-            Ok(())
-        } else {
-            Err(ObjectError::Inconsistent)
+        if self.number == 0 {
+            return Err(ObjectError::Inconsistent);
         }
+        if let Some(ClientPart { bucket, digests }) = &self.multipart {
+            let is_checksum_valid = digests.checksum.as_ref().is_none_or(Checksum::is_whole);
+            if !is_bucket_name(bucket) || !is_checksum_valid {
+                return Err(ObjectError::Inconsistent);
+            }
+        }
+        Ok(())
     }
 }
 
 impl BlobId {
-    /// The GUID of the hidden record with that name.
+    /// Returns the GUID of the hidden record called `name`. Only the GUID of an ordered record
+    /// counts as the GUID of a key ([`Self::is_of_key`]).
     pub(crate) fn hidden(owner: OwnerId, name: &str, is_ordered: bool) -> Self {
-        // No bucket has the empty name.
-        let of_key = Self::of_key(owner, "", name).0.into_bytes();
-        let mut bytes = if is_ordered {
-            of_key
-        } else {
-            Self::random(owner, of_key).0.into_bytes()
-        };
+        // No bucket has the empty name, so this is not the GUID of any object.
+        let mut bytes = Self::of_key(owner, "", name).0.into_bytes();
+        if !is_ordered {
+            // This clears the bit that marks the GUID of a key.
+            bytes = Self::random(owner, bytes).0.into_bytes();
+        }
         bytes[8] |= HIDDEN;
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// Whether it belongs to an upload, to a part, or to a [system record](crate::owner::system).
+    /// Returns whether this GUID belongs to an upload, to a part, or to a [system
+    /// record](crate::owner::system).
     pub fn is_hidden(self) -> bool {
         self.owner().is_some() && self.0.as_bytes()[8] & HIDDEN == HIDDEN
     }
 
-    /// Whether it is hidden, and its upload is plain.
+    /// Returns whether this is the GUID of a hidden record whose upload is plain, not ordered.
     pub fn is_of_plain_upload(self) -> bool {
         self.is_hidden() && !self.is_of_key()
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct PublicAccessBlock {
     /// Refuses to make an object, a prefix or the bucket public.
     pub block_acls: bool,
-    /// Keeps private what was made public in that way.
+    /// Keeps objects, prefixes and the bucket private, even if they were made public.
     pub ignore_acls: bool,
     /// Refuses a policy.
     pub block_policy: bool,
@@ -19,7 +19,7 @@ pub struct PublicAccessBlock {
 }
 
 impl PublicAccessBlock {
-    /// Blocks what either of the two blocks.
+    /// Combines two public access blocks. The result blocks everything that either of them blocks.
     pub(super) fn or(self, other: Self) -> Self {
         Self {
             block_acls: self.block_acls || other.block_acls,

@@ -59,7 +59,7 @@ pub struct BucketConfig {
     /// Whether the bucket keeps versions; `None` if it never has.
     #[serde(skip_serializing_if = "is_default")]
     pub versioning: Option<Versioning>,
-    /// Present if its objects can be locked.
+    /// Present if the bucket's objects can be locked.
     #[serde(skip_serializing_if = "is_default")]
     pub lock: Option<LockSettings>,
     /// The longest retention that anybody may give a version, in days from the time of the request.
@@ -81,7 +81,7 @@ pub struct BucketConfig {
     /// Which events go to which webhooks.
     #[serde(skip_serializing_if = "is_default")]
     pub events: Vec<EventRule>,
-    /// Present if objects were imported into it.
+    /// Present if objects were imported into the bucket.
     #[serde(skip_serializing_if = "is_default")]
     pub import: Option<ImportState>,
     /// The tags of the bucket.
@@ -90,52 +90,52 @@ pub struct BucketConfig {
 }
 
 impl BucketConfig {
-    /// Whether everybody may read the object `key`, and so every object whose key starts with
-    /// `key`.
+    /// Returns whether everybody may read all objects whose keys start with `key`.
     pub fn is_public(&self, key: &str) -> bool {
-        self.has_public_prefix(key) && !self.access_block().ignore_acls
-            || self
-                .policy_in_force()
-                .prefixes()
-                .any(|prefix| key.starts_with(prefix))
+        if self.has_public_prefix(key) && !self.access_block().ignore_acls {
+            return true;
+        }
+        let mut policy_prefixes = self.policy_in_force().prefixes();
+        policy_prefixes.any(|prefix| key.starts_with(prefix))
     }
 
-    /// Whether everybody may read the object with exactly that key.
+    /// Returns whether everybody may read the object with exactly that key.
     pub fn is_public_key(&self, key: &str) -> bool {
         self.is_public(key) || matches_any(&self.policy_in_force().read, key)
     }
 
-    /// Whether everybody may also read its earlier versions.
+    /// Returns whether everybody may read the earlier versions of the object `key`.
     pub fn has_public_versions(&self, key: &str) -> bool {
         matches_any(&self.policy_in_force().read_versions, key)
     }
 
-    /// Whether a public prefix covers the key, whatever the policy and the public access block say.
+    /// Returns whether a public prefix covers the key, whatever the policy and the public access
+    /// block say.
     pub fn has_public_prefix(&self, key: &str) -> bool {
         self.public.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Whether everybody may list the keys that start with `prefix`.
+    /// Returns whether everybody may list the keys that start with `prefix`.
     pub fn may_all_list(&self, prefix: &str) -> bool {
-        self.is_listable && self.has_public_prefix(prefix) && !self.access_block().ignore_acls
-            || matches_any(&self.policy_in_force().list, prefix)
+        let is_allowed_by_settings =
+            self.is_listable && self.has_public_prefix(prefix) && !self.access_block().ignore_acls;
+        is_allowed_by_settings || matches_any(&self.policy_in_force().list, prefix)
     }
 
-    /// The prefixes under which everybody may read, by the settings or by the policy.
+    /// Returns the prefixes under which everybody may read, by the settings or by the policy.
     pub fn public_prefixes(&self) -> BTreeSet<String> {
-        let prefixes = self
-            .public
-            .iter()
-            .map(String::as_str)
-            .chain(self.policy_in_force().prefixes());
-        prefixes
+        let from_settings = self.public.iter().map(String::as_str);
+        let from_policy = self.policy_in_force().prefixes();
+        // The public access block may suspend the prefixes from the settings.
+        from_settings
+            .chain(from_policy)
             .filter(|prefix| self.is_public(prefix))
             .map(str::to_owned)
             .collect()
     }
 
-    /// The policy in force. It is empty if there is none, or if the public access block suspends
-    /// it.
+    /// Returns the policy in force. It is empty if there is none, or if the public access block
+    /// suspends it.
     pub fn policy_in_force(&self) -> &Policy {
         static EMPTY: Policy = Policy {
             text: String::new(),
@@ -143,45 +143,49 @@ impl BucketConfig {
             list: Vec::new(),
             read_versions: Vec::new(),
         };
-        self.policy
-            .as_ref()
-            .filter(|_| !self.access_block().ignore_policy)
-            .unwrap_or(&EMPTY)
+        if self.access_block().ignore_policy {
+            return &EMPTY;
+        }
+        self.policy.as_ref().unwrap_or(&EMPTY)
     }
 
-    /// The public access block in force. By default it blocks nothing.
+    /// Returns the public access block in force. By default it blocks nothing.
     pub fn access_block(&self) -> PublicAccessBlock {
         self.public_access_block.unwrap_or_default()
     }
 
-    /// Whether it is a site that serves releases.
+    /// Returns whether this bucket is a site that serves releases.
     pub fn has_releases(&self) -> bool {
         self.site
             .as_ref()
             .is_some_and(|site| site.files == FileSource::Releases)
     }
 
-    /// Whether its settings show any of it to everybody, or would without the public access block.
+    /// Returns whether the settings make any object public, or would do so without the public
+    /// access block.
     pub fn is_published(&self) -> bool {
         !self.public.is_empty() || self.policy.is_some() || self.site.is_some()
     }
 
-    /// Whether an import into it has begun, and not ended.
+    /// Returns whether an import into the bucket is running.
     pub fn is_importing(&self) -> bool {
         self.import.as_ref().is_some_and(|import| import.is_running)
     }
 
-    /// The lifecycle rules, unless there are none, or an import suspends them.
+    /// Returns the lifecycle rules, unless there are none, or an import suspends them.
     pub fn lifecycle_in_force(&self) -> Option<&Lifecycle> {
-        Some(&self.lifecycle).filter(|rules| !rules.is_empty() && !self.is_importing())
+        if self.lifecycle.is_empty() || self.is_importing() {
+            return None;
+        }
+        Some(&self.lifecycle)
     }
 
-    /// Whether every write adds a version.
+    /// Returns whether every write adds a version.
     pub fn keeps_versions(&self) -> bool {
         self.versioning == Some(Versioning::Enabled)
     }
 
-    /// Whether the bytes or the objects are limited.
+    /// Returns whether the bytes or the objects are limited.
     pub fn has_quota(&self) -> bool {
         self.max_bytes.is_some() || self.max_objects.is_some()
     }
@@ -189,61 +193,60 @@ impl BucketConfig {
     /// Makes everything under a prefix public or private. A wider prefix that is public stays
     /// public.
     pub fn set_public(&mut self, prefix: &str, is_public: bool) {
-        self.public.retain(|held| !held.starts_with(prefix));
+        self.public.retain(|existing| !existing.starts_with(prefix));
         if is_public && !self.has_public_prefix(prefix) {
             self.public.insert(prefix.to_owned());
         }
         // A bucket that is made public again later must not be listable by surprise.
-        self.is_listable &= !self.public.is_empty();
+        if self.public.is_empty() {
+            self.is_listable = false;
+        }
     }
 
-    /// Resolves concurrent changes. What opens the bucket needs both, and what protects it needs
-    /// only one. The other settings are those of `self`.
+    /// Merges two concurrent configurations into the stricter one. A setting that opens the bucket
+    /// must be in both, and a setting that protects it may be in either. The remaining settings are
+    /// taken from `self`.
     pub(super) fn restricted_by(self, other: &Self) -> Self {
-        let is_in_both =
-            |prefix: &&String| self.has_public_prefix(prefix) && other.has_public_prefix(prefix);
         let public = self
             .public
             .union(&other.public)
-            .filter(is_in_both)
+            .filter(|prefix| self.has_public_prefix(prefix) && other.has_public_prefix(prefix))
             .cloned()
             .collect();
-        let lock = self
-            .lock
-            .into_iter()
-            .chain(other.lock)
-            .max_by_key(LockSettings::strictness);
-        // The longest retention must allow the default one.
-        let default_days = lock
-            .and_then(|lock| lock.default_retention)
-            .map_or(0, |retention| retention.period.days());
-        let longest = self
-            .max_retention_days
-            .into_iter()
-            .chain(other.max_retention_days)
-            .min();
+
+        let lock = combine(self.lock, other.lock, |ours, theirs| {
+            std::cmp::max_by_key(ours, theirs, LockSettings::strictness)
+        });
+
+        // The limit on retentions must allow the default retention.
+        let mut max_retention_days =
+            combine(self.max_retention_days, other.max_retention_days, u16::min);
+        if let Some(limit) = &mut max_retention_days
+            && let Some(retention) = lock.and_then(|lock| lock.default_retention)
+        {
+            let default_days = u16::try_from(retention.period.days()).unwrap_or(u16::MAX);
+            *limit = default_days.max(*limit);
+        }
+
         Self {
             public,
             is_listable: self.is_listable && other.is_listable,
             allows_public_uploads: self.allows_public_uploads && other.allows_public_uploads,
             ignores_acls: self.ignores_acls || other.ignores_acls,
-            policy: self
-                .policy
-                .filter(|policy| other.policy.as_ref() == Some(policy)),
-            public_access_block: self
-                .public_access_block
-                .into_iter()
-                .chain(other.public_access_block)
-                .reduce(PublicAccessBlock::or),
+            policy: keep_if_equal(self.policy, other.policy.as_ref()),
+            public_access_block: combine(
+                self.public_access_block,
+                other.public_access_block,
+                PublicAccessBlock::or,
+            ),
             cors: self.cors,
-            site: self.site.filter(|site| other.site.as_ref() == Some(site)),
-            max_bytes: self.max_bytes.into_iter().chain(other.max_bytes).min(),
-            max_objects: self.max_objects.into_iter().chain(other.max_objects).min(),
+            site: keep_if_equal(self.site, other.site.as_ref()),
+            max_bytes: combine(self.max_bytes, other.max_bytes, u64::min),
+            max_objects: combine(self.max_objects, other.max_objects, u64::min),
             is_eventual: self.is_eventual && other.is_eventual,
             versioning: self.versioning.max(other.versioning),
             lock,
-            max_retention_days: longest
-                .map(|days| days.max(u16::try_from(default_days).unwrap_or(u16::MAX))),
+            max_retention_days,
             lifecycle: self.lifecycle,
             transition_minimum: self.transition_minimum,
             wants_encryption: self.wants_encryption || other.wants_encryption,
@@ -253,6 +256,20 @@ impl BucketConfig {
             tags: self.tags,
         }
     }
+}
+
+/// Merges two values of an optional setting with `merge`. If only one value is set, returns that
+/// one.
+fn combine<T>(ours: Option<T>, theirs: Option<T>, merge: impl FnOnce(T, T) -> T) -> Option<T> {
+    match (ours, theirs) {
+        (Some(ours), Some(theirs)) => Some(merge(ours, theirs)),
+        (ours, theirs) => ours.or(theirs),
+    }
+}
+
+/// Returns an optional setting only if both sides have the same value.
+fn keep_if_equal<T: PartialEq>(ours: Option<T>, theirs: Option<&T>) -> Option<T> {
+    if ours.as_ref() == theirs { ours } else { None }
 }
 
 #[cfg(test)]

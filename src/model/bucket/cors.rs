@@ -28,57 +28,63 @@ pub struct CorsRule {
 }
 
 impl CorsRules {
-    /// Checks the methods and the patterns. The error is a sentence.
+    /// Checks the methods and the patterns of all rules. The error is a message for the client.
     pub fn check(&self) -> Result<(), &'static str> {
-        let is_valid = |rule: &CorsRule| {
-            rule.methods
-                .iter()
-                .all(|method| ["GET", "HEAD", "PUT", "POST", "DELETE"].contains(&method.as_str()))
-                && rule
-                    .origins
-                    .iter()
-                    .chain(rule.headers.iter().flatten())
-                    .all(|pattern| pattern.matches('*').count() <= 1)
-        };
-        let why = "A rule may allow GET, HEAD, PUT, POST and DELETE, and an origin or header may \
-                   have one *.";
-        if self.0.iter().all(is_valid) {
-            Ok(())
-        } else {
-            Err(why)
+        if self.0.iter().all(CorsRule::is_valid) {
+            return Ok(());
         }
+        Err(
+            "A rule may allow GET, HEAD, PUT, POST and DELETE, and an origin or header may have \
+             one *.",
+        )
     }
 
-    /// The rule that allows a request. `headers` has the names of its headers, separated by commas.
+    /// Returns the first rule that allows a request. `headers` has the names of the request's
+    /// headers, separated by commas.
     pub fn find(&self, origin: &str, method: &str, headers: &str) -> Option<&CorsRule> {
         let origin = origin.to_ascii_lowercase();
         let headers = headers.to_ascii_lowercase();
-        let names = BTreeSet::from_iter(
-            headers
-                .split(',')
-                .map(str::trim)
-                .filter(|name| !name.is_empty()),
-        );
+        let header_names: BTreeSet<&str> = headers
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+            .collect();
+
         self.0.iter().find(|rule| {
             rule.origins.iter().any(|pattern| matches(pattern, &origin))
                 && rule.methods.iter().any(|allowed| allowed == method)
-                && names.iter().all(|name| {
-                    rule.headers
-                        .iter()
-                        .flatten()
-                        .any(|pattern| matches(pattern, name))
-                })
+                && header_names.iter().all(|name| rule.allows_header(name))
         })
     }
 }
 
-/// `text` is in lowercase.
+impl CorsRule {
+    /// Returns whether all methods are supported, and no pattern has more than one `*`.
+    fn is_valid(&self) -> bool {
+        const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
+        let mut patterns = self.origins.iter().chain(self.header_patterns());
+        self.methods
+            .iter()
+            .all(|method| METHODS.contains(&method.as_str()))
+            && patterns.all(|pattern| pattern.matches('*').count() <= 1)
+    }
+
+    fn allows_header(&self, lowercase_name: &str) -> bool {
+        let mut patterns = self.header_patterns().iter();
+        patterns.any(|pattern| matches(pattern, lowercase_name))
+    }
+
+    fn header_patterns(&self) -> &[String] {
+        self.headers.as_deref().unwrap_or_default()
+    }
+}
+
+/// Returns whether `text`, which must be in lowercase, matches a pattern with at most one `*`.
 fn matches(pattern: &str, text: &str) -> bool {
     let pattern = pattern.to_ascii_lowercase();
-    pattern
-        .split_once('*')
-        .map_or(pattern == text, |(start, end)| {
-            text.strip_prefix(start)
-                .is_some_and(|rest| rest.ends_with(end))
-        })
+    let Some((prefix, suffix)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
+    text.strip_prefix(prefix)
+        .is_some_and(|rest| rest.ends_with(suffix))
 }

@@ -23,10 +23,10 @@ pub struct EventRule {
     pub webhook: String,
     /// The names of the events in S3, such as `s3:ObjectRemoved:Delete` or `s3:ObjectCreated:*`.
     pub on: Vec<String>,
-    /// The beginning of the keys.
+    /// The prefix that a key must have.
     #[serde(default, skip_serializing_if = "is_default")]
     pub prefix: Option<String>,
-    /// Their end.
+    /// The suffix that a key must have.
     #[serde(default, skip_serializing_if = "is_default")]
     pub suffix: Option<String>,
 }
@@ -47,15 +47,15 @@ pub enum EventKind {
     Delete,
     /// A delete in a bucket with versioning.
     Marker,
-    /// Like [`Self::Delete`], by a lifecycle rule.
+    /// A lifecycle rule has removed an object or a version for good.
     Expiry,
-    /// Like [`Self::Marker`], by a lifecycle rule.
+    /// A lifecycle rule has added a delete marker.
     ExpiryMarker,
     /// A version has got new tags.
     TagsPut,
-    /// Its tags were removed.
+    /// The tags of a version were removed.
     TagsDeleted,
-    /// Its ACL was set.
+    /// The ACL of a version was set.
     Acl,
 }
 
@@ -86,7 +86,7 @@ pub struct BucketEvent {
     pub content: Option<(u64, String, String)>,
 }
 
-/// Whether a webhook may have this name.
+/// Returns whether a webhook may have this name.
 pub fn is_webhook_name(name: &str) -> bool {
     (1..=MAX_WEBHOOK_NAME).contains(&name.len())
         && name
@@ -94,7 +94,7 @@ pub fn is_webhook_name(name: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
-/// The ARN by which S3 clients name a webhook.
+/// Returns the ARN by which S3 clients name a webhook.
 pub fn arn_of(webhook: &str) -> String {
     format!("arn:aws:sqs:::{webhook}")
 }
@@ -114,7 +114,7 @@ impl EventKind {
         Self::Acl,
     ];
 
-    /// Its name in S3.
+    /// Returns this event's name in S3.
     pub fn name(self) -> &'static str {
         match self {
             Self::Put => "s3:ObjectCreated:Put",
@@ -131,61 +131,66 @@ impl EventKind {
         }
     }
 
-    /// Whether a rule may name these events.
+    /// Returns whether `pattern` matches at least one kind of event.
     pub fn is_supported(pattern: &str) -> bool {
-        Self::ALL.iter().any(|kind| kind.is_among(pattern))
+        Self::ALL.iter().any(|kind| kind.matches(pattern))
     }
 
-    fn is_among(self, pattern: &str) -> bool {
-        pattern == self.name()
-            || pattern.strip_suffix(":*") == self.name().rsplit_once(':').map(|(group, _)| group)
+    /// Returns whether `pattern` is this event's name, or a wildcard for its group, such as
+    /// `s3:ObjectCreated:*`.
+    fn matches(self, pattern: &str) -> bool {
+        let Some(wanted_group) = pattern.strip_suffix(":*") else {
+            return pattern == self.name();
+        };
+        self.name()
+            .rsplit_once(':')
+            .is_some_and(|(group, _)| group == wanted_group)
     }
 }
 
 impl EventRule {
-    /// The name of its webhook.
+    /// Returns the name of this rule's webhook, which the rule may give as an ARN of MinIO or AWS.
     pub fn webhook_name(&self) -> &str {
-        match Vec::from_iter(self.webhook.split(':'))[..] {
+        let arn_fields: Vec<&str> = self.webhook.split(':').collect();
+        match arn_fields[..] {
             ["arn", "minio", "sqs", _, name, "webhook"] | ["arn", "aws", "sqs", _, _, name] => name,
             _ => &self.webhook,
         }
     }
 
-    /// Whether it covers that event.
+    /// Returns whether this rule applies to an event of that `kind` for the object `key`.
     pub fn covers(&self, kind: EventKind, key: &str) -> bool {
-        self.on.iter().any(|pattern| kind.is_among(pattern))
-            && self.prefix.iter().all(|prefix| key.starts_with(prefix))
-            && self.suffix.iter().all(|suffix| key.ends_with(suffix))
+        self.on.iter().any(|pattern| kind.matches(pattern))
+            && key.starts_with(self.prefix.as_deref().unwrap_or_default())
+            && key.ends_with(self.suffix.as_deref().unwrap_or_default())
     }
 
-    /// Checks the rules of a bucket. The error is a sentence.
+    /// Checks the event rules of a bucket. The error is a message for the client.
     pub fn check_all(rules: &[Self]) -> Result<(), String> {
         if rules.len() > MAX_EVENT_RULES || rules.iter().any(|rule| rule.on.is_empty()) {
-            Err(format!(
+            return Err(format!(
                 "A bucket can have {MAX_EVENT_RULES} rules for events, and each must name an \
                  event."
-            ))
-        } else if let Some(rule) = rules
-            .iter()
-            .find(|rule| !is_webhook_name(rule.webhook_name()))
-        {
-            Err(format!(
-                "{:?} names no webhook. Use arn:minio:sqs::NAME:webhook or {}.",
-                rule.webhook,
-                arn_of("NAME")
-            ))
-        } else if let Some(name) = rules
-            .iter()
-            .flat_map(|rule| &rule.on)
-            .find(|name| !EventKind::is_supported(name))
-        {
-            Err(format!(
-                "The event {name:?} is not supported. Use s3:ObjectCreated:*, s3:ObjectRemoved:*, \
-                 s3:LifecycleExpiration:*, s3:ObjectTagging:* or s3:ObjectAcl:Put. With mc, add \
-                 --event put,delete."
-            ))
-        } else {
-            Ok(())
+            ));
         }
+        for rule in rules {
+            if !is_webhook_name(rule.webhook_name()) {
+                return Err(format!(
+                    "{:?} names no webhook. Use arn:minio:sqs::NAME:webhook or {}.",
+                    rule.webhook,
+                    arn_of("NAME")
+                ));
+            }
+        }
+        for name in rules.iter().flat_map(|rule| &rule.on) {
+            if !EventKind::is_supported(name) {
+                return Err(format!(
+                    "The event {name:?} is not supported. Use s3:ObjectCreated:*, \
+                     s3:ObjectRemoved:*, s3:LifecycleExpiration:*, s3:ObjectTagging:* or \
+                     s3:ObjectAcl:Put. With mc, add --event put,delete."
+                ));
+            }
+        }
+        Ok(())
     }
 }

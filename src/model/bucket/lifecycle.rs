@@ -28,9 +28,9 @@ pub struct Lifecycle(pub Arc<Vec<Rule>>);
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Rule {
-    /// Its name, unique in its bucket.
+    /// The rule's name, unique in its bucket.
     pub id: String,
-    /// Whether it is switched off.
+    /// Whether the rule is switched off.
     #[serde(skip_serializing_if = "is_default")]
     pub is_disabled: bool,
     /// How the client wrote the filters, and expects them back.
@@ -42,25 +42,25 @@ pub struct Rule {
     /// The tags that a version must have.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: Vec<(String, String)>,
-    /// A version must have more bytes than this,
+    /// A version must have more bytes than this.
     #[serde(skip_serializing_if = "is_default")]
     pub larger_than: Option<u64>,
-    /// and fewer than this.
+    /// A version must have fewer bytes than this.
     #[serde(skip_serializing_if = "is_default")]
     pub smaller_than: Option<u64>,
-    /// A current version is deleted so many days after its upload,
+    /// A current version is deleted this many days after its upload.
     #[serde(skip_serializing_if = "is_default")]
     pub days: Option<u32>,
-    /// or from this date on.
+    /// A current version is deleted from this date on.
     #[serde(skip_serializing_if = "is_default")]
     pub date: Option<WallTime>,
     /// Whether a delete marker is removed as soon as it is all that is left of its key.
     #[serde(skip_serializing_if = "is_default")]
     pub removes_markers: Option<bool>,
-    /// A version is destroyed so many days after it was replaced,
+    /// A version is destroyed this many days after it was replaced.
     #[serde(skip_serializing_if = "is_default")]
     pub noncurrent_days: Option<u32>,
-    /// unless it is among so many of the newest replaced ones.
+    /// This many of the newest replaced versions are exempt from `noncurrent_days`.
     #[serde(skip_serializing_if = "is_default")]
     pub noncurrent_kept: Option<u32>,
     /// A multipart upload is aborted so many days after it began.
@@ -86,45 +86,50 @@ pub enum FilterForm {
 /// The place of a version among those of its key.
 #[derive(Debug, Clone, Copy)]
 pub enum Standing {
-    /// The current version, which was uploaded then.
+    /// The current version, with the time of its upload.
     Current(WallTime),
-    /// A delete marker from that time, which is all that is left of its key.
+    /// A delete marker that is all that is left of its key, with the time of the delete.
     LastMarker(WallTime),
-    /// A version that was replaced at that time. So many other replaced ones are newer.
+    /// A replaced version, with the time of its replacement and the number of newer replaced
+    /// versions.
     Noncurrent(WallTime, usize),
 }
 
-fn after(start: WallTime, days: u32) -> WallTime {
+/// Returns the end of a period of `days` days from `start`, rounded up to a midnight in UTC.
+fn period_end(start: WallTime, days: u32) -> WallTime {
     WallTime((start.0 + u64::from(days) * DAY).next_multiple_of(DAY))
 }
 
 impl Lifecycle {
-    /// Whether there is no rule.
+    /// Returns whether there is no rule.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Checks S3's limits on the number of rules, and on their ids and dates. The error is a
-    /// sentence.
+    /// message for the client.
     pub fn check_limits(&self) -> Result<(), String> {
-        if self.0.len() > MAX_RULES
-            || BTreeSet::from_iter(self.0.iter().map(|rule| &rule.id)).len() < self.0.len()
-        {
-            Err(format!(
+        let rules = self.0.as_slice();
+        let distinct_ids: BTreeSet<&String> = rules.iter().map(|rule| &rule.id).collect();
+        if rules.len() > MAX_RULES || distinct_ids.len() < rules.len() {
+            return Err(format!(
                 "There may be at most {MAX_RULES} lifecycle rules, and each must have another id."
-            ))
-        } else if self.0.iter().any(|rule| {
-            rule.id.len() > MAX_ID || rule.date.is_some_and(|date| !date.0.is_multiple_of(DAY))
-        }) {
-            Err(format!(
-                "The id of a rule has at most {MAX_ID} bytes, and its date is a midnight in UTC."
-            ))
-        } else {
-            Ok(())
+            ));
         }
+        for rule in rules {
+            let is_date_valid = rule.date.is_none_or(|date| date.0.is_multiple_of(DAY));
+            if rule.id.len() > MAX_ID || !is_date_valid {
+                return Err(format!(
+                    "The id of a rule has at most {MAX_ID} bytes, and its date is a midnight in \
+                     UTC."
+                ));
+            }
+        }
+        Ok(())
     }
 
-    /// When a version of that key, size and tags expires, and by which rule.
+    /// Returns the earliest time at which a version with this key, size and tags expires, and the
+    /// rule that says so. Returns `None` if no rule expires the version.
     pub fn expiry(
         &self,
         key: &str,
@@ -132,43 +137,40 @@ impl Lifecycle {
         tags: &Tags,
         standing: Standing,
     ) -> Option<(WallTime, &Rule)> {
-        let covers = |rule: &&Rule| {
-            rule.tags
-                .iter()
-                .all(|(name, value)| tags.0.get(name) == Some(value))
-                && rule.larger_than.is_none_or(|least| size > least)
-                && rule.smaller_than.is_none_or(|most| size < most)
-        };
         self.rules_for(key)
-            .filter(covers)
+            .filter(|rule| rule.matches(size, tags))
             .filter_map(|rule| Some((rule.expiry(standing)?, rule)))
-            .min_by_key(|(due, _)| *due)
+            .min_by_key(|(expiry, _)| *expiry)
     }
 
-    /// When a multipart upload for that key is aborted.
+    /// Returns when a multipart upload for `key`, which began at `begun`, is aborted; `None` if no
+    /// rule aborts it.
     pub fn upload_expiry(&self, key: &str, begun: WallTime) -> Option<WallTime> {
-        self.rules_for(key)
+        let days = self
+            .rules_for(key)
             .filter_map(|rule| rule.upload_days)
-            .min()
-            .map(|days| after(begun, days))
+            .min()?;
+        Some(period_end(begun, days))
     }
 
-    /// Whether a rule may delete the current version of a key that begins with `prefix`.
+    /// Returns whether a rule may delete the current version of a key that begins with `prefix`.
     pub fn may_delete_under(&self, prefix: &str) -> bool {
-        let mut deleting = self
-            .0
-            .iter()
-            .filter(|rule| !rule.is_disabled && (rule.days.is_some() || rule.date.is_some()));
-        deleting.any(|rule| prefix.starts_with(rule.prefix()) || rule.prefix().starts_with(prefix))
+        self.0.iter().any(|rule| {
+            let deletes_current = rule.days.is_some() || rule.date.is_some();
+            let overlaps = prefix.starts_with(rule.prefix()) || rule.prefix().starts_with(prefix);
+            !rule.is_disabled && deletes_current && overlaps
+        })
     }
 
+    /// Returns the enabled rules whose prefix matches `key`.
     fn rules_for(&self, key: &str) -> impl Iterator<Item = &Rule> {
         self.0
             .iter()
             .filter(move |rule| !rule.is_disabled && key.starts_with(rule.prefix()))
     }
 
-    /// For how many days all replaced versions are kept, if [`Self::keep_versions`] has set that.
+    /// Returns for how many days all replaced versions are kept, if [`Self::keep_versions`] has set
+    /// that.
     pub fn kept_days(&self) -> Option<u32> {
         self.0
             .iter()
@@ -176,54 +178,84 @@ impl Lifecycle {
             .noncurrent_days
     }
 
-    /// Sets the rule that destroys all replaced versions after so many days, or removes it.
+    /// Sets the rule that destroys all replaced versions after `days` days. `None` removes the
+    /// rule.
     pub fn keep_versions(&mut self, days: Option<u32>) {
         let rules = Arc::make_mut(&mut self.0);
         rules.retain(|rule| rule.id != KEEP_VERSIONS);
-        rules.extend(days.map(|_| Rule {
-            id: KEEP_VERSIONS.to_owned(),
-            noncurrent_days: days,
-            removes_markers: Some(true),
-            ..Rule::default()
-        }));
+        if days.is_some() {
+            rules.push(Rule {
+                id: KEEP_VERSIONS.to_owned(),
+                noncurrent_days: days,
+                removes_markers: Some(true),
+                ..Rule::default()
+            });
+        }
     }
 }
 
 impl Rule {
-    /// The beginning of the keys that it covers.
+    /// Returns the prefix of the keys that this rule covers.
     pub fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
     }
 
-    /// Checks that its actions fit each other and its filters. The error is a sentence.
+    /// Checks that the rule's actions fit each other and its filters. The error is a message for
+    /// the client.
     pub fn check_actions(&self) -> Result<(), &'static str> {
         let periods = [self.days, self.noncurrent_days, self.upload_days];
         let has_action = periods.iter().any(Option::is_some)
             || self.date.is_some()
             || self.removes_markers.is_some();
-        if !has_action || self.noncurrent_kept.is_some() && self.noncurrent_days.is_none() {
-            Err("A rule needs an action, and NewerNoncurrentVersions needs NoncurrentDays.")
-        } else if periods.contains(&Some(0)) || self.days.is_some() && self.date.is_some() {
-            Err("A number of days must be positive, and excludes a date.")
-        } else if self.upload_days.is_some()
-            && (!self.tags.is_empty() || self.larger_than.or(self.smaller_than).is_some())
-        {
-            Err("A rule that aborts multipart uploads can filter only by prefix.")
-        } else {
-            Ok(())
+        let lacks_noncurrent_days =
+            self.noncurrent_kept.is_some() && self.noncurrent_days.is_none();
+        if !has_action || lacks_noncurrent_days {
+            return Err(
+                "A rule needs an action, and NewerNoncurrentVersions needs NoncurrentDays.",
+            );
         }
+
+        let has_days_and_date = self.days.is_some() && self.date.is_some();
+        if periods.contains(&Some(0)) || has_days_and_date {
+            return Err("A number of days must be positive, and excludes a date.");
+        }
+
+        let has_other_filters =
+            !self.tags.is_empty() || self.larger_than.is_some() || self.smaller_than.is_some();
+        if self.upload_days.is_some() && has_other_filters {
+            return Err("A rule that aborts multipart uploads can filter only by prefix.");
+        }
+        Ok(())
     }
 
+    /// Returns whether a version with this size and these tags passes the rule's filters, apart
+    /// from the prefix.
+    fn matches(&self, size: u64, tags: &Tags) -> bool {
+        let has_tags = self
+            .tags
+            .iter()
+            .all(|(name, value)| tags.0.get(name) == Some(value));
+        has_tags
+            && self.larger_than.is_none_or(|limit| size > limit)
+            && self.smaller_than.is_none_or(|limit| size < limit)
+    }
+
+    /// Returns when this rule expires a version that passes its filters; `None` if it never does.
     fn expiry(&self, standing: Standing) -> Option<WallTime> {
         match standing {
+            // Such a marker expires immediately.
             Standing::LastMarker(_) if self.removes_markers == Some(true) => Some(WallTime(0)),
-            Standing::Current(written) | Standing::LastMarker(written) => {
-                self.date.or(self.days.map(|days| after(written, days)))
+            Standing::Current(written) | Standing::LastMarker(written) => match self.date {
+                Some(date) => Some(date),
+                None => Some(period_end(written, self.days?)),
+            },
+            Standing::Noncurrent(replaced, newer_versions) => {
+                let kept_versions = self.noncurrent_kept.unwrap_or(0) as usize;
+                if newer_versions < kept_versions {
+                    return None;
+                }
+                Some(period_end(replaced, self.noncurrent_days?))
             }
-            Standing::Noncurrent(replaced, newer) => self
-                .noncurrent_days
-                .filter(|_| newer >= self.noncurrent_kept.unwrap_or(0) as usize)
-                .map(|days| after(replaced, days)),
         }
     }
 }

@@ -6,6 +6,15 @@ use wildmatch::WildMatch;
 
 /// The versions of the policy language.
 const VERSIONS: [&str; 2] = ["2012-10-17", "2008-10-17"];
+/// The supported elements of a statement.
+const ELEMENTS: [&str; 6] = [
+    "Sid",
+    "Effect",
+    "Principal",
+    "Action",
+    "Resource",
+    "Condition",
+];
 
 /// A bucket policy. In its patterns, `*` stands for any text, and `?` for any character.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -15,146 +24,163 @@ pub struct Policy {
     pub text: String,
     /// The patterns of the keys that everybody may read.
     pub read: Vec<String>,
-    /// Those of them whose earlier versions everybody may read too.
+    /// The patterns in `read` for which everybody may also read earlier versions.
     pub read_versions: Vec<String>,
     /// The patterns of the prefixes with which everybody may list.
     pub list: Vec<String>,
 }
 
 impl Policy {
-    /// Parses the JSON of a policy for that bucket. The error says what is not supported.
+    /// Parses the JSON of a policy for `bucket`. The error says what is not supported.
     pub fn parse(bucket: &str, text: &str) -> Result<Self, String> {
         let document: Value = serde_json::from_str(text)
             .map_err(|error| format!("it is not valid JSON ({error})"))?;
-        if document
-            .get("Version")
-            .is_some_and(|version| !VERSIONS.iter().any(|known| version == known))
+        if let Some(version) = document.get("Version")
+            && !VERSIONS.iter().any(|known| version == known)
         {
             return Err(format!("its Version must be {}", VERSIONS[0]));
         }
+
         let mut policy = Self {
             text: text.to_owned(),
             ..Self::default()
         };
-        each(&document["Statement"])
-            .iter()
-            .try_for_each(|statement| policy.add(bucket, statement))?;
-        if policy
-            .read_versions
-            .iter()
-            .any(|pattern| !policy.read.contains(pattern))
-        {
-            return Err("s3:GetObjectVersion needs s3:GetObject on the same resource".to_owned());
+        for statement in each(&document["Statement"]) {
+            policy.add_statement(bucket, statement)?;
+        }
+
+        for pattern in &policy.read_versions {
+            if !policy.read.contains(pattern) {
+                return Err(
+                    "s3:GetObjectVersion needs s3:GetObject on the same resource".to_owned(),
+                );
+            }
         }
         Ok(policy)
     }
 
-    /// The prefixes under which everybody may read all objects.
+    /// Returns the prefixes under which everybody may read all objects.
     pub fn prefixes(&self) -> impl Iterator<Item = &str> {
         self.read.iter().filter_map(|pattern| prefix_of(pattern))
     }
 
-    /// Whether it may open any key that starts with `prefix`.
+    /// Returns whether this policy may let everybody read some key that starts with `prefix`.
     pub fn touches(&self, prefix: &str) -> bool {
-        self.read
-            .iter()
-            .any(|pattern| match pattern.split_once(['*', '?']) {
-                Some((start, _)) => start.starts_with(prefix) || prefix.starts_with(start),
-                None => pattern.starts_with(prefix),
-            })
+        self.read.iter().any(|pattern| {
+            let Some((before_wildcard, _)) = pattern.split_once(['*', '?']) else {
+                return pattern.starts_with(prefix);
+            };
+            before_wildcard.starts_with(prefix) || prefix.starts_with(before_wildcard)
+        })
     }
 
-    fn add(&mut self, bucket: &str, statement: &Value) -> Result<(), String> {
-        let mut names = statement.as_object().ok_or("it has no statement")?.keys();
-        if let Some(name) = names.find(|name| {
-            ![
-                "Sid",
-                "Effect",
-                "Principal",
-                "Action",
-                "Resource",
-                "Condition",
-            ]
-            .contains(&name.as_str())
-        }) {
-            return Err(format!("the element {name} is not supported"));
+    /// Adds what one statement allows. Fails unless the statement allows everybody something in
+    /// `bucket`.
+    fn add_statement(&mut self, bucket: &str, statement: &Value) -> Result<(), String> {
+        let elements = statement.as_object().ok_or("it has no statement")?;
+        for name in elements.keys() {
+            if !ELEMENTS.contains(&name.as_str()) {
+                return Err(format!("the element {name} is not supported"));
+            }
         }
+
+        // The principal is written either as `"*"` or as `{"AWS": "*"}`.
         let principal = &statement["Principal"];
-        if statement["Effect"] != "Allow"
-            || texts(principal.get("AWS").unwrap_or(principal)).ok() != Some(vec!["*"])
-        {
+        let principal = principal.get("AWS").unwrap_or(principal);
+        let is_for_everybody = texts(principal).is_ok_and(|names| names == ["*"]);
+        if statement["Effect"] != "Allow" || !is_for_everybody {
             return Err("a statement must have the effect Allow and the principal *".to_owned());
         }
+
         for resource in texts(&statement["Resource"])? {
-            let path = resource
-                .strip_prefix("arn:aws:s3:::")
-                .and_then(|path| path.strip_prefix(bucket));
-            let path = path
-                .filter(|path| path.is_empty() || path.starts_with('/'))
-                .ok_or_else(|| format!("{resource:?} is not in this bucket"))?;
+            let keys = key_pattern(resource, bucket)?;
             for action in texts(&statement["Action"])? {
-                self.allow(action, path.strip_prefix('/'), statement.get("Condition"))?;
+                self.allow(action, keys, statement.get("Condition"))?;
             }
         }
         Ok(())
     }
 
-    /// Adds an action on the objects that match `keys`, or else on the bucket.
+    /// Allows everybody `action` on the objects that match the pattern `keys`, or on the bucket
+    /// itself if `keys` is `None`.
     fn allow(
         &mut self,
         action: &str,
         keys: Option<&str>,
         condition: Option<&Value>,
     ) -> Result<(), String> {
-        let unsupported =
-            || "the only supported condition is one on s3:prefix, for s3:ListBucket".to_owned();
-        let (allowed, patterns) = match (action.to_ascii_lowercase().as_str(), keys, condition) {
-            ("s3:getobject", Some(keys), None) => (&mut self.read, vec![keys]),
-            ("s3:getobjectversion", Some(keys), None) => (&mut self.read_versions, vec![keys]),
-            ("s3:getobject" | "s3:getobjectversion", Some(_), Some(_)) => return Err(unsupported()),
-            ("s3:listbucket", None, None) => (&mut self.list, vec!["*"]),
-            ("s3:listbucket", None, Some(condition)) => (
-                &mut self.list,
-                listed_prefixes(condition).ok_or_else(unsupported)?,
-            ),
-            // As in S3, an action does not apply to the other kind of resource. Whoever may read
-            // may ask for the location.
-            (
-                "s3:getobject" | "s3:getobjectversion" | "s3:listbucket" | "s3:getbucketlocation",
-                ..,
-            ) => return Ok(()),
-            _ => return Err(format!("the action {action} is not supported")),
-        };
-        if patterns.iter().any(|pattern| pattern.contains("${")) {
-            return Err("variables are not supported".to_owned());
+        const UNSUPPORTED_CONDITION: &str =
+            "the only supported condition is one on s3:prefix, for s3:ListBucket";
+
+        match (action.to_ascii_lowercase().as_str(), keys) {
+            ("s3:getobject" | "s3:getobjectversion", Some(_)) if condition.is_some() => {
+                Err(UNSUPPORTED_CONDITION.to_owned())
+            }
+            ("s3:getobject", Some(keys)) => add_patterns(&mut self.read, &[keys]),
+            ("s3:getobjectversion", Some(keys)) => add_patterns(&mut self.read_versions, &[keys]),
+            ("s3:listbucket", None) => {
+                let prefixes = match condition {
+                    Some(condition) => listed_prefixes(condition).ok_or(UNSUPPORTED_CONDITION)?,
+                    None => vec!["*"],
+                };
+                add_patterns(&mut self.list, &prefixes)
+            }
+            // As in S3, an action has no effect on the other kind of resource.
+            ("s3:getobject" | "s3:getobjectversion", None) | ("s3:listbucket", Some(_)) => Ok(()),
+            // Whoever may read may already ask for the location.
+            ("s3:getbucketlocation", _) => Ok(()),
+            _ => Err(format!("the action {action} is not supported")),
         }
-        allowed.extend(patterns.into_iter().map(str::to_owned));
-        Ok(())
     }
 }
 
-/// Whether a text matches one of these patterns.
+/// Returns the pattern of keys in the ARN `resource`, or `None` if the ARN names `bucket` itself.
+/// Fails if the resource is not in `bucket`.
+fn key_pattern<'a>(resource: &'a str, bucket: &str) -> Result<Option<&'a str>, String> {
+    let after_bucket = resource
+        .strip_prefix("arn:aws:s3:::")
+        .and_then(|path| path.strip_prefix(bucket));
+    match after_bucket {
+        Some("") => Ok(None),
+        Some(path) if path.starts_with('/') => Ok(path.strip_prefix('/')),
+        _ => Err(format!("{resource:?} is not in this bucket")),
+    }
+}
+
+/// Appends `patterns` to `allowed`. Fails if a pattern contains a policy variable.
+fn add_patterns(allowed: &mut Vec<String>, patterns: &[&str]) -> Result<(), String> {
+    if patterns.iter().any(|pattern| pattern.contains("${")) {
+        return Err("variables are not supported".to_owned());
+    }
+    allowed.extend(patterns.iter().copied().map(str::to_owned));
+    Ok(())
+}
+
+/// Returns whether `text` matches one of the wildcard `patterns`.
 pub fn matches_any(patterns: &[impl AsRef<str>], text: &str) -> bool {
     patterns
         .iter()
         .any(|pattern| WildMatch::new(pattern.as_ref()).matches(text))
 }
 
-/// The prefix that a pattern such as `images/*` stands for; `None` for any other pattern.
+/// Returns the prefix that a pattern such as `images/*` stands for; `None` for any other pattern.
 pub fn prefix_of(pattern: &str) -> Option<&str> {
     pattern
         .strip_suffix('*')
         .filter(|prefix| !prefix.contains(['*', '?']))
 }
 
-/// The members of a list. A policy may write a list of one member as that member.
+/// Returns the elements of a list in a policy. A list of one element may be written as that element
+/// alone.
 pub fn each(value: &Value) -> &[Value] {
-    value
-        .as_array()
-        .map_or(std::slice::from_ref(value), Vec::as_slice)
+    match value.as_array() {
+        Some(elements) => elements,
+        None => std::slice::from_ref(value),
+    }
 }
 
-/// The same for a list of texts.
+/// Returns the strings of a list in a policy, which may also be written as a single string. Fails
+/// if an element is not a string.
 pub fn texts(value: &Value) -> Result<Vec<&str>, String> {
     each(value)
         .iter()
@@ -165,20 +191,31 @@ pub fn texts(value: &Value) -> Result<Vec<&str>, String> {
         .collect()
 }
 
-/// The patterns in a condition on `s3:prefix`; `None` for any other condition.
+/// Returns the patterns in a condition such as `{"StringLike": {"s3:prefix": ["img/*"]}}`; `None`
+/// for any other kind of condition.
 fn listed_prefixes(condition: &Value) -> Option<Vec<&str>> {
-    let (operator, test) = only_member(condition)?;
-    let (_, patterns) = only_member(test).filter(|(name, _)| *name == "s3:prefix")?;
-    let patterns = texts(patterns).ok()?;
-    let is_literal = !patterns.iter().any(|pattern| pattern.contains(['*', '?']));
-    (operator == "StringLike" || operator == "StringEquals" && is_literal).then_some(patterns)
+    let (operator, operands) = only_member(condition)?;
+    let (name, values) = only_member(operands)?;
+    if name != "s3:prefix" {
+        return None;
+    }
+
+    let patterns = texts(values).ok()?;
+    let has_wildcards = patterns.iter().any(|pattern| pattern.contains(['*', '?']));
+    match operator {
+        "StringLike" => Some(patterns),
+        // `StringEquals` takes `*` and `?` literally, which a stored pattern cannot express.
+        "StringEquals" if !has_wildcards => Some(patterns),
+        _ => None,
+    }
 }
 
+/// Returns the name and the value of a JSON object's member, if it has exactly one.
 fn only_member(value: &Value) -> Option<(&str, &Value)> {
-    value
-        .as_object()
-        .filter(|members| members.len() == 1)?
-        .iter()
-        .next()
-        .map(|(name, value)| (name.as_str(), value))
+    let members = value.as_object()?;
+    if members.len() != 1 {
+        return None;
+    }
+    let (name, member) = members.iter().next()?;
+    Some((name, member))
 }

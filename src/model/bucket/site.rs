@@ -18,7 +18,7 @@ pub const RELEASE_PREFIX: &str = "-/";
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SiteSettings {
-    /// Its host names at all nodes of the owner. `*.example.org` stands for the names of its
+    /// The site's host names at all nodes of the owner. `*.example.org` stands for the names of its
     /// previews.
     pub domains: Vec<String>,
     /// Further host names, which redirect to the first of `domains`.
@@ -33,7 +33,7 @@ pub struct SiteSettings {
     /// Further request headers that do not identify a visitor.
     #[serde(skip_serializing_if = "is_default")]
     pub anonymous_headers: Vec<String>,
-    /// The web servers behind it, by the names that rules use.
+    /// The web servers behind the site, by the names that rules use.
     #[serde(skip_serializing_if = "is_default")]
     pub origins: BTreeMap<String, OriginSettings>,
     /// All rules that match a request apply. A later one overrides single settings of an earlier
@@ -48,10 +48,10 @@ pub struct SiteSettings {
 )]
 #[serde(rename_all = "lowercase")]
 pub enum FileSource {
-    /// By its releases, to everybody.
+    /// The site serves its releases, to everybody.
     #[default]
     Releases,
-    /// As it is, to those who may read its objects.
+    /// The site serves the objects of its bucket, to those who may read them.
     Bucket,
 }
 
@@ -71,22 +71,22 @@ pub enum Preset {
 pub struct OriginSettings {
     /// Base URLs. The first healthy one gets the requests.
     pub urls: Vec<String>,
-    /// How long it may stay silent, before its response or within it.
+    /// How long the origin may stay silent, before its response or within it.
     #[serde(skip_serializing_if = "is_default")]
     pub timeout: Option<String>,
-    /// What it gets in `Host`, in place of the public name.
+    /// The `Host` header that the origin gets, in place of the public name.
     #[serde(skip_serializing_if = "is_default")]
     pub host: Option<String>,
-    /// The name that it gets in TLS, in place of the one in `Host`.
+    /// The server name that the origin gets in TLS, in place of the one in `Host`.
     #[serde(skip_serializing_if = "is_default")]
     pub sni: Option<String>,
-    /// The certificates of the only authorities to trust for it, in PEM.
+    /// The certificates of the only authorities to trust for the origin, in PEM.
     #[serde(skip_serializing_if = "is_default")]
     pub ca: Option<String>,
     /// The zone whose nodes fetch for the others.
     #[serde(skip_serializing_if = "is_default")]
     pub shield: Option<String>,
-    /// The headers to set in all requests of visitors to it. An empty value removes one.
+    /// The headers to set in all requests of visitors to the origin. An empty value removes one.
     #[serde(skip_serializing_if = "is_default")]
     pub request_headers: BTreeMap<String, String>,
     /// The prefixes of the paths to which the proxy rules of releases may lead.
@@ -143,7 +143,7 @@ pub struct SiteRule {
     /// The headers to set in requests to the origin. An empty value removes one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request_headers: BTreeMap<String, String>,
-    /// The same for responses.
+    /// The headers to set in responses. An empty value removes one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub response_headers: BTreeMap<String, String>,
 }
@@ -152,7 +152,7 @@ impl SiteSettings {
     /// The name of the origin of a site that [`Self::in_front_of`] has made.
     const ONLY_ORIGIN: &str = "app";
 
-    /// A site that sends all requests to the first healthy one of these servers.
+    /// Creates a site that sends all requests to the first healthy server among `urls`.
     pub fn in_front_of(urls: Vec<String>) -> Self {
         let origin = OriginSettings {
             urls,
@@ -170,30 +170,38 @@ impl SiteSettings {
         }
     }
 
-    /// Whether its rules send every request to an origin, so that none gets its files.
+    /// Returns whether the rules send every request to an origin, so that no request gets the
+    /// site's files.
     pub fn has_only_origins(&self) -> bool {
-        let routes = self
-            .rules
-            .iter()
-            .rev()
-            .filter_map(|rule| Some((rule, rule.origin.as_ref()?)));
-        routes
-            .take_while(|(_, origin)| self.origins.contains_key(*origin))
-            .any(|(rule, _)| rule.path == "/*" && rule.host.is_none())
+        // Later rules override earlier ones, so search from the end.
+        for rule in self.rules.iter().rev() {
+            let Some(origin) = &rule.origin else {
+                continue;
+            };
+            let serves_files = !self.origins.contains_key(origin);
+            if serves_files {
+                return false;
+            }
+            let matches_all_requests = rule.path == "/*" && rule.host.is_none();
+            if matches_all_requests {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Whether some requests go to its releases. The passwords of the live release then apply to
-    /// all its paths.
+    /// Returns whether some requests go to the site's releases. The passwords of the live release
+    /// then apply to all paths of the site.
     pub fn uses_releases(&self) -> bool {
         self.files == FileSource::Releases && !self.has_only_origins()
     }
 
-    /// All its host names.
+    /// Returns all host names of the site.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.domains.iter().chain(&self.redirect_from)
     }
 
-    /// The first domain that is not for previews.
+    /// Returns the first domain that is not for previews.
     pub fn main_domain(&self) -> Option<&str> {
         self.domains
             .iter()

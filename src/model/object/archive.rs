@@ -44,13 +44,13 @@ pub enum Versioning {
 pub struct DeleteMarker {
     /// The name of its bucket.
     pub bucket: String,
-    /// Its key.
+    /// The marker's key.
     pub key: String,
     /// The stamp of the delete.
     pub written: Stamp,
     /// Whether that stamp is also its id. Otherwise it is the null version.
     pub has_id: bool,
-    /// Its id and its date, if it was imported.
+    /// The version id and the date at the other server, if the marker was imported.
     #[serde(default, skip_serializing_if = "is_default")]
     pub imported: Option<Imported>,
 }
@@ -84,7 +84,7 @@ pub enum ObjectVersionId {
 }
 
 impl Versioning {
-    /// Its name in S3.
+    /// Returns this state's name in S3.
     pub fn name(self) -> &'static str {
         match self {
             Self::Enabled => "Enabled",
@@ -92,7 +92,7 @@ impl Versioning {
         }
     }
 
-    /// The state of that name.
+    /// Parses the name of a state in S3.
     pub fn named(name: &str) -> Option<Self> {
         [Self::Enabled, Self::Suspended]
             .into_iter()
@@ -114,37 +114,39 @@ impl FromStr for ObjectVersionId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let foreign = |_| {
-            ForeignId::new(text)
-                .map(Self::Foreign)
-                .ok_or_else(|| NameError::new(text, "a version id"))
-        };
         if text == "null" {
-            Ok(Self::Null)
-        } else {
-            text.parse().map(Self::Stamp).or_else(foreign)
+            return Ok(Self::Null);
         }
+        if let Ok(stamp) = text.parse() {
+            return Ok(Self::Stamp(stamp));
+        }
+        let id = ForeignId::new(text).ok_or_else(|| NameError::new(text, "a version id"))?;
+        Ok(Self::Foreign(id))
     }
 }
 
 text_serde!(ObjectVersionId);
 
-/// An imported null version that loses a conflict gets its stamp as id, like any other.
+/// Returns the id of a version: its id at the server that it was `imported` from, or else its
+/// `stamp`. A version with neither is the null version.
 fn id_of(imported: Option<Imported>, stamp: Option<Stamp>) -> ObjectVersionId {
-    let kept = imported
-        .map(|imported| imported.id)
-        .filter(|id| *id != ObjectVersionId::Null);
-    kept.or(stamp.map(ObjectVersionId::Stamp))
-        .unwrap_or(ObjectVersionId::Null)
+    // An imported null version that loses a conflict gets its stamp as id, like any other.
+    if let Some(imported) = imported
+        && imported.id != ObjectVersionId::Null
+    {
+        return imported.id;
+    }
+    stamp.map_or(ObjectVersionId::Null, ObjectVersionId::Stamp)
 }
 
 impl Object {
-    /// The id of this version.
+    /// Returns the id of this version.
     pub fn version_id(&self) -> ObjectVersionId {
         id_of(self.imported, self.written.filter(|_| self.has_id))
     }
 
-    /// Removes what makes it a particular version, so that it can describe a new one.
+    /// Clears the fields that make this object a particular version, so that it can describe a new
+    /// one.
     pub fn forget_version(&mut self) {
         self.written = None;
         self.has_id = false;
@@ -154,15 +156,14 @@ impl Object {
 }
 
 impl DeleteMarker {
-    /// Its id.
+    /// Returns this marker's id.
     pub fn version_id(&self) -> ObjectVersionId {
         id_of(self.imported, self.has_id.then_some(self.written))
     }
 }
 
 impl Payload {
-    /// The payload of a new version with the same content. It has neither the id nor the locks of
-    /// this one.
+    /// Returns a copy of this payload for a new version: without the version id and the locks.
     #[must_use]
     pub fn as_new_version(&self) -> Self {
         let mut payload = self.clone();
@@ -176,8 +177,8 @@ impl Payload {
 }
 
 impl Version {
-    /// The stamp with which its content was uploaded. A change of an object's tags or lock does not
-    /// count.
+    /// Returns the stamp with which this version's content was uploaded. A later change of an
+    /// object's tags or locks does not alter it.
     pub fn written(&self) -> Stamp {
         if let Content::DeleteMarker(marker) = &self.content {
             return marker.written;
@@ -187,7 +188,8 @@ impl Version {
             .unwrap_or(self.stamp)
     }
 
-    /// See [`ArchiveLink::Since`].
+    /// Returns the stamp since which the replaced versions of this key are archived: see
+    /// [`ArchiveLink::Since`].
     pub fn archived_since(&self) -> Option<Stamp> {
         if let Some(ArchiveLink::Since(stamp)) = self.archive {
             Some(stamp)
@@ -198,34 +200,33 @@ impl Version {
 }
 
 impl BlobId {
-    /// The GUID of an archived version of a key. No key contains a zero byte, so this is the GUID
-    /// of no key.
+    /// Returns the GUID of an archived version of a key. No key contains a zero byte, so this is
+    /// the GUID of no key.
     pub fn of_archived(owner: OwnerId, bucket: &str, key: &str, id: ObjectVersionId) -> Self {
         Self::of_key(owner, bucket, &format!("{key}\0{id}"))
     }
 }
 
-/// The first version that has lost to a concurrent write and is an object, or the delete of a key
-/// that has one.
+/// Returns the first version in `record` that has lost to a concurrent write and may need to be
+/// archived. That is either an object, or a delete in a bucket with versioning that has lost to an
+/// object.
 pub fn loser(record: &Record) -> Option<&Version> {
-    let (winner, others) = record.versions().split_first()?;
-    others.iter().find(|version| {
-        version.object().is_some()
-            || version.archived_since().is_some() && winner.object().is_some()
+    let (winner, losers) = record.versions().split_first()?;
+    losers.iter().find(|version| {
+        let is_object = version.object().is_some();
+        let is_versioned = version.archived_since().is_some();
+        is_object || (is_versioned && winner.object().is_some())
     })
 }
 
-/// Whether a record has a [`loser`], and was written while its bucket had versioning.
+/// Returns whether `record` has a [`loser`], and was written while its bucket had versioning.
 pub fn needs_resolution(record: &Record) -> bool {
-    loser(record).is_some()
-        && record
-            .versions()
-            .iter()
-            .any(|version| version.archive.is_some())
+    let mut versions = record.versions().iter();
+    loser(record).is_some() && versions.any(|version| version.archive.is_some())
 }
 
-/// The key of an archived record, and the stamp of the key's record when the archived one was
-/// written.
+/// Returns the GUID of the key to which the record `archived` belongs, and the stamp that the key's
+/// record had when `archived` was written. Returns `None` if the record is not an archived one.
 pub fn key_of(archived: &Record) -> Option<(BlobId, Stamp)> {
     if let Some(ArchiveLink::Of { key, stamp }) = archived.winner()?.archive {
         Some((key, stamp))

@@ -58,7 +58,7 @@ pub struct Digest(pub Vec<u8>);
 pub struct Checksum {
     /// The algorithm.
     pub algorithm: Algorithm,
-    /// Its output, of [`Algorithm::digest_size`] bytes.
+    /// The output of the algorithm, which has [`Algorithm::digest_size`] bytes.
     pub digest: Digest,
     /// The number of parts, if the checksum is [`ChecksumType::Composite`].
     #[serde(default, skip_serializing_if = "is_default")]
@@ -80,14 +80,14 @@ impl Algorithm {
         Self::XxHash128,
     ];
 
-    /// Its name in S3.
+    /// Returns this algorithm's name in S3.
     pub fn name(self) -> String {
         self.header()
             .trim_start_matches("x-amz-checksum-")
             .to_ascii_uppercase()
     }
 
-    /// The name of its header in S3.
+    /// Returns the name of the S3 header that carries a checksum of this algorithm.
     pub fn header(self) -> &'static str {
         match self {
             Self::Crc32 => "x-amz-checksum-crc32",
@@ -103,7 +103,7 @@ impl Algorithm {
         }
     }
 
-    /// The length of its output, in bytes.
+    /// Returns the length of this algorithm's output, in bytes.
     pub fn digest_size(self) -> usize {
         match self {
             Self::Crc32 | Self::Crc32c => 4,
@@ -117,7 +117,7 @@ impl Algorithm {
 }
 
 impl ChecksumType {
-    /// Its name in S3.
+    /// Returns this type's name in S3.
     pub fn name(self) -> &'static str {
         match self {
             Self::FullObject => "FULL_OBJECT",
@@ -127,7 +127,7 @@ impl ChecksumType {
 }
 
 impl Checksum {
-    /// The checksum of all bytes of an object or a part.
+    /// Creates a checksum that covers all bytes of an object or a part.
     pub fn new(algorithm: Algorithm, digest: Digest) -> Self {
         Self {
             algorithm,
@@ -136,12 +136,13 @@ impl Checksum {
         }
     }
 
-    /// Whether its digest has the length of its algorithm.
+    /// Returns whether the digest has the right length for its algorithm.
     pub fn is_whole(&self) -> bool {
         self.digest.0.len() == self.algorithm.digest_size()
     }
 
-    /// What it is computed from.
+    /// Returns whether this checksum is computed from all bytes, or from the checksums of the
+    /// parts.
     pub fn kind(&self) -> ChecksumType {
         if self.part_count.is_some() {
             ChecksumType::Composite

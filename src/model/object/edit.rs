@@ -22,7 +22,7 @@ pub struct Edit {
     pub key: String,
     /// The change.
     pub action: Action,
-    /// What the client brings against locks.
+    /// The time and the rights by which locks are judged.
     pub clearance: Clearance,
 }
 
@@ -32,7 +32,7 @@ pub struct Edit {
 pub enum Action {
     /// Adds a delete marker, even if the key is deleted already.
     Mark,
-    /// The same, with the id and the date that the marker has at another server.
+    /// Adds a delete marker with the id and the date that it has at another server.
     ImportMarker(Imported),
     /// Removes that version or marker for good.
     Destroy(ObjectVersionId),
@@ -66,24 +66,22 @@ pub enum Annotation {
 }
 
 impl Edit {
-    /// The payload of `version` after this edit, which must be an annotation.
+    /// Applies this edit to the object in `version`, and returns the new payload. Fails unless this
+    /// edit is an [`Action::Annotate`].
     pub fn annotated(&self, version: &Version) -> Result<Payload, Rejection> {
         let Action::Annotate { annotation, .. } = &self.action else {
             return Err(Rejection::NoSuchVersion);
         };
-        let mut payload = version
-            .content
-            .payload()
-            .ok_or(Rejection::NoSuchVersion)?
-            .clone();
+        let old_payload = version.content.payload().ok_or(Rejection::NoSuchVersion)?;
+        let mut payload = old_payload.clone();
         let object = payload.object_mut().ok_or(Rejection::NoSuchVersion)?;
+
         match annotation {
             Annotation::Acl(acl) => object.acl = Some(*acl),
             Annotation::Tags(tags) => object.tags = tags.clone(),
             Annotation::Retention(new) => {
-                if object
-                    .retention
-                    .is_some_and(|old| !old.may_become(*new, self.clearance))
+                if let Some(old) = object.retention
+                    && !old.may_become(*new, self.clearance)
                     && !is_planted(Bug::LockIgnored)
                 {
                     return Err(Rejection::Locked);
@@ -92,11 +90,13 @@ impl Edit {
             }
             Annotation::LegalHold(is_on) => object.legal_hold = Some(*is_on),
         }
+
+        // The record gets a new stamp, so the object must remember the stamp of its upload.
         object.written = Some(version.written());
         Ok(payload)
     }
 
-    /// About how many bytes of JSON it takes; never too few.
+    /// Returns an upper bound on the size of this edit as JSON, in bytes.
     pub fn weight(&self) -> usize {
         256 + json::size(self)
     }

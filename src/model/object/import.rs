@@ -19,9 +19,9 @@ const BY_IMPORT: &str = "import";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Imported {
-    /// Its id.
+    /// The version id.
     pub id: ObjectVersionId,
-    /// Its date.
+    /// The time of the write.
     pub date: WallTime,
 }
 
@@ -45,7 +45,8 @@ pub struct ForeignId([u8; MAX_ID]);
 pub struct ImportState {
     /// The URL of the other server.
     pub source: String,
-    /// Whether it has not ended. Until then nothing expires, and there are no events.
+    /// Whether the import is still running. Until it ends, nothing expires, and there are no
+    /// events.
     pub is_running: bool,
     /// Whether the bucket had events when the import began. Its clients' writes then go on having
     /// them. The node sets this.
@@ -64,30 +65,39 @@ pub struct ImportState {
 }
 
 impl Insertion {
-    /// So many stamps, which make one millisecond, stay free below a version that an import adds as
-    /// the latest.
+    /// How many stamps stay free below a version that an import adds as the latest. They make one
+    /// millisecond.
     pub const ROOM: u64 = 1 << 16;
     /// The widest distance between the stamps of two inserted versions. It leaves room for those
     /// that a listing missed.
     const MAX_STEP: u64 = 256;
 
-    /// The stamp that sorts the version between its neighbours; `None` if there is no room.
+    /// Returns a stamp for the inserted version, strictly between the stamps of its `older` and
+    /// `newer` neighbours; `None` if there is no room.
     pub fn stamp_between(self, older: Stamp, newer: Stamp) -> Option<Stamp> {
         let gap = newer.0.checked_sub(older.0)?;
+        if gap < 2 {
+            return None;
+        }
+        // Go one step below the newer neighbour, and one more for each skipped version, which may
+        // arrive later.
         let step = (gap / Self::ROOM).clamp(1, Self::MAX_STEP);
-        let distance = (step * (u64::from(self.skipped) + 1)).min(gap.saturating_sub(1));
-        (distance > 0).then_some(Stamp(newer.0 - distance))
+        let steps = u64::from(self.skipped) + 1;
+        let distance = (step * steps).min(gap - 1);
+        Some(Stamp(newer.0 - distance))
     }
 }
 
 impl ForeignId {
+    /// Returns `None` unless `text` has 1 to [`MAX_ID`] visible ASCII characters.
     pub(super) fn new(text: &str) -> Option<Self> {
+        let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic());
+        if text.is_empty() || text.len() > MAX_ID || !is_visible {
+            return None;
+        }
         let mut bytes = [0; MAX_ID];
-        bytes
-            .get_mut(..text.len())?
-            .copy_from_slice(text.as_bytes());
-        (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic()))
-            .then_some(Self(bytes))
+        bytes[..text.len()].copy_from_slice(text.as_bytes());
+        Some(Self(bytes))
     }
 }
 
@@ -98,7 +108,8 @@ impl fmt::Display for ForeignId {
 }
 
 impl Content {
-    /// Its identity at another server, if it was imported.
+    /// Returns the id and the date that this object or delete marker had at another server, if it
+    /// was imported.
     pub fn imported(&self) -> Option<Imported> {
         if let Self::DeleteMarker(marker) = self {
             marker.imported
@@ -109,16 +120,18 @@ impl Content {
 }
 
 impl Version {
-    /// Whether an import has written it. A client's change of an imported object makes a version
-    /// without this mark.
+    /// Returns whether an import has written this version. A client's change of an imported object
+    /// makes a version without this mark.
     pub fn is_by_import(&self) -> bool {
         self.more.contains_key(BY_IMPORT)
     }
 
-    /// Sets or removes that mark. Call it before the version is signed.
+    /// Sets whether an import has written this version. Call this before the version is signed.
     pub fn set_by_import(&mut self, is_by_import: bool) {
-        self.more.remove(BY_IMPORT);
-        self.more
-            .extend(is_by_import.then(|| (BY_IMPORT.to_owned(), String::new())));
+        if is_by_import {
+            self.more.insert(BY_IMPORT.to_owned(), String::new());
+        } else {
+            self.more.remove(BY_IMPORT);
+        }
     }
 }

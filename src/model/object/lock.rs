@@ -16,7 +16,7 @@ pub const DAY: u64 = 86_400_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum LockMode {
-    /// An administrator who asks for that.
+    /// An administrator who explicitly bypasses the retention.
     Governance,
     /// Nobody.
     Compliance,
@@ -26,9 +26,9 @@ pub enum LockMode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Retention {
-    /// Who may end it early.
+    /// Who may end the retention early.
     pub mode: LockMode,
-    /// When it ends.
+    /// When the retention ends.
     pub until: WallTime,
 }
 
@@ -46,9 +46,9 @@ pub struct LockSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DefaultRetention {
-    /// Who may end it early.
+    /// Who may end the retention early.
     pub mode: LockMode,
-    /// How long it lasts.
+    /// How long the retention lasts.
     pub period: Period,
 }
 
@@ -62,7 +62,8 @@ pub enum Period {
     Years(u16),
 }
 
-/// What a client brings against a lock.
+/// What decides whether a lock stops a request: the time, and whether the client overrides
+/// governance mode.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clearance {
     /// The network's time ([`crate::NetworkTime::reached`]). With the default, no retention has
@@ -73,7 +74,7 @@ pub struct Clearance {
 }
 
 impl LockMode {
-    /// Its name in S3.
+    /// Returns this mode's name in S3.
     pub fn name(self) -> &'static str {
         match self {
             Self::Governance => "GOVERNANCE",
@@ -81,7 +82,7 @@ impl LockMode {
         }
     }
 
-    /// The mode of that name.
+    /// Parses the name of a mode in S3.
     pub fn named(name: &str) -> Option<Self> {
         [Self::Governance, Self::Compliance]
             .into_iter()
@@ -90,20 +91,23 @@ impl LockMode {
 }
 
 impl Retention {
+    /// Returns whether this retention is still in force for a request with `clearance`.
     fn binds(self, clearance: Clearance) -> bool {
-        clearance.now < self.until
-            && !(self.mode == LockMode::Governance && clearance.bypasses_governance)
+        let has_ended = clearance.now >= self.until;
+        let is_bypassed = self.mode == LockMode::Governance && clearance.bypasses_governance;
+        !has_ended && !is_bypassed
     }
 
-    /// Whether it may be replaced by `new`, or removed. It may always be extended in the same mode.
+    /// Returns whether this retention may be replaced by `new`, or removed if `new` is `None`. It
+    /// may always be extended in the same mode.
     pub(crate) fn may_become(self, new: Option<Self>, clearance: Clearance) -> bool {
-        !self.binds(clearance)
-            || new.is_some_and(|new| new.mode == self.mode && new.until >= self.until)
+        let is_extension = new.is_some_and(|new| new.mode == self.mode && new.until >= self.until);
+        is_extension || !self.binds(clearance)
     }
 }
 
 impl Period {
-    /// Its length in days.
+    /// Returns this period's length in days.
     pub fn days(self) -> u64 {
         match self {
             Self::Days(days) => u64::from(days),
@@ -119,7 +123,8 @@ impl LockSettings {
             .map(|retention| (retention.mode, retention.period.days()))
     }
 
-    /// The default retention of a version that is written at that time.
+    /// Returns the default retention of a version that is written at the time `written`, if the
+    /// bucket has one.
     pub fn retention(self, written: WallTime) -> Option<Retention> {
         let DefaultRetention { mode, period } = self.default_retention?;
         Some(Retention {
@@ -130,23 +135,26 @@ impl LockSettings {
 }
 
 impl Object {
-    /// Whether a lock forbids its removal.
+    /// Returns whether a legal hold or a retention forbids the removal of this version.
     pub fn is_locked(&self, clearance: Clearance) -> bool {
-        self.legal_hold == Some(true)
-            || self
-                .retention
-                .is_some_and(|retention| retention.binds(clearance))
+        let is_retained = self
+            .retention
+            .is_some_and(|retention| retention.binds(clearance));
+        self.legal_hold == Some(true) || is_retained
     }
 
-    /// Makes its locks at least as strict as those of `other`: the later end, the stricter mode,
-    /// and any legal hold.
+    /// Makes this object's locks at least as strict as those of `other`: it gets the later end, the
+    /// stricter mode, and any legal hold.
     pub fn add_locks(&mut self, other: &Self) {
+        // The order is `None < Some(false) < Some(true)`.
         self.legal_hold = self.legal_hold.max(other.legal_hold);
-        let both = self.retention.into_iter().chain(other.retention);
-        self.retention = both.reduce(|one, other| Retention {
-            mode: one.mode.max(other.mode),
-            until: one.until.max(other.until),
-        });
+        self.retention = match (self.retention, other.retention) {
+            (Some(ours), Some(theirs)) => Some(Retention {
+                mode: ours.mode.max(theirs.mode),
+                until: ours.until.max(theirs.until),
+            }),
+            (ours, theirs) => ours.or(theirs),
+        };
     }
 }
 

@@ -21,7 +21,7 @@ pub const MAX_PARTS: u16 = 10_000;
 /// concurrent versions of such an object still fit into a record.
 pub const MAX_PARTS_BYTES: usize = 440 << 10;
 
-/// The parts of an object. There are none if it was uploaded in one piece.
+/// The parts of an object. There are none unless it came from a multipart upload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Parts(Vec<Run>);
 
@@ -33,40 +33,65 @@ struct Run(u16, u64, Digest);
 /// One part of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// Its bytes within the object.
+    /// The part's bytes within the object.
     pub range: Range<u64>,
-    /// Its checksum, if it was uploaded with the algorithm of the object.
+    /// The part's checksum, if it was uploaded with the algorithm of the object.
     pub checksum: Option<Checksum>,
 }
 
+impl Run {
+    /// Returns whether a part of `size` bytes with the checksum `digest` can be appended. `digest`
+    /// is empty for a part without a checksum.
+    fn accepts(&self, size: u64, digest: &[u8]) -> bool {
+        let Self(count, part_size, digests) = self;
+        *count < MAX_PARTS && *part_size == size && digests.0.is_empty() == digest.is_empty()
+    }
+
+    /// Appends a part that this run [accepts](Self::accepts).
+    fn push(&mut self, digest: &[u8]) {
+        let Self(count, _, digests) = self;
+        *count += 1;
+        digests.0.extend(digest);
+    }
+
+    /// Returns the checksum of the part at `index` in this run, if the run has checksums.
+    fn checksum(&self, index: usize, algorithm: Algorithm) -> Option<Checksum> {
+        let Self(_, _, digests) = self;
+        let digest = digests.0.chunks(algorithm.digest_size()).nth(index)?;
+        Some(Checksum::new(algorithm, Digest(digest.to_vec())))
+    }
+
+    /// Returns whether this run has parts, and either no checksums or one of `digest_size` bytes
+    /// for each part.
+    fn is_well_formed(&self, digest_size: usize) -> bool {
+        let Self(count, _, digests) = self;
+        let expected_length = usize::from(*count) * digest_size;
+        *count > 0 && (digests.0.is_empty() || digests.0.len() == expected_length)
+    }
+}
+
 impl Parts {
-    /// Lists parts by their sizes and checksums. `algorithm` is that of the object's checksum.
+    /// Creates the list from the size and the checksum of each part. Only checksums of the object's
+    /// `algorithm` are kept.
     pub fn new<'a>(
         algorithm: Option<Algorithm>,
         parts: impl IntoIterator<Item = (u64, Option<&'a Checksum>)>,
     ) -> Self {
-        let mut runs = Vec::new();
+        let mut runs: Vec<Run> = Vec::new();
         for (size, checksum) in parts {
-            let checksum = checksum.filter(|checksum| Some(checksum.algorithm) == algorithm);
-            let digest = checksum
-                .map(|checksum| checksum.digest.0.as_slice())
-                .unwrap_or_default();
+            let digest: &[u8] = match checksum {
+                Some(checksum) if Some(checksum.algorithm) == algorithm => &checksum.digest.0,
+                Some(_) | None => &[],
+            };
             match runs.last_mut() {
-                Some(Run(count, each, digests))
-                    if *count < MAX_PARTS
-                        && *each == size
-                        && digests.0.is_empty() == digest.is_empty() =>
-                {
-                    *count += 1;
-                    digests.0.extend(digest);
-                }
+                Some(run) if run.accepts(size, digest) => run.push(digest),
                 Some(_) | None => runs.push(Run(1, size, Digest(digest.to_vec()))),
             }
         }
         Self(runs)
     }
 
-    /// The number of parts.
+    /// Returns the number of parts.
     pub fn count(&self) -> usize {
         self.0
             .iter()
@@ -74,17 +99,16 @@ impl Parts {
             .sum()
     }
 
-    /// The parts in their order. `algorithm` is that of the object's checksum.
+    /// Expands the runs into single parts, in their order. `algorithm` is that of the object's
+    /// checksum.
     pub(super) fn list(&self, algorithm: Option<Algorithm>) -> Vec<Part> {
         let mut parts = Vec::new();
         let mut start = 0_u64;
-        for Run(count, size, digests) in &self.0 {
+        for run in &self.0 {
+            let Run(count, size, _) = run;
             for index in 0..usize::from(*count) {
-                let checksum = algorithm.and_then(|algorithm| {
-                    let digest = digests.0.chunks(algorithm.digest_size()).nth(index)?;
-                    Some(Checksum::new(algorithm, Digest(digest.to_vec())))
-                });
                 let end = start.saturating_add(*size);
+                let checksum = algorithm.and_then(|algorithm| run.checksum(index, algorithm));
                 parts.push(Part {
                     range: start..end,
                     checksum,
@@ -95,7 +119,7 @@ impl Parts {
         parts
     }
 
-    /// Whether these can be the parts of an object of `total` bytes.
+    /// Returns whether the sizes of the parts add up to `total`, or there are no parts.
     pub(crate) fn add_up_to(&self, total: u64) -> bool {
         let sum: u128 = self
             .0
@@ -105,19 +129,17 @@ impl Parts {
         self.0.is_empty() || sum == u128::from(total)
     }
 
-    /// Checks the limits, and that the checksums have the length of that algorithm.
+    /// Checks the limits, and that the checksums have the right length for `algorithm`.
     pub(super) fn validate(&self, algorithm: Option<Algorithm>) -> Result<(), ObjectError> {
         let digest_size = algorithm.map_or(0, Algorithm::digest_size);
-        let is_whole = |Run(count, _, digests): &Run| {
-            *count > 0 && [0, usize::from(*count) * digest_size].contains(&digests.0.len())
-        };
-        if self.count() > usize::from(MAX_PARTS) || !self.0.iter().all(is_whole) {
-            Err(ObjectError::Inconsistent)
-        } else if json::size(self) > MAX_PARTS_BYTES {
-            Err(ObjectError::PartsTooLarge)
-        } else {
-            Ok(())
+        let are_runs_well_formed = self.0.iter().all(|run| run.is_well_formed(digest_size));
+        if self.count() > usize::from(MAX_PARTS) || !are_runs_well_formed {
+            return Err(ObjectError::Inconsistent);
         }
+        if json::size(self) > MAX_PARTS_BYTES {
+            return Err(ObjectError::PartsTooLarge);
+        }
+        Ok(())
     }
 }
 

@@ -15,7 +15,7 @@ pub const RULE_PREFIX: &str = "access-log-";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessLog {
-    /// The bucket that gets its files.
+    /// The bucket to which the log files are written.
     pub to: String,
     /// The format of their lines.
     #[serde(default)]
@@ -43,12 +43,13 @@ fn default_days() -> u32 {
 }
 
 impl AccessLog {
-    /// The folder that has the log of that name.
+    /// Returns the key prefix under which the log called `name` is stored.
     pub fn folder(name: &str) -> String {
         format!("access-logs/{name}/")
     }
 
-    /// Adds or updates the rule by which the log of that name expires.
+    /// Adds to `lifecycle` the rule that expires the files of the log called `name`, or updates
+    /// that rule.
     pub fn add_rule(&self, name: &str, lifecycle: &mut Lifecycle) {
         let rule = Rule {
             id: format!("{RULE_PREFIX}{name}"),

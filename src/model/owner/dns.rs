@@ -13,7 +13,7 @@ use crate::record::json::is_default;
 pub struct DomainSettings {
     /// The host names in its delegation.
     pub name_servers: Vec<String>,
-    /// Its fixed records, each as `NAME TYPE VALUE`.
+    /// The domain's fixed records, each as `NAME TYPE VALUE`.
     #[serde(skip_serializing_if = "is_default")]
     pub records: Vec<String>,
     /// For ranges of client addresses, such as `10.1.0.0/16`, the zones that serve them, the

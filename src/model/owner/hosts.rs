@@ -16,7 +16,7 @@ const MAX_USED_BY_KEY: usize = 16;
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApiHosts {
-    /// The names that an admin has declared, each with the time of that.
+    /// The names that an admin has declared, each with the time of its declaration.
     pub declared: BTreeMap<String, WallTime>,
     /// The other names under which a request had a valid key, each with the id of the first such
     /// key.
@@ -24,12 +24,14 @@ pub struct ApiHosts {
 }
 
 impl ApiHosts {
-    /// Whether [`Self::note_use`] would add the name.
+    /// Returns whether [`Self::note_use`] would add the host `name` for the access key `key`.
     pub fn would_note(&self, name: &str, key: &str) -> bool {
         let is_known = self.used.contains_key(name) || self.declared.contains_key(name);
-        !is_known
-            && self.used.len() < MAX_HOSTS
-            && self.used.values().filter(|user| *user == key).count() < MAX_USED_BY_KEY
+        if is_known || self.used.len() >= MAX_HOSTS {
+            return false;
+        }
+        let names_of_key = self.used.values().filter(|user| *user == key).count();
+        names_of_key < MAX_USED_BY_KEY
     }
 
     /// Notes that a key has used a name, unless the name is known or there is no room.
@@ -39,7 +41,8 @@ impl ApiHosts {
         }
     }
 
-    /// Adds the names of `other`.
+    /// Adds the names of `other`. A name that `other` declares no longer counts as used without a
+    /// declaration.
     pub fn merge(&mut self, other: &Self) {
         self.declared.extend(other.declared.clone());
         self.used

@@ -21,11 +21,12 @@ use crate::record::json::is_default;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SystemRecord {
-    /// Each owner has at most one of these.
+    /// The settings of an owner. Each owner has at most one such record.
     Settings(OwnerSettings),
-    /// It is deleted when its events are delivered.
+    /// Events for a webhook. The record is deleted when they are delivered.
     Events(EventBatch),
-    /// It is deleted when the link is revoked, or some time after it has ended.
+    /// A stored link. The record is deleted when the link is revoked, or some time after it has
+    /// expired.
     Link(StoredLink),
 }
 
@@ -87,7 +88,7 @@ pub struct EventBatch {
 }
 
 impl SystemRecord {
-    /// The GUID of its record.
+    /// Returns the GUID under which `owner` stores this record.
     pub fn blob(&self, owner: OwnerId) -> BlobId {
         match self {
             Self::Settings(_) => OwnerSettings::blob(owner),
@@ -96,7 +97,7 @@ impl SystemRecord {
         }
     }
 
-    /// Whether its names are safe to use in an index.
+    /// Returns whether the names in this record are safe to use in an index.
     pub(crate) fn is_well_formed(&self) -> bool {
         match self {
             Self::Settings(settings) => settings.webhooks.keys().all(|name| is_webhook_name(name)),
@@ -107,39 +108,41 @@ impl SystemRecord {
 }
 
 impl OwnerSettings {
-    /// The GUID of their record.
+    /// Returns the GUID of the record that has the settings of `owner`.
     pub fn blob(owner: OwnerId) -> BlobId {
         BlobId::hidden(owner, "settings", true)
     }
 
-    /// The settings in that record. Of concurrent versions, the winner counts, with what only the
-    /// others have.
+    /// Returns the settings in `record`. Concurrent versions are merged, and the winner takes
+    /// precedence where they disagree.
     pub fn of(record: &Record) -> Self {
         let mut merged = Self::default();
+        // The winner comes last, so that its entries overwrite those of the others.
         for version in record.versions().iter().rev() {
-            if let Some(SystemRecord::Settings(settings)) = version.content.system() {
-                merged.webhooks.extend(settings.webhooks.clone());
-                merged.hosts.merge(&settings.hosts);
-                merged.domains.extend(settings.domains.clone());
-                merged.withheld.extend(&settings.withheld);
-                merged.access_logs.extend(settings.access_logs.clone());
-                merged
-                    .applied
-                    .retain(|file| !settings.applied.contains(file));
-                merged.applied.extend(&settings.applied);
-            }
+            let Some(SystemRecord::Settings(settings)) = version.content.system() else {
+                continue;
+            };
+            merged.webhooks.extend(settings.webhooks.clone());
+            merged.hosts.merge(&settings.hosts);
+            merged.domains.extend(settings.domains.clone());
+            merged.withheld.extend(&settings.withheld);
+            merged.access_logs.extend(settings.access_logs.clone());
+            merged
+                .applied
+                .retain(|file| !settings.applied.contains(file));
+            merged.applied.extend(&settings.applied);
         }
         merged
     }
 }
 
 impl EventBatch {
-    /// The GUID of its record.
+    /// Returns the GUID under which `owner` stores this batch.
     pub fn blob(&self, owner: OwnerId) -> BlobId {
         BlobId::hidden(owner, &format!("events {}", self.id), true)
     }
 
-    /// The batch in a record, unless it was deleted.
+    /// Returns the batch in a record, unless it was deleted.
     pub fn of(record: &Record) -> Option<&Self> {
         if let SystemRecord::Events(batch) = record.winner()?.content.system()? {
             Some(batch)
@@ -148,8 +151,8 @@ impl EventBatch {
         }
     }
 
-    /// S3's `sequencer` of the event with that index: hexadecimal digits that are greater for each
-    /// later write.
+    /// Returns S3's `sequencer` of the event at `index`: hexadecimal digits that are greater for
+    /// each later write.
     pub fn sequencer(&self, index: usize) -> String {
         let (timeline, slot) = self.position;
         format!("{timeline:04X}{slot:016X}{index:04X}")

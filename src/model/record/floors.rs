@@ -1,4 +1,5 @@
-//! Floors: the stamps up to which the tombstones of ordered writes are collected (proposal 0070).
+//! Floors: the stamps up to which garbage collection removes the tombstones of ordered writes
+//! (proposal 0070).
 //!
 //! Each log has its own floor. A version is **below the floor** if its vector clock names that log
 //! alone, and its stamp is not greater. If a complete node has nothing that covers such a version,
@@ -35,7 +36,7 @@ pub struct Floor {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Floors {
-    /// By the writer of each log's versions.
+    /// The floor of each log, by the log's writer id.
     #[serde(skip_serializing_if = "is_default")]
     pub stamps: BTreeMap<NodeId, Stamp>,
     /// The last slot of the node's log that has raised a floor; 0 if none has.
@@ -47,12 +48,12 @@ pub struct Floors {
 }
 
 impl Floors {
-    /// The floor of that log; zero if it has none.
+    /// Returns the floor of `log`; zero if it has none.
     pub fn of(&self, log: NodeId) -> Stamp {
         self.stamps.get(&log).copied().unwrap_or_default()
     }
 
-    /// A clock that includes every version below the floors.
+    /// Returns a clock that includes every version below the floors.
     pub fn clock(&self) -> VectorClock {
         self.stamps
             .iter()
@@ -60,32 +61,35 @@ impl Floors {
             .collect()
     }
 
-    /// Applies the floor in a slot. Beyond [`MAX_FLOORS`], the lowest one is forgotten.
-    pub fn raise(&mut self, slot: u64, Floor { log, stamp }: Floor) {
-        self.stamps.insert(log, stamp.max(self.of(log)));
+    /// Raises the floor of a log to `floor`, which was decided in `slot`. If there are more than
+    /// [`MAX_FLOORS`] floors then, forgets the lowest, unless that is the one just raised.
+    pub fn raise(&mut self, slot: u64, floor: Floor) {
+        self.stamps
+            .insert(floor.log, floor.stamp.max(self.of(floor.log)));
         self.slot = self.slot.max(slot);
-        if self.stamps.len() > MAX_FLOORS {
-            let lowest = self.stamps.values().copied().min();
+        if self.stamps.len() > MAX_FLOORS
+            && let Some(lowest) = self.stamps.values().copied().min()
+        {
             self.stamps
-                .retain(|of, stamp| *of == log || Some(*stamp) != lowest);
+                .retain(|log, stamp| *log == floor.log || *stamp > lowest);
         }
     }
 
-    /// Whether a version is below the floor of its log.
+    /// Returns whether `version` is below the floor of its log: its clock names that log alone, and
+    /// its stamp does not exceed the floor.
     pub fn are_above(&self, version: &Version) -> bool {
-        version.clock.iter().len() == 1
-            && self
-                .stamps
-                .get(&version.writer)
-                .is_some_and(|floor| version.stamp <= *floor)
+        let Some(floor) = self.stamps.get(&version.writer) else {
+            return false;
+        };
+        version.clock.iter().len() == 1 && version.stamp <= *floor
     }
 
-    /// Whether a complete node with these floors can lack that version only because it was deleted.
+    /// Returns whether these floors prove that `version` was deleted, if a complete node lacks it.
     pub fn vouch_for(&self, version: &Version) -> bool {
         self.are_above(version) && version.stamp > self.doubted
     }
 
-    /// Whether a record is a tombstone that these floors remove.
+    /// Returns whether `record` is a tombstone that garbage collection removes under these floors.
     pub fn collect(&self, record: &Record) -> bool {
         record
             .collected_at()
@@ -94,26 +98,34 @@ impl Floors {
 }
 
 impl Record {
-    /// The lowest floor that removes this record; `None` if none does. A tombstone stays while it
-    /// hides a sibling, and if it covers versions of other writers.
+    /// Returns the lowest floor at which garbage collection removes this record; `None` if it never
+    /// does. Only the tombstone of an ordered write is removed.
     pub fn collected_at(&self) -> Option<Floor> {
-        let [only] = self.versions() else { return None };
-        let is_allowed = only.content.is_tombstone() && only.more.contains_key(COLLECTABLE);
-        (is_allowed && only.writer.is_log() && only.clock.iter().len() == 1).then_some(Floor {
-            log: only.writer,
-            stamp: only.stamp,
+        // A tombstone must stay while it hides a sibling.
+        let [version] = self.versions() else {
+            return None;
+        };
+        let is_collectable =
+            version.content.is_tombstone() && version.more.contains_key(COLLECTABLE);
+        // A floor stands only for the versions of its own log.
+        let covers_other_writers = version.clock.iter().len() != 1;
+        if !is_collectable || !version.writer.is_log() || covers_other_writers {
+            return None;
+        }
+        Some(Floor {
+            log: version.writer,
+            stamp: version.stamp,
         })
     }
 }
 
 impl Version {
-    /// Lets a floor remove it, if it is a tombstone. Call this before the version is signed.
+    /// Allows garbage collection to remove this version, if it is a tombstone. Call this before the
+    /// version is signed.
     pub fn allow_gc(&mut self) {
-        self.more.extend(
-            self.content
-                .is_tombstone()
-                .then(|| (COLLECTABLE.to_owned(), String::new())),
-        );
+        if self.content.is_tombstone() {
+            self.more.insert(COLLECTABLE.to_owned(), String::new());
+        }
     }
 }
 

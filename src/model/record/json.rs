@@ -5,18 +5,18 @@
 
 use serde::Serialize;
 
-/// Whether a field is left out.
+/// Returns whether a field has its default value, and so is left out.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The JSON of a part of a record, or of a message. Equal values have equal bytes, because all maps
+/// Serializes a value from a record or a message. Equal values have equal bytes, because all maps
 /// and sets are ordered.
 pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("all map keys of records and messages serialize as strings")
 }
 
-/// The length of [`to_bytes`].
+/// Returns the length of `value` as JSON, in bytes.
 pub fn size(value: &impl Serialize) -> usize {
     to_bytes(value).len()
 }

@@ -19,6 +19,7 @@ use crate::bucket::BucketSettings;
 use crate::ids::{BlobId, ContentHash, Sha256Digest};
 use crate::object::archive::{DeleteMarker, ObjectVersionId};
 use crate::object::{Object, ObjectError, check_place};
+use crate::owner::OwnerId;
 use crate::owner::system::SystemRecord;
 use crate::record::json::is_default;
 use crate::time::WallTime;
@@ -62,7 +63,7 @@ pub struct Payload {
     pub list: BlockList,
     /// Media type, at most [`MAX_TEXT`] bytes.
     pub media_type: String,
-    /// Whether it is a blob or an object, with the fields that only that kind has.
+    /// Whether the payload is a blob or an object, with the fields that only that kind has.
     pub kind: PayloadKind,
 }
 
@@ -70,12 +71,12 @@ pub struct Payload {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PayloadKind {
-    /// It is addressed by its GUID alone.
+    /// A blob, which is addressed by its GUID alone.
     Blob(Blob),
-    /// It is addressed by bucket and key. The value is shared, because a write copies its payload
-    /// many times.
+    /// An object, which is addressed by bucket and key. The value is shared, because a write copies
+    /// its payload many times.
     Object(Arc<Object>),
-    /// It is hidden, and belongs to an unfinished upload.
+    /// A hidden part of an unfinished upload.
     Part(Arc<UploadPart>),
 }
 
@@ -86,21 +87,21 @@ pub struct Blob {
     /// File name, at most [`MAX_TEXT`] bytes.
     #[serde(skip_serializing_if = "is_default")]
     pub file_name: Option<String>,
-    /// Whether a locked node serves it without a key.
+    /// Whether a locked node serves the blob without a key.
     #[serde(skip_serializing_if = "is_default")]
     pub is_public: bool,
-    /// When it is to be deleted.
+    /// When the blob is to be deleted.
     #[serde(skip_serializing_if = "is_default")]
     pub expires: Option<WallTime>,
 }
 
 impl Content {
-    /// Whether it marks a delete.
+    /// Returns whether this content marks a delete.
     pub fn is_tombstone(&self) -> bool {
         matches!(self, Self::Tombstone)
     }
 
-    /// The payload, if it is a blob or an object.
+    /// Returns the payload, if this content is a blob, an object or a part.
     pub fn payload(&self) -> Option<&Payload> {
         if let Self::Payload(payload) = self {
             Some(payload)
@@ -109,12 +110,12 @@ impl Content {
         }
     }
 
-    /// The blocks of its payload, if it has one.
+    /// Returns the blocks of the payload. Content without a payload has none.
     pub fn blocks(&self) -> impl Iterator<Item = Block> + Clone {
         self.payload().into_iter().flat_map(Payload::blocks)
     }
 
-    /// The multipart upload, if it is one.
+    /// Returns the multipart upload, if this content is one.
     pub fn upload(&self) -> Option<&Upload> {
         if let Self::Upload(upload) = self {
             Some(upload)
@@ -123,7 +124,7 @@ impl Content {
         }
     }
 
-    /// The system record, if it is one.
+    /// Returns the system record, if this content is one.
     pub fn system(&self) -> Option<&SystemRecord> {
         if let Self::System(record) = self {
             Some(record)
@@ -132,22 +133,22 @@ impl Content {
         }
     }
 
-    /// The upload that it belongs to, and its number there, if it is hidden. An [`Upload`] has the
-    /// number 0.
+    /// Returns the upload that this content belongs to and its part number, if it is a part or an
+    /// [`Upload`]. An [`Upload`] has the number 0.
     pub fn place_in_upload(&self) -> Option<(UploadId, u16)> {
-        let part = self
-            .payload()
-            .and_then(Payload::part)
-            .map(|part| (part.upload, part.number));
-        part.or(self.upload().map(|upload| (upload.id, 0)))
+        if let Self::Upload(upload) = self {
+            return Some((upload.id, 0));
+        }
+        let part = self.payload()?.part()?;
+        Some((part.upload, part.number))
     }
 
-    /// The object, if it is one.
+    /// Returns the object, if this content is one.
     pub fn object(&self) -> Option<&Object> {
         self.payload()?.object()
     }
 
-    /// The settings, if it is a bucket.
+    /// Returns the settings, if this content is a bucket.
     pub fn bucket(&self) -> Option<&BucketSettings> {
         if let Self::Bucket(settings) = self {
             Some(settings)
@@ -156,7 +157,8 @@ impl Content {
         }
     }
 
-    /// The name of its bucket, and its key. The settings of a bucket have the empty key.
+    /// Returns the bucket name and the key of an object, a delete marker or a bucket; `None` for
+    /// other content. The settings of a bucket have the empty key.
     pub fn place(&self) -> Option<(&str, &str)> {
         match self {
             Self::Tombstone | Self::Upload(_) | Self::System(_) => None,
@@ -168,7 +170,7 @@ impl Content {
         }
     }
 
-    /// Its id among the versions of its key, if it is an object or a delete marker.
+    /// Returns the S3 version id, if this content is an object or a delete marker.
     pub fn version_id(&self) -> Option<ObjectVersionId> {
         match self {
             Self::Payload(payload) => payload.object().map(Object::version_id),
@@ -177,123 +179,144 @@ impl Content {
         }
     }
 
-    /// Whether it is a delete marker.
+    /// Returns whether this content is a delete marker.
     pub fn is_marker(&self) -> bool {
         matches!(self, Self::DeleteMarker(_))
     }
 
-    /// Whether it is an earlier version of a key, or a delete marker.
+    /// Returns whether this content is an earlier version of a key, or a delete marker.
     pub fn is_archived(&self) -> bool {
         self.is_marker() || self.object().is_some_and(|object| object.is_archived)
     }
 
-    /// Checks the size and the texts of a payload that another node describes.
+    /// Checks the size, the list of blocks, the media type and the file name of content from
+    /// another node.
     pub fn validate(&self) -> Result<(), Malformed> {
-        let payload = self.payload();
-        let media_type = payload
-            .map(|payload| &payload.media_type)
-            .or(self.upload().map(|upload| &upload.media_type));
-        let texts = [
-            media_type.map(String::as_str),
-            payload.and_then(Payload::file_name),
-        ]
-        .map(Option::unwrap_or_default);
-        if payload.is_some_and(|payload| payload.size > MAX_SIZE) {
-            Err(Malformed::TooLarge)
-        } else if payload.is_some_and(|payload| {
-            payload
-                .extent()
-                .segments()
-                .map(|segment| segment.plain.size)
-                .sum::<u64>()
-                != payload.size
-        }) {
-            Err(Malformed::BlocksDiffer)
-        } else if texts.iter().any(|text| text.len() > MAX_TEXT) {
-            Err(Malformed::TextTooLong)
-        } else if texts.iter().any(|text| text.contains(char::is_control)) {
-            Err(Malformed::ControlCharacter)
-        } else {
-            Ok(())
+        match self {
+            Self::Payload(payload) => {
+                if payload.size > MAX_SIZE {
+                    return Err(Malformed::TooLarge);
+                }
+                let extent = payload.extent();
+                let listed_size: u64 = extent.segments().map(|segment| segment.plain.size).sum();
+                if listed_size != payload.size {
+                    return Err(Malformed::BlocksDiffer);
+                }
+                check_texts(&[&payload.media_type, payload.file_name().unwrap_or_default()])
+            }
+            Self::Upload(upload) => check_texts(&[&upload.media_type]),
+            Self::Tombstone | Self::DeleteMarker(_) | Self::Bucket(_) | Self::System(_) => Ok(()),
         }
     }
 
-    /// Checks that a version of that GUID may have this content, and the limits of everything in a
-    /// bucket.
+    /// Checks that this content may be stored under the GUID `blob`, and then the limits for its
+    /// kind of content.
     pub fn fits(&self, blob: BlobId) -> Result<(), ObjectError> {
-        if let Some(record) = self.system() {
-            blob.owner()
-                .filter(|owner| record.blob(*owner) == blob)
-                .ok_or(ObjectError::Misplaced)?;
-            return if record.is_well_formed() {
-                Ok(())
-            } else {
-                Err(ObjectError::Inconsistent)
-            };
-        }
-        if let Some((upload, number)) = self.place_in_upload() {
-            blob.owner()
-                .filter(|owner| upload.part(*owner, number) == blob)
-                .ok_or(ObjectError::Misplaced)?;
-            self.payload()
-                .and_then(Payload::part)
-                .map_or(Ok(()), UploadPart::validate)?;
-            return self
-                .upload()
-                .map_or(Ok(()), |upload| upload.object.validate());
-        }
-        let Some((bucket, key)) = self.place() else {
-            return if self.is_tombstone() || !blob.is_of_key() && !blob.is_hidden() {
-                Ok(())
-            } else {
-                Err(ObjectError::Misplaced)
-            };
-        };
-        let owner = blob.owner().ok_or(ObjectError::Misplaced)?;
-        let expected = match self.version_id().filter(|_| self.is_archived()) {
-            Some(id) => BlobId::of_archived(owner, bucket, key, id),
-            None => BlobId::of_key(owner, bucket, key),
-        };
-        if blob != expected || key.is_empty() != self.bucket().is_some() {
+        if !self.belongs_to(blob) {
             return Err(ObjectError::Misplaced);
         }
         match self {
-            Self::Payload(Payload {
-                kind: PayloadKind::Object(object),
-                size,
-                ..
-            }) => {
-                object.validate()?;
-                if object.parts.add_up_to(*size) {
-                    Ok(())
-                } else {
-                    Err(ObjectError::Inconsistent)
-                }
-            }
+            Self::Tombstone => Ok(()),
+            Self::Payload(payload) => payload.validate_kind(),
+            Self::DeleteMarker(marker) => check_place(&marker.bucket, &marker.key),
             Self::Bucket(settings) => settings.validate(),
-            Self::Tombstone
-            | Self::Payload(_)
-            | Self::DeleteMarker(_)
-            | Self::Upload(_)
-            | Self::System(_) => check_place(bucket, key),
+            Self::Upload(upload) => upload.object.validate(),
+            Self::System(record) if record.is_well_formed() => Ok(()),
+            Self::System(_) => Err(ObjectError::Inconsistent),
+        }
+    }
+
+    /// Returns whether `blob` is a GUID under which this content may be stored.
+    fn belongs_to(&self, blob: BlobId) -> bool {
+        if self.is_tombstone() {
+            return true;
+        }
+        // A blob outside buckets may have any GUID that is not reserved for other content.
+        if self.payload().and_then(Payload::blob).is_some() {
+            return !blob.is_of_key() && !blob.is_hidden();
+        }
+        // All other content has exactly one GUID for each owner.
+        let Some(owner) = blob.owner() else {
+            return false;
+        };
+        self.derived_guid(owner) == Some(blob)
+    }
+
+    /// Derives the GUID of this content for `owner`. Returns `None` for a tombstone, for a blob
+    /// outside buckets, and for an object or delete marker with the empty key.
+    fn derived_guid(&self, owner: OwnerId) -> Option<BlobId> {
+        if let Some(record) = self.system() {
+            return Some(record.blob(owner));
+        }
+        if let Some((upload, number)) = self.place_in_upload() {
+            return Some(upload.part(owner, number));
+        }
+
+        let (bucket, key) = self.place()?;
+        // The empty key is reserved for the settings of the bucket.
+        if key.is_empty() && self.bucket().is_none() {
+            return None;
+        }
+        if self.is_archived() {
+            Some(BlobId::of_archived(owner, bucket, key, self.version_id()?))
+        } else {
+            Some(BlobId::of_key(owner, bucket, key))
         }
     }
 }
 
+/// Checks the length and the characters of media types and file names.
+fn check_texts(texts: &[&str]) -> Result<(), Malformed> {
+    if texts.iter().any(|text| text.len() > MAX_TEXT) {
+        return Err(Malformed::TextTooLong);
+    }
+    if texts.iter().any(|text| text.contains(char::is_control)) {
+        return Err(Malformed::ControlCharacter);
+    }
+    Ok(())
+}
+
 impl Payload {
-    /// The description of those bytes, without a SHA-256.
-    pub fn new(Extent { hash, size, list }: Extent, media_type: String, kind: PayloadKind) -> Self {
+    /// Creates the payload for the bytes of `extent`, without a SHA-256.
+    pub fn new(extent: Extent, media_type: String, kind: PayloadKind) -> Self {
         Self {
-            hash,
+            hash: extent.hash,
             sha256: None,
-            size,
-            list,
+            size: extent.size,
+            list: extent.list,
             media_type,
             kind,
         }
     }
 
-    /// Its bytes.
+    /// Checks the fields that only an object or only a part has.
+    fn validate_kind(&self) -> Result<(), ObjectError> {
+        match &self.kind {
+            PayloadKind::Blob(_) => Ok(()),
+            PayloadKind::Part(part) => part.validate(),
+            PayloadKind::Object(object) => {
+                object.validate()?;
+                if !object.parts.add_up_to(self.size) {
+                    return Err(ObjectError::Inconsistent);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the entity tag for both APIs, without the quotation marks. It is the tag from an S3
+    /// client's upload, or else `b3-` and the beginning of the hash. The hyphen shows clients that
+    /// this is not an MD5.
+    pub fn entity_tag(&self) -> String {
+        if let Some(object) = self.object()
+            && let Some(etag) = &object.etag
+        {
+            return etag.clone();
+        }
+        format!("b3-{:032x}", u128::from_be_bytes(self.hash.tag()))
+    }
+
+    /// Returns the hash, the size and the blocks of this payload, without its metadata.
     pub fn extent(&self) -> Extent {
         Extent {
             hash: self.hash,
@@ -302,27 +325,28 @@ impl Payload {
         }
     }
 
-    /// Its blocks as they are stored, in their order: at least one.
+    /// Returns the stored blocks of this payload, in their order. There is at least one.
     pub fn blocks(&self) -> impl DoubleEndedIterator<Item = Block> + Clone {
         self.list
             .or_whole(self.hash, self.size)
             .map(|segment| segment.block)
     }
 
-    /// Its block, if it has only one.
+    /// Returns this payload's block, if it has only one.
     pub fn only_block(&self) -> Option<Block> {
         self.list
             .only(self.hash, self.size)
             .map(|segment| segment.block)
     }
 
-    /// BLAKE3 of all its bytes, if its uploader's node has computed that.
+    /// Returns the BLAKE3 hash of all bytes of this payload, if the uploader's node has computed
+    /// it.
     pub fn blake3(&self) -> Option<ContentHash> {
         (self.only_block().is_some() || self.sha256.is_some()).then_some(self.hash)
     }
 
-    /// A hash that determines the bytes which a read returns, even if the writer lies. Use it as
-    /// the key of a cache.
+    /// Returns a hash that determines the bytes which a read returns, even if the writer lies about
+    /// [`Self::hash`]. Use it as the key of a cache.
     pub fn verified_hash(&self) -> ContentHash {
         if self.list.is_empty() {
             self.hash
@@ -331,7 +355,7 @@ impl Payload {
         }
     }
 
-    /// The fields of a part, if it is one.
+    /// Returns the fields of a part, if this payload is one.
     pub fn part(&self) -> Option<&UploadPart> {
         if let PayloadKind::Part(part) = &self.kind {
             Some(part)
@@ -340,7 +364,7 @@ impl Payload {
         }
     }
 
-    /// The fields of a blob, if it is one.
+    /// Returns the fields of a blob outside buckets, if this payload is one.
     pub fn blob(&self) -> Option<&Blob> {
         if let PayloadKind::Blob(blob) = &self.kind {
             Some(blob)
@@ -349,7 +373,7 @@ impl Payload {
         }
     }
 
-    /// The object, if it is one.
+    /// Returns the object, if this payload is one.
     pub fn object(&self) -> Option<&Object> {
         if let PayloadKind::Object(object) = &self.kind {
             Some(object)
@@ -358,7 +382,8 @@ impl Payload {
         }
     }
 
-    /// The same, to change it.
+    /// Returns the object for modification, if this payload is one. A shared object is copied
+    /// first.
     pub fn object_mut(&mut self) -> Option<&mut Object> {
         if let PayloadKind::Object(object) = &mut self.kind {
             Some(Arc::make_mut(object))
@@ -367,18 +392,18 @@ impl Payload {
         }
     }
 
-    /// The multipart upload from which it was made.
+    /// Returns the multipart upload from which this payload was made.
     pub fn upload(&self) -> Option<UploadId> {
         self.object()?.upload
     }
 
-    /// The file name of a blob. An object has its key instead.
+    /// Returns the file name of a blob. An object has its key instead.
     pub fn file_name(&self) -> Option<&str> {
         self.blob()?.file_name.as_deref()
     }
 
-    /// Whether it is a public blob. An object follows its ACL and the settings of its bucket
-    /// instead.
+    /// Returns whether this payload is a public blob. An object follows its ACL and the settings of
+    /// its bucket instead.
     pub fn is_public_blob(&self) -> bool {
         self.blob().is_some_and(|blob| blob.is_public)
     }
@@ -391,7 +416,7 @@ impl From<Object> for PayloadKind {
 }
 
 impl Default for PayloadKind {
-    /// A private blob without a name.
+    /// Returns a private blob without a name.
     fn default() -> Self {
         Self::Blob(Blob::default())
     }

@@ -24,7 +24,7 @@ pub struct Date {
 }
 
 impl From<Stamp> for Date {
-    /// The date of a version that stores none.
+    /// Returns the date of a version that stores none.
     fn from(written: Stamp) -> Self {
         Self {
             time: written.wall(),
@@ -34,21 +34,30 @@ impl From<Stamp> for Date {
 }
 
 impl Version {
-    /// When its content was uploaded.
+    /// Returns when this version's content was uploaded. That is the date from an import, or else
+    /// the date that the version stores, or else the time in the stamp of the upload.
     pub fn date(&self) -> Date {
-        let imported = self.content.imported().map(|imported| imported.date);
-        let stored = imported.or_else(|| self.more.get(TIME)?.parse().ok().map(WallTime));
+        let explicit_time = match self.content.imported() {
+            Some(imported) => Some(imported.date),
+            None => self.stored_time(),
+        };
+        let stamp_time = self.written().wall();
         // No date is later than its stamp, so a peer cannot send one that overflows.
-        let time = stored
-            .unwrap_or(WallTime(u64::MAX))
-            .min(self.written().wall());
+        let time = explicit_time.unwrap_or(stamp_time).min(stamp_time);
         Date {
             time,
             is_confirmed: !self.more.contains_key(UNCONFIRMED),
         }
     }
 
-    /// Sets the date. Call it before the version is signed.
+    /// Returns the time that [`Self::set_date`] has stored, if any.
+    fn stored_time(&self) -> Option<WallTime> {
+        let millis = self.more.get(TIME)?.parse().ok()?;
+        Some(WallTime(millis))
+    }
+
+    /// Sets the date of this version. The time is stored only if it differs from the time in the
+    /// stamp. Call this before the version is signed.
     pub fn set_date(&mut self, date: Date) {
         self.more
             .retain(|name, _| name != TIME && name != UNCONFIRMED);
