@@ -1,7 +1,7 @@
 //! Replica placement: decides which nodes store each block (file content), and maintains the
 //! replication factor.
 //!
-//! Each block of a file is a block of its own, with replicas of its own.
+//! Each block of a file is placed separately, so it has its own replicas.
 //!
 //! Every node stores all metadata records, but the bytes of a block are stored only by its
 //! **replicas**. The replication factor (the `copies` setting) says how many replicas there are,
@@ -64,9 +64,12 @@ use crate::store::{Missing, Store};
 use crate::sync::records::Records;
 use crate::wire::{Ack, Answer, Request};
 
-/// So many nodes behind the replicas are likely holders too: they were replicas before others
-/// joined.
-const FORMER: usize = 2;
+/// This many nodes that rank just below the replicas are likely holders too, because they were
+/// replicas before other nodes joined.
+const FORMER_REPLICAS: usize = 2;
+
+/// The key in `Placement::counts` of the repair round's count, for which no client waits.
+const REPAIR_ROUND: Option<ClientCall> = None;
 
 /// What [`Placement`] borrows from its node for one step.
 pub(crate) struct Context<'a, S> {
@@ -101,21 +104,21 @@ pub(crate) enum Effect {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum PlacementPurpose {
     Layout,
-    /// For that client, or for a repair round.
+    /// A replica count for that client, or for a repair round if it is `None`.
     ReplicaCount(Option<ClientCall>),
-    /// The question with that number.
+    /// The handoff question with that number.
     Handoff(u64),
 }
 
 /// What to do when a persist is on disk.
 #[derive(Debug, Default)]
-struct Pending {
-    /// The client that changed the layout.
-    arranged: Option<ClientCall>,
-    /// The persist hands off copies, so their marks end with it.
-    unmarks: bool,
-    /// The blocks whose keeping it changes. A repair round meanwhile has seen their old state, so
-    /// they get another.
+struct PendingPersist {
+    /// The client that changed the layout, and waits for a reply.
+    client: Option<ClientCall>,
+    /// Whether the persist hands off copies, whose marks are then removed.
+    ends_handoff: bool,
+    /// The blocks whose local state the persist changes. A repair round in the meantime has seen
+    /// their old state, so they are checked again.
     changed: Vec<ContentHash>,
 }
 
@@ -149,8 +152,11 @@ impl PlacementPurpose {
         )
     }
 
-    /// Whether a timeout says that the peer may be down. A layout spreads news about members, so
-    /// its failures would feed on each other, and a replica may still be reading a large block.
+    /// Returns whether a timeout of this call suggests that the peer is down.
+    ///
+    /// Layout calls do not count: they spread news about members, so one failure would cause
+    /// further ones. Handoff calls do not count because the peer may still be reading a large
+    /// block.
     pub(crate) fn detects_failures(self) -> bool {
         matches!(self, Self::ReplicaCount(_))
     }
@@ -169,29 +175,30 @@ pub(crate) struct Placement {
     code: Option<Code>,
     candidates: Vec<Candidate>,
     /// The fingerprint of the members from which the candidates were derived.
-    members: Option<u64>,
+    members_fingerprint: Option<u64>,
     /// The guests that were overdrawn at the last capacity check. A sweep follows each change.
     overdrawn: BTreeSet<OwnerId>,
     /// Since when this node has missed each candidate that is not live.
     absent: BTreeMap<NodeId, Instant>,
-    /// Only other nodes can repair a block, for example because this one has no room. Its next
-    /// offer makes them look.
+    /// Whether some block can be repaired only by other nodes, for example because this node has no
+    /// room. This node then makes a new offer, which makes the other nodes check their blocks.
     needs_relief: bool,
-    /// Whether the store had shards at the last look. They need repair rounds even if this node
-    /// keeps everything.
+    /// Whether the store had shards at the last capacity check. They need repair rounds even if
+    /// this node keeps everything.
     has_shards: bool,
-    /// How many suspects had come back late at the last look. A sweep follows each change, and
-    /// hands off the surplus ones.
+    /// How many suspect pieces had come back late at the last capacity check. A sweep follows each
+    /// change, and hands off the surplus ones.
     late_returns: u64,
     repair_queue: RepairQueue,
     shard_queue: ShardQueue,
-    /// One for each client that waits, and under `None` that of the repair round under way.
+    /// The replica counts under way: one for each waiting client, and one for [`REPAIR_ROUND`].
     counts: BTreeMap<Option<ClientCall>, ReplicaCount>,
     handoff: Handoff,
     second_copies: SecondCopies,
-    /// Its persists that are not on disk yet.
-    persists: BTreeMap<PersistId, Pending>,
+    /// The persists of placement that are not on disk yet.
+    persists: BTreeMap<PersistId, PendingPersist>,
     next_capacity_check: Instant,
+    /// No repair round begins before this time.
     next_round: Instant,
     /// When the repair rate allows the next fetch.
     next_fetch: Instant,
@@ -207,26 +214,24 @@ impl Placement {
         }
     }
 
-    /// When the next repair round may begin. One repair round runs at a time, with the handoff that
-    /// follows from it.
-    fn repair_due(&self) -> Option<Instant> {
-        let is_free = !self.counts.contains_key(&None) && !self.handoff.is_under_way();
-        self.repair_queue
-            .deadline()
-            .filter(|_| is_free)
-            .map(|at| at.max(self.next_round))
+    /// Returns when the next repair round may begin. Returns `None` if nothing is queued, or if the
+    /// previous round or its handoff is still under way.
+    fn next_repair_round(&self) -> Option<Instant> {
+        if self.counts.contains_key(&REPAIR_ROUND) || self.handoff.is_under_way() {
+            return None;
+        }
+        let queue_deadline = self.repair_queue.deadline()?;
+        Some(queue_deadline.max(self.next_round))
     }
 
+    /// Returns the next time at which placement has work to do.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let round = self.repair_due().or(self.handoff.deadline());
-        [
-            round,
+        let deadlines = [
+            self.next_repair_round().or(self.handoff.deadline()),
             self.second_copies.deadline(),
             self.shard_queue.deadline(self.next_fetch),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Whether changes of blocks need repair rounds.
@@ -253,25 +258,20 @@ impl Placement {
         self.layout.settings.unwrap_or_default()
     }
 
-    /// How far placement is.
+    /// Returns the settings, the candidates and the progress of repair.
     pub(crate) fn status(&self) -> PlacementStatus {
-        let Placement {
-            repair_queue,
-            candidates,
-            ..
-        } = self;
-        let (open, short) = repair_queue.counts();
         PlacementStatus {
             settings: self.settings(),
-            candidates: candidates.clone(),
-            short,
-            open,
-            is_sweeping: repair_queue.is_sweeping(),
+            candidates: self.candidates.clone(),
+            short: self.repair_queue.under_replicated_count(),
+            open: self.repair_queue.queued_count(),
+            is_sweeping: self.repair_queue.is_sweeping(),
         }
     }
 
-    /// The other live nodes at which placement may have put a block, the likeliest first; `None`
-    /// if this node is to keep everything.
+    /// Returns the other live nodes at which placement may have put a block, the likeliest first:
+    /// its possible replicas, the nodes that are being drained, and its former replicas. Returns
+    /// `None` if this node keeps everything.
     pub(crate) fn likely_holders(
         &self,
         members: &Membership,
@@ -281,46 +281,49 @@ impl Placement {
         let copies = self.copies?;
         let ranking = Ranking::new(hash, &self.candidates);
         let mut holders = self.possible_replicas(&ranking, copies, size);
-        let former = ranking.replicas(FORMER, |candidate| !holders.contains(&candidate.id));
-        holders.extend(
-            self.candidates
-                .iter()
-                .filter(|candidate| !candidate.offer.gives())
-                .map(|candidate| candidate.id)
-                .chain(former),
-        );
+        let former_replicas = ranking.replicas(FORMER_REPLICAS, |candidate| {
+            !holders.contains(&candidate.id)
+        });
+        let draining = self
+            .candidates
+            .iter()
+            .filter(|candidate| !candidate.offer.gives());
+
+        holders.extend(draining.map(|candidate| candidate.id));
+        holders.extend(former_replicas);
         holders.retain(|id| members.is_live(*id));
         Some(holders)
     }
 
-    /// The nodes that may have to keep a piece of a block, whether it is coded or not.
+    /// Returns the nodes that may have to keep a piece of a block, whether it is erasure-coded or
+    /// not.
     fn possible_replicas(&self, ranking: &Ranking<'_>, copies: usize, size: u64) -> Vec<NodeId> {
         let mut replicas = ranking.possible_replicas(copies, size);
-        for id in self
-            .code_for_size(size)
-            .into_iter()
-            .flat_map(|code| self.possible_replicas_with(code, ranking, size))
-        {
-            if !replicas.contains(&id) {
-                replicas.push(id);
+        if let Some(code) = self.code_for_size(size) {
+            for id in self.possible_coded_replicas(code, ranking, size) {
+                if !replicas.contains(&id) {
+                    replicas.push(id);
+                }
             }
         }
         replicas
     }
 
-    /// Whether this node has to keep a block that no full node keeps already. If one does, a
-    /// repair round ends the extra copy.
+    /// Returns whether `me` is a replica of a block, among the nodes that have room for it.
+    ///
+    /// A full node may keep the block already. A repair round then removes the extra copy.
     pub(crate) fn is_replica(&self, me: NodeId, hash: ContentHash, size: u64) -> bool {
-        let is_able = |candidate: &Candidate| candidate.offer.fits(size);
-        self.copies.is_none_or(|copies| {
-            Ranking::new(hash, &self.candidates)
-                .replicas(copies, is_able)
-                .contains(&me)
-        })
+        let Some(copies) = self.copies else {
+            // Every node keeps everything.
+            return true;
+        };
+        let ranking = Ranking::new(hash, &self.candidates);
+        let replicas = ranking.replicas(copies, |candidate| candidate.offer.fits(size));
+        replicas.contains(&me)
     }
 
-    /// The peers to ask for acks of a version: its replicas, if only the nodes that answer count.
-    /// `None` if any peer will do.
+    /// Returns the peers to ask for `ack`: the replicas of its block, chosen among the nodes that
+    /// have room and are not suspected of being down. Returns `None` if any peer will do.
     pub(crate) fn receivers(
         &self,
         members: &Membership,
@@ -338,9 +341,10 @@ impl Placement {
         }))
     }
 
-    /// The peers that keep a block, if only this node and the able peers count. `None` if every
-    /// node keeps everything. A write sends its further copies to these peers, so that no copy has
-    /// to move afterwards.
+    /// Chooses the replicas of a block among this node and the candidates that pass `is_able`, and
+    /// returns them without this node. Returns `None` if every node keeps everything.
+    ///
+    /// A write sends its further copies to these peers, so that no copy has to move afterwards.
     fn other_replicas(
         &self,
         members: &Membership,
@@ -355,8 +359,8 @@ impl Placement {
         Some(replicas)
     }
 
-    /// A peer wants an ack. This node keeps the block even if it is no replica, until the replicas
-    /// have it.
+    /// Makes this node keep the block for which `from` wants an ack, even if this node is no
+    /// replica. It hands the copy off when the replicas have theirs.
     pub(crate) fn keep_for_ack(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -367,39 +371,44 @@ impl Placement {
         if self.copies.is_none() {
             return Ok(());
         }
-        let Some(missing) = cx.records.promised_block(ack)? else {
+        let Some(block) = cx.records.promised_block(ack)? else {
             return Ok(());
         };
         if self.is_beyond_share(cx.members, cx.records.store(), key, 0) {
             return Ok(());
         }
-        match cx.records.store().copy(missing.hash)? {
-            None => _ = cx.transfers.want(missing, &[from], None, cx.now.instant),
-            Some(copy) if copy.is_kept => {}
-            Some(_) => {
-                let persist_id = PersistId(cx.ids.next());
-                let keeping = vec![(missing.hash, KeepingChange::Keep)];
-                self.persists.insert(
-                    persist_id,
-                    Pending {
-                        changed: vec![missing.hash],
-                        ..Pending::default()
-                    },
-                );
-                cx.effects.push(Effect::Persist(
-                    Persist {
-                        id: persist_id,
-                        keeping,
-                        ..Persist::default()
-                    },
-                    Some(key),
-                ));
+
+        match cx.records.store().copy(block.hash)? {
+            None => {
+                cx.transfers.want(block, &[from], None, cx.now.instant);
             }
+            Some(copy) if copy.is_kept => {}
+            Some(_) => self.keep_cached_copy(cx, block.hash, key),
         }
         Ok(())
     }
 
-    /// A transfer has brought a block.
+    /// Turns a cached copy into a kept one. The acks of the record `key` may be due afterwards.
+    fn keep_cached_copy(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        hash: ContentHash,
+        key: RecordKey,
+    ) {
+        let persist = Persist {
+            id: PersistId(cx.ids.next()),
+            keeping: vec![(hash, KeepingChange::Keep)],
+            ..Persist::default()
+        };
+        let pending = PendingPersist {
+            changed: vec![hash],
+            ..PendingPersist::default()
+        };
+        self.persists.insert(persist.id, pending);
+        cx.effects.push(Effect::Persist(persist, Some(key)));
+    }
+
+    /// Queues a newly fetched block for a repair round, if it may need one.
     pub(crate) fn on_fetched(
         &mut self,
         now: Instant,
@@ -407,18 +416,19 @@ impl Placement {
         hash: ContentHash,
     ) {
         // The settings may have changed while a block came as cache.
-        if self.needs_repair() || self.fingerprint.is_some() && records.keeps(hash) == Ok(false) {
-            self.repair_queue.note(hash, now);
+        let came_as_cache = || self.fingerprint.is_some() && records.keeps(hash) == Ok(false);
+        if self.needs_repair() || came_as_cache() {
+            self.repair_queue.check_soon(hash, now);
         }
     }
 
-    /// No node could provide a block. A repair round wants it again if this node still has to
-    /// keep it.
+    /// Queues a block that no node could provide. A repair round fetches it again if this node
+    /// still has to keep it.
     pub(crate) fn on_no_holder(&mut self, now: Instant, hash: ContentHash) {
-        self.repair_queue.include(hash, now);
+        self.repair_queue.ensure_queued(hash, now);
     }
 
-    /// A call has ended; `answer` is `None` if it failed.
+    /// Handles the result of a call to `peer`. `answer` is `None` if the call failed.
     pub(crate) fn on_answer(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -441,28 +451,24 @@ impl Placement {
         }
     }
 
+    /// Gives `persist` an id and sends it to the disk. `pending` says what to do when it is
+    /// durable.
     fn persist(
         &mut self,
         cx: &mut Context<'_, impl Store>,
-        persist: Persist,
-        mut pending: Pending,
+        mut persist: Persist,
+        mut pending: PendingPersist,
     ) {
-        let persist_id = PersistId(cx.ids.next());
-        pending
-            .changed
-            .extend(persist.keeping.iter().map(|(hash, _)| *hash));
-        self.persists.insert(persist_id, pending);
-        cx.effects.push(Effect::Persist(
-            Persist {
-                id: persist_id,
-                ..persist
-            },
-            None,
-        ));
+        persist.id = PersistId(cx.ids.next());
+        let changed_blocks = persist.keeping.iter().map(|(hash, _)| *hash);
+        pending.changed.extend(changed_blocks);
+        self.persists.insert(persist.id, pending);
+        cx.effects.push(Effect::Persist(persist, None));
     }
 
-    /// Any persist of the node is on disk. The blocks of its records, `keys`, go in the repair
-    /// queue.
+    /// Finishes the work that waited for a persist, and queues the blocks that it affects for a
+    /// repair round. The node calls this for all its persists; `keys` are the records that were
+    /// written.
     pub(crate) fn on_persisted(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -470,54 +476,52 @@ impl Placement {
         keys: &[RecordKey],
     ) -> Result<(), StoreError> {
         let pending = self.persists.remove(&persist_id).unwrap_or_default();
-        cx.effects.extend(
-            pending
-                .arranged
-                .map(|call| Effect::Output(Output::Reply(call, Reply::Layout(Ok(()))))),
-        );
-        if pending.unmarks {
+        if let Some(call) = pending.client {
+            cx.output(Output::Reply(call, Reply::Layout(Ok(()))));
+        }
+        if pending.ends_handoff {
             self.handoff.unmark();
         }
-        let needs_repair = self.needs_repair();
-        for key in keys.iter().filter(|_| needs_repair) {
-            for block in cx.records.record(*key)?.blocks() {
-                self.repair_queue.note(block.hash, cx.now.instant);
+
+        if self.needs_repair() {
+            for key in keys {
+                for block in cx.records.record(*key)?.blocks() {
+                    self.repair_queue.check_soon(block.hash, cx.now.instant);
+                }
             }
         }
-        pending
-            .changed
-            .into_iter()
-            .for_each(|hash| self.repair_queue.note(hash, cx.now.instant));
+        for hash in pending.changed {
+            self.repair_queue.check_soon(hash, cx.now.instant);
+        }
         Ok(())
     }
 
-    /// An upload or a pin may have turned a cached copy into a kept one, although no new version
-    /// names it.
+    /// Queues a block for a repair round although no new version references it. An upload or a pin
+    /// may have turned its cached copy into a kept one.
     pub(crate) fn reconsider(&mut self, hash: ContentHash, now: Instant) {
         if self.needs_repair() {
-            self.repair_queue.note(hash, now);
+            self.repair_queue.check_soon(hash, now);
         }
     }
 
-    /// A persist of the node will never be on disk.
+    /// Forgets a persist that will never be on disk, and sends an error to the client that waits
+    /// for it.
     pub(crate) fn on_persist_failed(&mut self, persist_id: PersistId, out: &mut Outbox) {
-        let client = self
-            .persists
-            .remove(&persist_id)
-            .and_then(|pending| pending.arranged);
-        out.extend(
-            client.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutError::Stopped)))),
-        );
+        if let Some(pending) = self.persists.remove(&persist_id)
+            && let Some(call) = pending.client
+        {
+            let reply = Reply::Layout(Err(LayoutError::Stopped));
+            out.push(Output::Reply(call, reply));
+        }
     }
 
-    /// The node stops, so clients get no count and peers no answer.
+    /// Fails the replica counts of clients and the handoff questions of peers, because the node
+    /// stops.
     pub(crate) fn stop(&mut self, out: &mut Outbox) {
-        out.extend(
-            std::mem::take(&mut self.counts)
-                .into_keys()
-                .flatten()
-                .map(|call| Output::Reply(call, Reply::Count(None))),
-        );
+        let clients = std::mem::take(&mut self.counts).into_keys().flatten();
+        for call in clients {
+            out.push(Output::Reply(call, Reply::Count(None)));
+        }
         self.handoff.refuse_all(out);
     }
 }

@@ -34,11 +34,24 @@ pub const ACK_TIMEOUT: Duration = Duration::from_millis(500);
 struct WaitingWrite {
     written: Written,
     key: RecordKey,
+    /// How many copies the client wants, including the one on this node.
     wanted: usize,
-    have: BTreeSet<NodeId>,
+    /// The peers that have sent an ack.
+    acked: BTreeSet<NodeId>,
     asked: BTreeSet<NodeId>,
     ask_again: Instant,
     give_up: Instant,
+}
+
+impl WaitingWrite {
+    fn ack(&self) -> Ack {
+        Ack::of(self.written.blob, self.written.version)
+    }
+
+    /// Returns how many copies are durable so far, including the one on this node.
+    fn copies(&self) -> usize {
+        1 + self.acked.len()
+    }
 }
 
 /// A write that needs more peers to be asked.
@@ -83,35 +96,31 @@ impl Copies {
         now: Instant,
         give_up: Instant,
     ) {
-        let have = BTreeSet::new();
-        let asked = BTreeSet::new();
-        self.waiting.insert(
-            call,
-            WaitingWrite {
-                written,
-                key,
-                wanted,
-                have,
-                asked,
-                ask_again: now,
-                give_up,
-            },
-        );
+        let write = WaitingWrite {
+            written,
+            key,
+            wanted,
+            acked: BTreeSet::new(),
+            asked: BTreeSet::new(),
+            ask_again: now,
+            give_up,
+        };
+        self.waiting.insert(call, write);
     }
 
-    /// The writes for which more peers must be asked now; report each with [`Self::on_asked`].
+    /// Returns the writes for which more peers must be asked now. The caller reports the peers that
+    /// it has asked with [`Self::on_asked`].
     pub fn due(&mut self, now: Instant) -> Vec<AskForCopies> {
         let mut asks = Vec::new();
-        for (call, waiting) in self
-            .waiting
-            .iter_mut()
-            .filter(|(_, waiting)| waiting.ask_again <= now)
-        {
+        for (call, waiting) in &mut self.waiting {
+            if waiting.ask_again > now {
+                continue;
+            }
             waiting.ask_again = now + ACK_TIMEOUT;
             asks.push(AskForCopies {
                 key: waiting.key,
-                ack: Ack::of(waiting.written.blob, waiting.written.version),
-                count: waiting.wanted.saturating_sub(1 + waiting.have.len()),
+                ack: waiting.ack(),
+                count: waiting.wanted.saturating_sub(waiting.copies()),
                 asked: waiting.asked.iter().copied().collect(),
                 call: *call,
             });
@@ -119,46 +128,47 @@ impl Copies {
         asks
     }
 
-    /// These peers were asked. If there was no peer left to ask, all peers without an ack are asked
-    /// again: the request or the ack may have been lost.
+    /// Records that `peers` were asked for an ack. If there was no peer left to ask, all peers
+    /// without an ack are asked again: the request or the ack may have been lost.
     pub fn on_asked(&mut self, call: ClientCall, peers: &[NodeId]) {
         let Some(waiting) = self.waiting.get_mut(&call) else {
             return;
         };
         if peers.is_empty() {
-            waiting.asked = waiting.have.clone();
+            waiting.asked = waiting.acked.clone();
         }
         waiting.asked.extend(peers);
     }
 
-    /// `from` holds that version durably. Returns the writes that are complete now.
+    /// Counts an ack from a peer. Removes and returns the writes that now have enough copies.
     pub fn on_ack(&mut self, from: NodeId, ack: Ack) -> Vec<(ClientCall, Written)> {
         for waiting in self.waiting.values_mut() {
-            if Ack::of(waiting.written.blob, waiting.written.version) == ack {
-                waiting.have.insert(from);
+            if waiting.ack() == ack {
+                waiting.acked.insert(from);
             }
         }
-        self.take(|waiting| waiting.have.len() + 1 >= waiting.wanted)
+        self.take_finished(|waiting| waiting.copies() >= waiting.wanted)
     }
 
-    /// The writes whose timeout has passed.
+    /// Removes and returns the writes whose timeout has passed.
     pub fn on_deadline(&mut self, now: Instant) -> Vec<(ClientCall, Written)> {
-        self.take(|waiting| waiting.give_up <= now)
+        self.take_finished(|waiting| waiting.give_up <= now)
     }
 
-    fn take(&mut self, over: impl Fn(&WaitingWrite) -> bool) -> Vec<(ClientCall, Written)> {
-        let taken = self.waiting.extract_if(.., |_, waiting| over(waiting));
-        taken
-            .map(|(call, waiting)| {
-                (
-                    call,
-                    Written {
-                        copies: 1 + waiting.have.len(),
-                        ..waiting.written
-                    },
-                )
-            })
-            .collect()
+    /// Removes the finished writes, and returns each with the number of copies that it has reached.
+    fn take_finished(
+        &mut self,
+        is_finished: impl Fn(&WaitingWrite) -> bool,
+    ) -> Vec<(ClientCall, Written)> {
+        let mut finished = Vec::new();
+        for (call, waiting) in self.waiting.extract_if(.., |_, write| is_finished(write)) {
+            let written = Written {
+                copies: waiting.copies(),
+                ..waiting.written
+            };
+            finished.push((call, written));
+        }
+        finished
     }
 
     /// The next time at which [`Self::due`] or [`Self::on_deadline`] has work.
@@ -182,9 +192,13 @@ pub struct Owed {
 }
 
 impl Owed {
-    /// Remembers that `to` wants an ack.
+    /// Remembers that `to` wants an ack, unless the table is full.
     pub fn owe(&mut self, key: RecordKey, ack: Ack, to: NodeId) {
-        if self.len < MAX_OWED && self.owed.entry(key).or_default().insert((ack, to)) {
+        if self.len >= MAX_OWED {
+            return;
+        }
+        let is_new = self.owed.entry(key).or_default().insert((ack, to));
+        if is_new {
             self.len += 1;
         }
     }
@@ -194,18 +208,17 @@ impl Owed {
         self.awaited.entry(key).or_default().insert(hash);
     }
 
-    /// A block has arrived, so the acks that wait for it may be due. Several blobs may have the
-    /// same bytes.
+    /// Notes that a block has arrived, so the acks that wait for it may be due. Several records may
+    /// reference the same block.
     pub fn on_block(&mut self, hash: ContentHash) {
-        self.due.extend(
-            self.awaited
-                .iter()
-                .filter(|(_, hashes)| hashes.contains(&hash))
-                .map(|(key, _)| *key),
-        );
+        for (key, awaited_blocks) in &self.awaited {
+            if awaited_blocks.contains(&hash) {
+                self.due.insert(*key);
+            }
+        }
     }
 
-    /// The acks of these records may be due.
+    /// Notes that the acks of these records may be due.
     pub fn reconsider(&mut self, keys: impl IntoIterator<Item = RecordKey>) {
         self.due.extend(keys);
     }
@@ -224,7 +237,7 @@ impl Owed {
         taken
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants of this table.
     pub fn check(&self) {
         assert_eq!(
             self.len,

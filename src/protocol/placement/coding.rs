@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use super::handoff::Surplus;
-use super::repair::{MAX_CLAIMANTS, Verdict};
+use super::repair::{MAX_REFERENCES, RepairAction};
 use super::replica_count::ReplicaCount;
 use super::shard_queue::WantedShard;
 use super::{Context, Placement};
@@ -34,7 +34,7 @@ const MAX_READ: usize = 16;
 const MAX_SEARCHED: usize = 64;
 
 impl Placement {
-    /// The code for a block of that size, unless its records forbid one.
+    /// Returns the erasure code for a block of that size. The block's records may still forbid it.
     pub(super) fn code_for_size(&self, size: u64) -> Option<Code> {
         self.code
             .filter(|code| self.copies.is_some() && code.applies_to(size))
@@ -46,28 +46,24 @@ impl Placement {
         self.code_for_size(size).is_some() && allows_coding(key.blob, record.payloads())
     }
 
-    /// A record changes in that persist. If it has kept blocks from being coded, they get another
-    /// repair round.
+    /// Notes that a persist replaces the record `before`. If that record kept its large blocks from
+    /// being coded, they get another repair round after the persist.
     pub(crate) fn on_record_changed(
         &mut self,
         persist_id: PersistId,
         key: RecordKey,
         before: &Record,
     ) {
-        if self.code.is_some() && !allows_coding(key.blob, before.payloads()) {
-            let large = before
-                .blocks()
-                .filter(|block| block.size >= MIN_CODED)
-                .map(|block| block.hash);
-            self.persists
-                .entry(persist_id)
-                .or_default()
-                .changed
-                .extend(large);
+        if self.code.is_none() || allows_coding(key.blob, before.payloads()) {
+            return;
         }
+        let large_blocks = before.blocks().filter(|block| block.size >= MIN_CODED);
+        let pending = self.persists.entry(persist_id).or_default();
+        pending.changed.extend(large_blocks.map(|block| block.hash));
     }
 
-    /// The code of a block, if it should have one.
+    /// Returns the erasure code that a block should have. Returns `None` if no code applies to its
+    /// size, or if a record that references the block forbids coding.
     pub(super) fn code_of(
         &self,
         records: &Records<impl Store>,
@@ -76,13 +72,13 @@ impl Placement {
         let Some(code) = self.code_for_size(block.size) else {
             return Ok(None);
         };
-        for (count, key) in records
+        let references = records
             .store()
-            .claimants(block.hash, KeyHash(0), MAX_CLAIMANTS)?
-            .into_iter()
-            .enumerate()
-        {
-            let record = if count < MAX_READ {
+            .claimants(block.hash, KeyHash(0), MAX_REFERENCES)?;
+        for (index, key) in references.into_iter().enumerate() {
+            // Only the first few records are read. Of the others, only the owner in the GUID
+            // counts.
+            let record = if index < MAX_READ {
                 records.record(key)?
             } else {
                 Record::default()
@@ -94,30 +90,35 @@ impl Placement {
         Ok(Some(code))
     }
 
-    /// The nodes that may have to keep a piece of a coded block, depending on what the full ones
-    /// keep already.
-    pub(super) fn possible_replicas_with(
+    /// Returns the nodes that may have to keep a piece of a coded block. A node may appear twice.
+    pub(super) fn possible_coded_replicas(
         &self,
         code: Code,
         ranking: &Ranking<'_>,
         size: u64,
     ) -> Vec<NodeId> {
-        let (mut nodes, _) = ranking.shard_replicas(code, |candidate| {
-            candidate.offer.fits(code.shard_size(size))
-        });
-        nodes.extend(ranking.replicas(code.parity() + 1, |candidate| {
+        let shard_size = code.shard_size(size);
+        let (mut nodes, _) =
+            ranking.shard_replicas(code, |candidate| candidate.offer.fits(shard_size));
+
+        // These nodes keep whole copies while the block cannot get all its shards.
+        let interim_replicas = ranking.replicas(code.parity() + 1, |candidate| {
             candidate.is_live && candidate.offer.fits(size)
-        }));
-        let full = self
+        });
+        nodes.extend(interim_replicas);
+
+        // A full node is a replica if it has a piece already.
+        let full_nodes = self
             .candidates
             .iter()
             .filter(|candidate| candidate.takes_shards() && !candidate.offer.fits(size));
-        nodes.extend(full.map(|candidate| candidate.id));
+        nodes.extend(full_nodes.map(|candidate| candidate.id));
         nodes
     }
 
-    /// The other live nodes that may have shards of a block, the likeliest first. Shards outlast
-    /// their setting.
+    /// Returns the other live nodes that may have shards of a block, the likeliest first.
+    ///
+    /// The current code does not matter here, because shards may remain from an earlier setting.
     pub(crate) fn shard_holders(&self, members: &Membership, block: Block) -> Vec<Target> {
         if block.size < MIN_CODED {
             return Vec::new();
@@ -125,151 +126,190 @@ impl Placement {
         let likely = self
             .likely_holders(members, block.hash, block.size)
             .unwrap_or_default();
-        let others = members
+        let unlikely = members
             .others()
             .map(|(member, _)| member.id)
             .filter(|id| members.is_live(*id) && !likely.contains(id));
-        let founders = likely
-            .iter()
-            .copied()
-            .chain(others)
-            .filter(|id| members.owner_of(*id) == Some(OwnerId::FOUNDER));
-        founders
+
+        // Only the founder's nodes keep shards.
+        let nodes = likely.iter().copied().chain(unlikely);
+        nodes
+            .filter(|id| members.owner_of(*id) == Some(OwnerId::FOUNDER))
             .filter_map(|id| members.target(id))
             .take(MAX_SEARCHED)
             .collect()
     }
 
-    /// What this node does about a block that should have that code.
-    pub(super) fn judge_coded(
+    /// Decides what this node does about a block that should have `wanted_code`.
+    pub(super) fn decide_coded(
         &self,
         cx: &Context<'_, impl Store>,
         block: Block,
-        code: Code,
+        wanted_code: Code,
         count: &ReplicaCount,
         holdings: &Holdings,
-    ) -> Verdict {
+    ) -> RepairAction {
         let me = cx.me();
         let ranking = Ranking::new(block.hash, &self.candidates);
-        // A silent node keeps its place until it has been away for too long.
-        let replicas_of = |code: Code| {
-            ranking.shard_replicas(code, |Candidate { id, offer, .. }| {
-                offer.fits(code.shard_size(block.size))
-                    || holdings.shards_at(*id, code).next().is_some()
-                    || *id != me && count.is_silent(*id)
-            })
+        let can_keep_shard = |candidate: &Candidate, code: Code| {
+            let has_room = candidate.offer.fits(code.shard_size(block.size));
+            // A silent node keeps its place until it has been away for too long.
+            let is_silent = candidate.id != me && count.is_silent(candidate.id);
+            has_room || is_silent || holdings.shards_at(candidate.id, code).next().is_some()
         };
-        let (replicas, hold_code) = replicas_of(code);
-        // The candidates decide, and not the members, because only a change of theirs brings
-        // another repair round.
-        let can_finish = hold_code
-            && self
-                .candidates
-                .iter()
-                .all(|candidate| candidate.is_live || !replicas.contains(&candidate.id));
-        let has_whole = holdings.wholes().next().is_some();
-        let is_short = holdings.copies() <= code.parity();
-        if !can_finish && (holdings.readable_code().is_none() || has_whole && is_short) {
-            return self.judge_interim_copies(me, &ranking, block, code, holdings);
-        }
-        // Until a change can finish, the shards that keep the block readable are the ones to
-        // rebuild.
-        let code = holdings
-            .readable_code()
-            .filter(|_| !can_finish && is_short)
-            .unwrap_or(code);
-        let assigned = holdings.assign(code, &replicas_of(code).0);
-        match assigned
-            .get(&me)
-            .copied()
-            .filter(|shard| !holdings.has(me, Piece::Shard(*shard)))
-        {
-            Some(shard) if can_finish || holdings.codes().contains(&code) => {
-                let bytes = if has_whole || holdings.shards().contains(&shard) {
-                    code.shard_size(block.size)
-                } else {
-                    block.size
-                };
-                let is_new = holdings.wholes().count() <= code.parity() && has_whole;
-                Verdict::FetchShard(WantedShard {
-                    block,
-                    shard,
-                    turn: (!is_new).then(|| self.turn_of(bytes)),
-                })
+
+        // The block can get all its shards only if there are enough replicas, and all are live.
+        let (replicas, are_enough) =
+            ranking.shard_replicas(wanted_code, |node| can_keep_shard(node, wanted_code));
+        let can_finish = are_enough && self.are_all_live(&replicas);
+
+        let mut code = wanted_code;
+        if !can_finish {
+            let has_whole = holdings.wholes().next().is_some();
+            let is_under_replicated = holdings.copies() <= wanted_code.parity();
+            match holdings.readable_code() {
+                Some(_) if !is_under_replicated => {}
+                // Rebuild the shards that keep the block readable, whatever their code is.
+                Some(readable_code) if !has_whole => code = readable_code,
+                Some(_) | None => {
+                    return self.decide_interim_copies(me, &ranking, block, wanted_code, holdings);
+                }
             }
-            _ if can_finish => judge_surplus(me, code, &assigned, holdings),
-            _ => Verdict::Nothing,
+        }
+
+        let (replicas, _) = ranking.shard_replicas(code, |node| can_keep_shard(node, code));
+        let assigned = holdings.assign(code, &replicas);
+        if let Some(&shard) = assigned.get(&me)
+            && !holdings.has(me, Piece::Shard(shard))
+            && (can_finish || holdings.codes().contains(&code))
+        {
+            RepairAction::FetchShard(self.wanted_shard(block, code, shard, holdings))
+        } else if can_finish {
+            decide_surplus(me, code, &assigned, holdings)
+        } else {
+            RepairAction::Nothing
         }
     }
 
-    /// The whole copies of a block that cannot get all its shards yet.
-    fn judge_interim_copies(
+    /// Returns whether all these nodes are live.
+    ///
+    /// This looks at the candidates instead of the membership list, because only a change of the
+    /// candidates causes another repair round.
+    fn are_all_live(&self, nodes: &[NodeId]) -> bool {
+        self.candidates
+            .iter()
+            .filter(|candidate| nodes.contains(&candidate.id))
+            .all(|candidate| candidate.is_live)
+    }
+
+    /// Describes the fetch of a shard that this node lacks, and how much of the repair rate it
+    /// uses.
+    fn wanted_shard(
+        &self,
+        block: Block,
+        code: Code,
+        shard: Shard,
+        holdings: &Holdings,
+    ) -> WantedShard {
+        let whole_copies = holdings.wholes().count();
+        let bytes_to_fetch = if whole_copies > 0 || holdings.shards().contains(&shard) {
+            code.shard_size(block.size)
+        } else {
+            // The shard must be rebuilt from other shards.
+            block.size
+        };
+        let is_new_upload = whole_copies > 0 && whole_copies <= code.parity();
+        let repair_time = if is_new_upload {
+            None
+        } else {
+            Some(self.time_at_repair_rate(bytes_to_fetch))
+        };
+        WantedShard {
+            block,
+            shard,
+            repair_time,
+        }
+    }
+
+    /// Decides what this node does about a block that cannot get all its shards yet. Such a block
+    /// gets one whole copy more than its code has parity shards.
+    fn decide_interim_copies(
         &self,
         me: NodeId,
         ranking: &Ranking<'_>,
         block: Block,
         code: Code,
         holdings: &Holdings,
-    ) -> Verdict {
-        let is_whole = |id| holdings.has(id, Piece::Whole);
+    ) -> RepairAction {
+        let has_whole = |id| holdings.has(id, Piece::Whole);
         let replicas = ranking.replicas(code.parity() + 1, |node| {
-            node.is_live && (node.offer.fits(block.size) || is_whole(node.id))
+            node.is_live && (node.offer.fits(block.size) || has_whole(node.id))
         });
-        let kept = Holdings(
-            replicas
-                .iter()
-                .filter(|id| is_whole(**id))
-                .map(|id| (*id, Piece::Whole))
-                .collect(),
-        );
-        match (replicas.contains(&me), is_whole(me)) {
-            (true, false) => Verdict::KeepWhole,
-            (false, true) if kept.suffice_for(code, &self.candidates) => {
-                Verdict::HandOff(Surplus {
-                    pieces: vec![Piece::Whole],
-                    replicas,
-                    code: Some(code),
-                })
-            }
-            (false, true) => Verdict::Wait,
-            (true, true) | (false, false) => Verdict::Nothing,
+        if replicas.contains(&me) {
+            return if has_whole(me) {
+                RepairAction::Nothing
+            } else {
+                RepairAction::KeepWhole
+            };
         }
+        if !has_whole(me) {
+            return RepairAction::Nothing;
+        }
+
+        // This node has a surplus copy, which can go once the replicas have enough copies.
+        let holders = replicas.iter().filter(|id| has_whole(**id));
+        let copies_at_replicas = Holdings(holders.map(|id| (*id, Piece::Whole)).collect());
+        if !copies_at_replicas.suffice_for(code, &self.candidates) {
+            return RepairAction::Wait;
+        }
+        RepairAction::HandOff(Surplus {
+            pieces: vec![Piece::Whole],
+            replicas,
+            code: Some(code),
+        })
     }
 }
 
-/// What a node does that lacks no shard, while all replicas are there.
-fn judge_surplus(
+/// Decides what this node does about a coded block when it lacks no shard and all replicas are
+/// live. It hands off its other pieces once every replica has its `assigned` shard.
+fn decide_surplus(
     me: NodeId,
     code: Code,
     assigned: &BTreeMap<NodeId, Shard>,
     holdings: &Holdings,
-) -> Verdict {
-    let lacking = Vec::from_iter(
-        assigned
-            .iter()
-            .filter(|(id, shard)| !holdings.has(**id, Piece::Shard(**shard)))
-            .map(|(id, _)| *id),
-    );
-    let pieces = Vec::from_iter(
-        holdings
-            .at(me)
-            .filter(|piece| Some(*piece) != assigned.get(&me).copied().map(Piece::Shard)),
-    );
-    if lacking
-        .iter()
-        .any(|id| holdings.shards_at(*id, code).next().is_some())
-    {
-        // That replica may have had its index first, and then has no reason to look again.
-        Verdict::Alert
-    } else if lacking.is_empty() && !pieces.is_empty() {
-        Verdict::HandOff(Surplus {
-            pieces,
-            replicas: assigned.keys().copied().collect(),
-            code: Some(code),
-        })
-    } else if lacking.is_empty() || holdings.at(me).next().is_none() {
-        Verdict::Nothing
-    } else {
-        Verdict::Wait
+) -> RepairAction {
+    let mut is_any_shard_missing = false;
+    for (&replica, &shard) in assigned {
+        if holdings.has(replica, Piece::Shard(shard)) {
+            continue;
+        }
+        // A replica with a different shard may have had that shard before any other node. It then
+        // has no reason to check the block again by itself.
+        if holdings.shards_at(replica, code).next().is_some() {
+            return RepairAction::Alert;
+        }
+        is_any_shard_missing = true;
     }
+    if is_any_shard_missing {
+        let has_piece = holdings.at(me).next().is_some();
+        return if has_piece {
+            RepairAction::Wait
+        } else {
+            RepairAction::Nothing
+        };
+    }
+
+    let own_shard = assigned.get(&me).copied().map(Piece::Shard);
+    let pieces: Vec<Piece> = holdings
+        .at(me)
+        .filter(|piece| Some(*piece) != own_shard)
+        .collect();
+    if pieces.is_empty() {
+        return RepairAction::Nothing;
+    }
+    RepairAction::HandOff(Surplus {
+        pieces,
+        replicas: assigned.keys().copied().collect(),
+        code: Some(code),
+    })
 }

@@ -1,13 +1,13 @@
-//! Handoff: safely drops a surplus replica of a block (file content), for example during
-//! rebalancing. The replica becomes a cached copy, which may be evicted. While a block is
-//! referenced, this is the only way to give up a replica.
+//! Handoff: safely drops a surplus copy of a block (file content), for example during
+//! rebalancing. It becomes a cached copy, which may be evicted. While a block is
+//! referenced, this is the only way to give up a copy.
 //!
 //! The protocol prevents two nodes from each dropping their copy because the other has one. It is
 //! unrelated to Dynamo's hinted handoff.
 //!
 //! 1. The node marks its copy as being handed off. While the copy is marked, the node does not
 //!    confirm it to other nodes that want to hand off their own copies.
-//! 2. The node asks the replicas (the block's replica set) to confirm their copies. The request
+//! 2. The node asks the block's replicas to confirm their copies. The request
 //!    carries a hash of all records that reference the block ([`Names`]). A replica confirms only
 //!    if it computes the same hash and has read and verified its copy. Cached and marked copies are
 //!    never confirmed.
@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::replica_count::holdings_in;
-use super::{Context, Effect, Pending, Placement, PlacementPurpose};
+use super::{Context, Effect, PendingPersist, Placement, PlacementPurpose};
 use crate::calls::PeerCall;
 use crate::io::{Inquirer, Outbox, Output, Persist};
 use crate::membership::{Membership, allowance};
@@ -47,17 +47,17 @@ use crate::store::{Missing, Store};
 use crate::sync::reconciliation::BUSY;
 use crate::wire::{Answer, HandoffRequest, Keeps, Request};
 
-/// How long after the question its answers count.
+/// Confirmations are valid for this long after the question was asked.
 const CONFIRMATION_TTL: Duration = Duration::from_secs(10);
-/// How long a node waits for the last answer. The others still count then.
+/// How long a node waits for all answers. After that it decides with the answers that it has.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Bytes that a slow, busy disk reads in a second. A guess.
 const SLOW_READ: u64 = 16 << 20;
-/// One question is about at most so many bytes, or about one larger block.
+/// One question is about at most this many bytes, or about one larger block.
 const MAX_READ: u64 = 4 * SLOW_READ;
-/// A larger block may be read too late for its question. So its reading counts for this long, and
-/// for the time that a slow replica needs for the same.
-const REMEMBERED: Duration = Duration::from_secs(60);
+/// The verification of a block above [`MAX_READ`] may end too late for its question. So the result
+/// stays valid for this long, plus the time that a slow replica needs to read the block.
+const VERIFICATION_TTL: Duration = Duration::from_secs(60);
 /// Most questions for which a node reads at once.
 const MAX_READINGS: usize = 4;
 
@@ -65,26 +65,50 @@ const MAX_READINGS: usize = 4;
 #[derive(Debug)]
 pub(super) struct Surplus {
     pub(super) pieces: Vec<Piece>,
-    /// The nodes to ask. This one may be among them.
+    /// The nodes to ask for confirmations. This node may be among them.
     pub(super) replicas: Vec<NodeId>,
     /// The code that the block should have.
     pub(super) code: Option<Code>,
 }
 
+/// The marked pieces of one block.
+#[derive(Debug)]
+struct Marked {
+    /// The hash of the records that referenced the block when it was marked.
+    names: Names,
+    surplus: Surplus,
+}
+
+/// This node's request to the replicas to confirm their pieces.
+#[derive(Debug, Clone, Copy)]
+struct Question {
+    number: u64,
+    asked_at: Instant,
+}
+
+/// A question that this node answers when its disk has verified the pieces.
+#[derive(Debug)]
+struct Reading {
+    /// The node or guest that asks.
+    account: NodeId,
+    request: HandoffRequest,
+}
+
+/// This node's own handoff, and the questions that it answers for the handoffs of others.
 #[derive(Debug, Default)]
 pub(super) struct Handoff {
-    /// The marked copies: at most those of one repair round.
-    marked: BTreeMap<ContentHash, (Names, Surplus)>,
-    /// The number of the open question, and when it was asked.
-    question: Option<(u64, Instant)>,
+    /// The marked pieces: at most those of one repair round.
+    marked: BTreeMap<ContentHash, Marked>,
+    /// The question whose answers this node waits for.
+    question: Option<Question>,
     /// The replicas whose answers are still to come.
-    open: BTreeSet<NodeId>,
+    unanswered: BTreeSet<NodeId>,
     /// What the replicas have confirmed.
-    here: BTreeMap<NodeId, Keeps>,
-    /// The questions for which the disk reads, with the account of each inquirer.
-    readings: BTreeMap<Inquirer, (NodeId, HandoffRequest)>,
-    /// Until when large blocks count as whole. The speed of the disk bounds them.
-    whole: BTreeMap<ContentHash, Instant>,
+    confirmed: BTreeMap<NodeId, Keeps>,
+    /// At most [`MAX_READINGS`].
+    readings: BTreeMap<Inquirer, Reading>,
+    /// Until when each large block counts as verified. The speed of the disk bounds their number.
+    verified_until: BTreeMap<ContentHash, Instant>,
 }
 
 impl Handoff {
@@ -93,66 +117,69 @@ impl Handoff {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.question.map(|(_, asked)| asked + ANSWER_TIMEOUT)
+        self.question
+            .map(|question| question.asked_at + ANSWER_TIMEOUT)
     }
 
+    /// Returns whether this node is handing off that piece of a block.
     fn is_marked(&self, hash: ContentHash, piece: Piece) -> bool {
-        let is_ignored =
-            is_planted(Bug::NoMark) || is_planted(Bug::MarkAfterAsking) && self.question.is_some();
+        if is_planted(Bug::NoMark) || (is_planted(Bug::MarkAfterAsking) && self.question.is_some())
+        {
+            return false;
+        }
         self.marked
             .get(&hash)
-            .is_some_and(|(_, surplus)| surplus.pieces.contains(&piece))
-            && !is_ignored
+            .is_some_and(|marked| marked.surplus.pieces.contains(&piece))
     }
 
-    /// The pieces of a block that are kept here and not marked, each with its file. The shards
-    /// come first.
-    fn staying(
+    /// Returns the pieces of a block that this node may confirm, because they are kept here and not
+    /// marked. Each piece comes with the file that stores it. The shards come first.
+    fn confirmable_pieces(
         &self,
         store: &impl Store,
         hash: ContentHash,
         inquirer: Inquirer,
     ) -> Result<Vec<(Piece, Block)>, StoreError> {
-        let shards = store
-            .shards(hash)?
-            .into_iter()
-            .map(|local| (Piece::Shard(local.shard), local.file));
-        let copy = store
-            .copy(hash)?
-            .filter(|copy| copy.is_kept || is_planted(Bug::CacheCounted));
-        let pieces = shards.chain(copy.map(|copy| {
-            (
-                Piece::Whole,
-                Block {
-                    hash,
-                    size: copy.size,
-                },
-            )
-        }));
+        let mut pieces = Vec::new();
+        for local in store.shards(hash)? {
+            pieces.push((Piece::Shard(local.shard), local.file));
+        }
+        if let Some(copy) = store.copy(hash)?
+            && (copy.is_kept || is_planted(Bug::CacheCounted))
+        {
+            let size = copy.size;
+            pieces.push((Piece::Whole, Block { hash, size }));
+        }
+
         let ignores_marks = is_planted(Bug::OwnMarkedPiece) && matches!(inquirer, Inquirer::Own(_));
-        Ok(pieces
-            .filter(|(piece, _)| ignores_marks || !self.is_marked(hash, *piece))
-            .collect())
+        if !ignores_marks {
+            pieces.retain(|(piece, _)| !self.is_marked(hash, *piece));
+        }
+        Ok(pieces)
     }
 
-    /// A replica has answered the question with that number. A failed call is an empty answer.
+    /// Records a replica's answer to the question with that number. A failed call is an empty
+    /// answer.
     pub(super) fn on_answer(&mut self, peer: NodeId, number: u64, answer: Keeps) {
-        if self.question.is_some_and(|(open, _)| open == number) && self.open.remove(&peer) {
-            let here = self.here.entry(peer).or_default();
-            here.hashes.extend(answer.hashes);
-            here.shards.extend(answer.shards);
+        let is_current = self
+            .question
+            .is_some_and(|question| question.number == number);
+        if is_current && self.unanswered.remove(&peer) {
+            let confirmed = self.confirmed.entry(peer).or_default();
+            confirmed.hashes.extend(answer.hashes);
+            confirmed.shards.extend(answer.shards);
         }
     }
 
-    /// The commit is on disk, or there will be none.
+    /// Removes all marks, because the handoff is on disk or was abandoned.
     pub(super) fn unmark(&mut self) {
         self.marked.clear();
         if !is_planted(Bug::StaleAnswerCounted) {
-            self.here.clear();
+            self.confirmed.clear();
         }
     }
 
-    /// The node stops, so it answers no more questions.
+    /// Refuses the questions that wait for the disk, because the node stops.
     pub(super) fn refuse_all(&mut self, out: &mut Outbox) {
         for inquirer in std::mem::take(&mut self.readings).into_keys() {
             if let Inquirer::Peer(call) = inquirer {
@@ -163,211 +190,234 @@ impl Handoff {
 }
 
 impl Placement {
-    /// Whether the whole copies of these different peers are enough for the network.
-    pub(super) fn suffice(
+    /// Returns whether one whole copy at each of these distinct peers satisfies the replication
+    /// factor.
+    pub(super) fn are_enough_copies(
         &self,
         members: &Membership,
         peers: impl Iterator<Item = NodeId>,
     ) -> bool {
-        self.settings()
-            .copies
-            .number()
-            .is_some_and(|copies| suffice(peers.filter_map(|id| members.owner_of(id)), copies))
+        let Some(copies) = self.settings().copies.number() else {
+            // Every node has to keep its own copy.
+            return false;
+        };
+        let owners = peers.filter_map(|id| members.owner_of(id));
+        suffice(owners, copies)
     }
 
-    /// Marks pieces, and asks their replicas.
+    /// Marks surplus pieces, and asks their replicas to confirm their own pieces.
     pub(super) fn begin_handoff(
         &mut self,
         cx: &mut Context<'_, impl Store>,
-        leaving: Vec<(&Missing, Surplus)>,
+        surpluses: Vec<(&Missing, Surplus)>,
     ) -> Result<(), StoreError> {
-        let mut questions = BTreeMap::<NodeId, BTreeMap<_, _>>::new();
+        let mut blocks_by_replica = BTreeMap::<NodeId, BTreeMap<ContentHash, Names>>::new();
         let mut bytes = 0;
-        for (&Missing { hash, size, .. }, surplus) in leaving {
+        for (&Missing { hash, size, .. }, surplus) in surpluses {
             if bytes > 0 && bytes + size > MAX_READ {
-                self.repair_queue.hurry(hash, cx.now.instant);
-            } else if let Some(names) = cx.records.store().names(hash)? {
-                bytes += size;
-                for replica in &surplus.replicas {
-                    questions.entry(*replica).or_default().insert(hash, names);
-                }
-                self.handoff.marked.insert(hash, (names, surplus));
+                // The replicas have enough to read, so this block goes into the next round.
+                self.repair_queue.check_now(hash, cx.now.instant);
+                continue;
             }
+            let Some(names) = cx.records.store().names(hash)? else {
+                continue;
+            };
+            bytes += size;
+            for replica in &surplus.replicas {
+                let blocks = blocks_by_replica.entry(*replica).or_default();
+                blocks.insert(hash, names);
+            }
+            self.handoff.marked.insert(hash, Marked { names, surplus });
         }
+
         let number = cx.ids.next();
+        let asked_at = cx.now.instant;
         self.handoff.question = self
             .handoff
             .is_under_way()
-            .then_some((number, cx.now.instant));
-        for (replica, copies) in questions {
+            .then_some(Question { number, asked_at });
+
+        for (replica, copies) in blocks_by_replica {
             let request = HandoffRequest { copies };
             let is_asked = if replica == cx.me() {
                 self.begin_reading(cx, replica, Inquirer::Own(number), request)?
             } else {
-                cx.call(
-                    replica,
-                    Request::Handoff(request),
-                    PlacementPurpose::Handoff(number),
-                )
+                let purpose = PlacementPurpose::Handoff(number);
+                cx.call(replica, Request::Handoff(request), purpose)
             };
-            self.handoff.open.extend(is_asked.then_some(replica));
+            if is_asked {
+                self.handoff.unanswered.insert(replica);
+            }
         }
         Ok(())
     }
 
-    /// When all replicas have answered or the time is up, hands off the pieces for which they have
-    /// enough.
+    /// Ends the handoff if all replicas have answered or the time is up. Gives up the marked pieces
+    /// that have enough confirmations, and keeps the others.
     pub(super) fn end_handoff(
         &mut self,
         cx: &mut Context<'_, impl Store>,
     ) -> Result<(), StoreError> {
-        let Handoff { question, open, .. } = &mut self.handoff;
-        let Some((_, asked)) = question
-            .take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + ANSWER_TIMEOUT)
-        else {
+        let now = cx.now.instant;
+        let Some(Question { asked_at, .. }) = self.handoff.question else {
             return Ok(());
         };
-        open.clear();
-        let mut keeping = Vec::new();
-        let mut changed = Vec::new();
-        for (&hash, (names, surplus)) in &self.handoff.marked {
-            if cx.now.instant <= asked + CONFIRMATION_TTL
-                && self.is_confirmed(cx, hash, surplus.code)
-            {
-                keeping.extend(
-                    surplus
-                        .pieces
-                        .iter()
-                        .map(|piece| (hash, KeepingChange::HandOff(*piece, *names))),
-                );
-                changed.extend(
-                    cx.records
-                        .store()
-                        .shards(hash)?
-                        .iter()
-                        .map(|local| local.file.hash),
-                );
+        if !self.handoff.unanswered.is_empty() && now < asked_at + ANSWER_TIMEOUT {
+            return Ok(());
+        }
+        self.handoff.question = None;
+        self.handoff.unanswered.clear();
+
+        let are_answers_fresh = now <= asked_at + CONFIRMATION_TTL;
+        let mut persist = Persist::default();
+        let mut pending = PendingPersist {
+            ends_handoff: true,
+            ..PendingPersist::default()
+        };
+        for (&hash, Marked { names, surplus }) in &self.handoff.marked {
+            if are_answers_fresh && self.is_confirmed(cx, hash, surplus.code) {
+                for piece in &surplus.pieces {
+                    let change = KeepingChange::HandOff(*piece, *names);
+                    persist.keeping.push((hash, change));
+                }
+                // The file of a shard may also be a block that a client has uploaded. That block
+                // cannot be handed off while the shard exists, so it is checked again afterwards.
+                for local in cx.records.store().shards(hash)? {
+                    pending.changed.push(local.file.hash);
+                }
             }
         }
-        if keeping.is_empty() {
+
+        if persist.keeping.is_empty() {
             self.handoff.unmark();
         } else {
-            self.persist(
-                cx,
-                Persist {
-                    keeping,
-                    ..Persist::default()
-                },
-                Pending {
-                    unmarks: true,
-                    changed,
-                    arranged: None,
-                },
-            );
+            self.persist(cx, persist, pending);
         }
         Ok(())
     }
 
+    /// Returns whether the replicas have confirmed enough pieces of a block for this node to give
+    /// up its marked ones. `code` is the code that the block should have.
     fn is_confirmed(
         &self,
         cx: &Context<'_, impl Store>,
         hash: ContentHash,
         code: Option<Code>,
     ) -> bool {
-        let confirmed = holdings_in(&self.handoff.here, cx.members, hash);
-        match code {
-            Some(code) => {
-                self.settings().code == Some(code) && confirmed.suffice_for(code, &self.candidates)
-            }
-            None => {
-                confirmed.has(cx.me(), Piece::Whole) || self.suffice(cx.members, confirmed.wholes())
-            }
+        let confirmed = holdings_in(&self.handoff.confirmed, cx.members, hash);
+        if let Some(code) = code {
+            let is_still_the_code = self.settings().code == Some(code);
+            return is_still_the_code && confirmed.suffice_for(code, &self.candidates);
         }
+        // A node that keeps its whole copy gives up only shards, for which that copy is enough.
+        confirmed.has(cx.me(), Piece::Whole)
+            || self.are_enough_copies(cx.members, confirmed.wholes())
     }
 
-    /// A peer wants to leave pieces. The answer waits until the disk has read this node's.
+    /// Handles a peer's request to confirm pieces. The answer waits until the disk has verified
+    /// them.
     pub(crate) fn on_handoff(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         peer: NodeId,
         call: PeerCall,
-        asked: HandoffRequest,
+        request: HandoffRequest,
     ) -> Result<(), StoreError> {
-        if !self.begin_reading(cx, peer, Inquirer::Peer(call), asked)? {
+        if !self.begin_reading(cx, peer, Inquirer::Peer(call), request)? {
             cx.output(Output::Answer(call, Err(BUSY)));
         }
         Ok(())
     }
 
-    /// Has the disk read the pieces that a node asks about. Returns false if it is busy.
+    /// Asks the disk to verify the pieces that `from` wants confirmed. Returns false if too many
+    /// questions wait for the disk already, or one of the same account.
     fn begin_reading(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         from: NodeId,
         inquirer: Inquirer,
-        asked: HandoffRequest,
+        request: HandoffRequest,
     ) -> Result<bool, StoreError> {
-        let account = if from == cx.me() {
+        let handoff = &mut self.handoff;
+        let is_own = from == cx.me();
+        let account = if is_own {
             from
         } else {
             cx.members.account(from)
         };
-        let state = &mut self.handoff;
-        if state.readings.len() >= MAX_READINGS
-            || state.readings.values().any(|(other, _)| *other == account)
-        {
+        let is_account_busy = handoff
+            .readings
+            .values()
+            .any(|reading| reading.account == account);
+        if is_account_busy || handoff.readings.len() >= MAX_READINGS {
             return Ok(false);
         }
-        state.whole.retain(|_, until| *until > cx.now.instant);
-        let mut unread = Vec::new();
+
+        handoff
+            .verified_until
+            .retain(|_, until| *until > cx.now.instant);
+        let mut files_to_read = Vec::new();
         let mut bytes = 0;
-        for hash in asked.copies.keys() {
-            for (_, file) in state.staying(cx.records.store(), *hash, inquirer)? {
-                if bytes <= MAX_READ && !state.whole.contains_key(&file.hash) {
+        for hash in request.copies.keys() {
+            for (_, file) in handoff.confirmable_pieces(cx.records.store(), *hash, inquirer)? {
+                if bytes <= MAX_READ && !handoff.verified_until.contains_key(&file.hash) {
                     bytes += file.size;
-                    unread.push(file.hash);
+                    files_to_read.push(file.hash);
                 }
             }
         }
-        state.readings.insert(inquirer, (account, asked));
-        cx.effects
-            .extend((from != cx.me()).then(|| Effect::Charge(from, allowance::of_reading(bytes))));
-        cx.output(Output::Inspect(inquirer, unread));
+
+        handoff
+            .readings
+            .insert(inquirer, Reading { account, request });
+        if !is_own {
+            cx.effects
+                .push(Effect::Charge(from, allowance::of_reading(bytes)));
+        }
+        cx.output(Output::Inspect(inquirer, files_to_read));
         Ok(true)
     }
 
-    /// The disk has read files for a question, and found these intact.
+    /// Answers a handoff question after the disk has read its files and found `intact_files`
+    /// intact.
+    ///
+    /// A piece is confirmed if it is intact, and if both nodes know the same references to its
+    /// block.
     pub(crate) fn on_inspected(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         inquirer: Inquirer,
-        read: &[ContentHash],
+        intact_files: &[ContentHash],
     ) -> Result<(), StoreError> {
         let store = cx.records.store();
-        let state = &mut self.handoff;
-        let Some((_, asked)) = state.readings.remove(&inquirer) else {
+        let handoff = &mut self.handoff;
+        let Some(reading) = handoff.readings.remove(&inquirer) else {
             return Ok(());
         };
-        let mut here = Keeps::default();
-        for (hash, names) in asked.copies {
-            for (piece, file) in state.staying(store, hash, inquirer)? {
-                if read.contains(&file.hash) && file.size > MAX_READ {
-                    state.whole.insert(
-                        file.hash,
-                        cx.now.instant + REMEMBERED + Duration::from_secs(file.size / SLOW_READ),
-                    );
+
+        let mut confirmed = Keeps::default();
+        for (hash, names) in reading.request.copies {
+            for (piece, file) in handoff.confirmable_pieces(store, hash, inquirer)? {
+                let was_verified_now = intact_files.contains(&file.hash);
+                if was_verified_now && file.size > MAX_READ {
+                    let slow_read_time = Duration::from_secs(file.size / SLOW_READ);
+                    let until = cx.now.instant + VERIFICATION_TTL + slow_read_time;
+                    handoff.verified_until.insert(file.hash, until);
                 }
-                let is_intact = read.contains(&file.hash) || state.whole.contains_key(&file.hash);
-                if is_intact
-                    && (store.names(hash)? == Some(names) || is_planted(Bug::NamesUnchecked))
-                {
-                    here.insert(hash, piece);
+                if !was_verified_now && !handoff.verified_until.contains_key(&file.hash) {
+                    continue;
+                }
+                if store.names(hash)? == Some(names) || is_planted(Bug::NamesUnchecked) {
+                    confirmed.insert(hash, piece);
                 }
             }
         }
+
         match inquirer {
-            Inquirer::Peer(call) => cx.effects.push(Effect::Answer(call, Answer::Keeps(here))),
-            Inquirer::Own(number) => state.on_answer(cx.me(), number, here),
+            Inquirer::Peer(call) => cx
+                .effects
+                .push(Effect::Answer(call, Answer::Keeps(confirmed))),
+            Inquirer::Own(number) => handoff.on_answer(cx.me(), number, confirmed),
         }
         Ok(())
     }

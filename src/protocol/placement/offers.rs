@@ -14,31 +14,31 @@
 //! 4. A node pushes its own changes to `PUSH_FAN_OUT` random peers immediately. Anti-entropy
 //!    repairs any other difference.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Context, Effect, Pending, Placement, PlacementPurpose};
+use super::{Context, Effect, PendingPersist, Placement, PlacementPurpose};
 use crate::calls::ClientCall;
 use crate::io::{Output, Persist, Reply};
-use crate::membership::allowance;
+use crate::membership::{Membership, allowance};
 use crate::model::error::StoreError;
 use crate::model::horizon::MODEST;
 use crate::model::ids::NodeId;
 use crate::model::layout::capacity::{self, Misfit};
 use crate::model::layout::rendezvous::Candidate;
-use crate::model::layout::retention::Space;
 use crate::model::layout::{CopyCount, Layout, LayoutChange, LayoutError, NetworkSettings, Offer};
 use crate::model::member::MemberState;
 use crate::model::owner::OwnerId;
 use crate::store::Store;
 use crate::wire::{MAX_COUNTED, Request};
 
-/// How many peers hear of a change at once.
+/// To how many peers a node pushes a change of the layout.
 const PUSH_FAN_OUT: usize = 8;
 /// How often a node looks at its space, its damaged copies and the absent nodes.
 const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Placement {
-    /// An operator changes the layout. The reply waits for the disk.
+    /// Handles an operator's change of the layout. The reply waits until the change is on disk.
     pub(crate) fn on_layout_change(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -52,37 +52,40 @@ impl Placement {
         self.announce_layout(cx, Some(call));
     }
 
+    /// Checks an operator's change, and applies it to the layout in memory.
     fn change_layout(
         &mut self,
         cx: &Context<'_, impl Store>,
         change: LayoutChange,
     ) -> Result<(), LayoutError> {
-        let held = self.settings();
+        let current = self.settings();
         let is_founder = cx.members.me().owner() == OwnerId::FOUNDER;
         match change {
-            LayoutChange::Settings(_) if !is_founder => return Err(LayoutError::Guest),
-            LayoutChange::Drain(true) if held.copies == CopyCount::All => {
-                return Err(LayoutError::AllCopies);
-            }
             LayoutChange::Settings(change) => {
+                if !is_founder {
+                    return Err(LayoutError::Guest);
+                }
                 let settings = NetworkSettings {
-                    serial: cx.now.wall.0.max(held.serial + 1),
-                    copies: change.copies.unwrap_or(held.copies),
-                    away: change.away.unwrap_or(held.away),
-                    code: change.code.unwrap_or(held.code),
+                    serial: cx.now.wall.0.max(current.serial + 1),
+                    copies: change.copies.unwrap_or(current.copies),
+                    away: change.away.unwrap_or(current.away),
+                    code: change.code.unwrap_or(current.code),
                 };
                 self.check_code(settings).map_err(LayoutError::Code)?;
                 self.layout.settings = Some(settings);
             }
             LayoutChange::Drain(draining) => {
-                if let Some(code) = held.code.filter(|_| draining && is_founder) {
-                    let others = Vec::from_iter(
-                        self.candidates
-                            .iter()
-                            .filter(|candidate| candidate.id != cx.me())
-                            .cloned(),
-                    );
-                    capacity::check_nodes(code, &others).map_err(LayoutError::Needed)?;
+                if draining && current.copies == CopyCount::All {
+                    return Err(LayoutError::AllCopies);
+                }
+                // The remaining nodes must be able to hold all shards. A guest's node has none.
+                if draining
+                    && is_founder
+                    && let Some(code) = current.code
+                {
+                    let mut remaining = self.candidates.clone();
+                    remaining.retain(|candidate| candidate.id != cx.me());
+                    capacity::check_nodes(code, &remaining).map_err(LayoutError::Needed)?;
                 }
                 self.next_offer(cx.me()).draining = draining;
             }
@@ -90,30 +93,66 @@ impl Placement {
         Ok(())
     }
 
-    /// Checks the code of new settings. The other settings can still change when the nodes have
-    /// become too few for it.
+    /// Checks that the erasure code of the `new` settings fits their replication factor and the
+    /// nodes.
     fn check_code(&self, new: NetworkSettings) -> Result<(), Misfit> {
         let Some(code) = new.code else { return Ok(()) };
         capacity::check_copies(code, new.copies)?;
-        match self.settings() {
+
+        let current = self.settings();
+        if current.copies == CopyCount::All {
             // The nodes have made no offers yet.
-            NetworkSettings {
-                copies: CopyCount::All,
-                ..
-            } => Err(Misfit::AllCopies),
-            held if held.code == new.code => Ok(()),
-            _ => capacity::check_nodes(code, &self.candidates),
+            return Err(Misfit::AllCopies);
         }
+        if current.code == new.code {
+            // The other settings can still change when the nodes have become too few for the code.
+            return Ok(());
+        }
+        capacity::check_nodes(code, &self.candidates)
     }
 
-    /// Brings the layout up to date with this node's disk and with the members.
+    /// Periodically brings the layout up to date with this node's disk and with the members.
+    /// `founded_log` says whether this node has created the network's log.
     pub(crate) fn check_capacity(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         founded_log: bool,
     ) -> Result<(), StoreError> {
-        if let (None, Some(copies)) = (self.layout.settings, self.config.copies)
-            && founded_log
+        if founded_log {
+            self.choose_initial_settings(cx);
+        }
+        if cx.now.instant < self.next_capacity_check {
+            return Ok(());
+        }
+        self.next_capacity_check = cx.now.instant + CAPACITY_CHECK_INTERVAL;
+        self.has_shards = self.layout.settings.is_some() && cx.records.store().space().has_shards;
+
+        let overdrawn = self.overdrawn_guests(cx.members, cx.records.store());
+        if overdrawn != self.overdrawn {
+            self.overdrawn = overdrawn;
+            self.repair_queue.request_sweep(cx.now.instant);
+            self.update_candidates(cx);
+        }
+
+        let has_new_offer = self.renew_offer(cx);
+        let has_marked_nodes = self.mark_absent_nodes_away(cx);
+        if has_new_offer || has_marked_nodes {
+            self.announce_layout(cx, None);
+        } else if self.members_fingerprint != Some(cx.members.fingerprint()) {
+            self.update_candidates(cx);
+        }
+
+        if self.needs_repair() {
+            self.queue_damaged_blocks(cx)?;
+        }
+        Ok(())
+    }
+
+    /// Gives a network without settings the replication factor from this node's configuration, if
+    /// this node belongs to the founder.
+    fn choose_initial_settings(&mut self, cx: &mut Context<'_, impl Store>) {
+        if self.layout.settings.is_none()
+            && let Some(copies) = self.config.copies
             && cx.members.me().owner() == OwnerId::FOUNDER
         {
             self.layout.settings = Some(NetworkSettings {
@@ -123,186 +162,182 @@ impl Placement {
             self.renew_offer(cx);
             self.announce_layout(cx, None);
         }
-        if cx.now.instant < self.next_capacity_check {
-            return Ok(());
+    }
+
+    /// Queues the blocks whose pieces were damaged here. Requests a sweep if a suspect piece has
+    /// come back late, because it may be surplus by now.
+    fn queue_damaged_blocks(&mut self, cx: &Context<'_, impl Store>) -> Result<(), StoreError> {
+        let late_returns = cx.records.store().space().late_returns;
+        if late_returns != self.late_returns {
+            self.late_returns = late_returns;
+            self.repair_queue.request_sweep(cx.now.instant);
         }
-        self.next_capacity_check = cx.now.instant + CAPACITY_CHECK_INTERVAL;
-        self.has_shards = self.layout.settings.is_some() && cx.records.store().space().has_shards;
-        let overdrawn = self.overdrawn_guests(cx.members, cx.records.store());
-        if overdrawn != self.overdrawn {
-            self.overdrawn = overdrawn;
-            self.repair_queue.sweep(cx.now.instant);
-            self.list_candidates(cx);
-        }
-        if self.renew_offer(cx) | self.pass_over_absent(cx) {
-            self.announce_layout(cx, None);
-        } else if self.members != Some(cx.members.fingerprint()) {
-            self.list_candidates(cx);
-        }
-        if self.needs_repair() {
-            let late_returns = cx.records.store().space().late_returns;
-            if std::mem::replace(&mut self.late_returns, late_returns) != late_returns {
-                self.repair_queue.sweep(cx.now.instant);
-            }
-            for hash in cx.records.store().damaged(MAX_COUNTED)? {
-                self.repair_queue.include(hash, cx.now.instant);
-            }
+        for hash in cx.records.store().damaged(MAX_COUNTED)? {
+            self.repair_queue.ensure_queued(hash, cx.now.instant);
         }
         Ok(())
     }
 
-    /// This node's offer, with the next serial.
+    /// Raises the serial of this node's offer, and returns the offer so that the caller can change
+    /// it.
     fn next_offer(&mut self, me: NodeId) -> &mut Offer {
         let offer = self.layout.offers.entry(me).or_default();
         offer.serial += 1;
         offer
     }
 
-    /// Makes a new offer if the last one no longer holds. Returns whether it did.
+    /// Makes a new offer if the last one is out of date, or if other nodes should check their
+    /// blocks. Returns whether it did.
     fn renew_offer(&mut self, cx: &Context<'_, impl Store>) -> bool {
         if self.settings().copies == CopyCount::All {
             return false;
         }
         let space = cx.records.store().space();
-        let held = self
+        let last = self
             .layout
             .offers
             .get(&cx.me())
             .cloned()
             .unwrap_or_default();
-        let offer = Offer {
+        let mut offer = Offer {
             space: space.given,
-            room: held.next_room(space.room),
+            room: last.next_room(space.room),
             zone: self.config.zone.clone(),
             away: false,
-            ..held
+            ..last
         };
-        let is_new = std::mem::take(&mut self.needs_relief) || offer != held || held.serial == 0;
-        if is_new {
-            *self.next_offer(cx.me()) = Offer {
-                serial: held.serial + 1,
-                ..offer
-            };
+
+        let is_first = last.serial == 0;
+        let needs_relief = std::mem::take(&mut self.needs_relief);
+        let is_needed = is_first || needs_relief || offer != last;
+        if is_needed {
+            offer.serial = last.serial + 1;
+            self.layout.offers.insert(cx.me(), offer);
         }
-        is_new
+        is_needed
     }
 
-    /// Marks the offers of the nodes that have been away for too long. Returns whether there were
-    /// any.
-    fn pass_over_absent(&mut self, cx: &mut Context<'_, impl Store>) -> bool {
-        let away = Duration::from_secs(self.settings().away.into());
-        let mut any = false;
-        // A restored node, or one with a new disk, has another id at the same address. The earlier
-        // one will not return. Hidden members of different homes may have the same address, though.
-        let is_replaced = |id: NodeId| {
-            cx.members.member(id).is_some_and(|member| {
-                member.address == cx.members.me().address && member.relays().is_empty()
-            })
-        };
-        for (id, _) in self
-            .absent
-            .iter()
-            .filter(|(id, since)| cx.now.instant.since(**since) >= away || is_replaced(**id))
-        {
-            if let Some(offer) = self
-                .layout
-                .offers
-                .get_mut(id)
-                .filter(|_| !cx.members.is_live(*id))
+    /// Marks the offers of the nodes that have been absent for too long or were replaced, so that
+    /// placement skips these nodes. Returns whether there were any.
+    fn mark_absent_nodes_away(&mut self, cx: &Context<'_, impl Store>) -> bool {
+        let max_absence = Duration::from_secs(self.settings().away.into());
+        let mut has_marked = false;
+        for (&id, &absent_since) in &self.absent {
+            let is_overdue = cx.now.instant.since(absent_since) >= max_absence;
+            if (is_overdue || is_replaced_by_me(cx.members, id))
+                && !cx.members.is_live(id)
+                && let Some(offer) = self.layout.offers.get_mut(&id)
             {
-                (offer.away, any) = (true, true);
+                offer.away = true;
+                has_marked = true;
             }
         }
-        any
+        has_marked
     }
 
-    /// Derives the candidates from layout and members. If they have changed, all blocks are
-    /// checked for repair.
-    fn list_candidates(&mut self, cx: &mut Context<'_, impl Store>) {
-        let me = cx.me();
-        let mine = cx.members.me().owner();
-        let copies = self.settings().copies.number();
+    /// Derives the candidates, the replication factor and the code from the layout and the members.
+    /// If any of them has changed, all blocks are checked for repair.
+    fn update_candidates(&mut self, cx: &Context<'_, impl Store>) {
+        let mut candidates = self.offering_members(cx.members);
+        let copies = self.effective_copies(cx.members, &candidates);
         let code = self.settings().code;
-        let candidate = |(id, offer): (&NodeId, &Offer)| {
-            let member = cx
-                .members
-                .member(*id)
-                .filter(|member| member.state != MemberState::Forgotten)?;
-            Some(Candidate {
-                id: *id,
-                owner: member.owner(),
-                is_live: member.state.is_live(),
-                offer: offer.clone(),
-            })
-        };
-        let mut candidates: Vec<Candidate> = self
-            .layout
-            .offers
-            .iter()
-            .filter(|_| copies.is_some())
-            .filter_map(candidate)
-            .collect();
-        // A newcomer may hear of the members before their offers. It must not begin to fetch
-        // everything.
-        let nodes = candidates.len().max(cx.members.live_count() + 1);
-        let declines_some = !self.overdrawn.is_empty()
-            || candidates
-                .iter()
-                .any(|candidate| candidate.id == me && !candidate.offer.gives());
-        let copies = copies.filter(|copies| nodes > *copies || declines_some || code.is_some());
         candidates.retain(|candidate| candidate.is_live || !candidate.offer.away);
+        self.update_absent(cx, &candidates);
 
-        let absent = candidates.iter().filter(|candidate| {
-            !candidate.is_live && [OwnerId::FOUNDER, candidate.owner].contains(&mine)
-        });
-        self.absent = absent
-            .map(|candidate| {
-                (
-                    candidate.id,
-                    self.absent
-                        .get(&candidate.id)
-                        .copied()
-                        .unwrap_or(cx.now.instant),
-                )
-            })
-            .collect();
-        let is_first = self.members.replace(cx.members.fingerprint()).is_none();
-        let has_changed =
-            is_first || (copies, code, &candidates) != (self.copies, self.code, &self.candidates);
-        let has_surplus = |space: Space| space.has_cache || space.has_shards;
-        if has_changed
-            && (copies.or(self.copies).is_some() || has_surplus(cx.records.store().space()))
-        {
-            self.repair_queue.sweep(cx.now.instant);
+        let is_first_update = self.members_fingerprint.is_none();
+        self.members_fingerprint = Some(cx.members.fingerprint());
+        let has_changed = is_first_update
+            || copies != self.copies
+            || code != self.code
+            || candidates != self.candidates;
+
+        // A node that kept everything, and still does, needs a sweep only for its cache and shards.
+        let always_keeps_everything = copies.is_none() && self.copies.is_none();
+        if has_changed && (!always_keeps_everything || has_cache_or_shards(cx.records.store())) {
+            self.repair_queue.request_sweep(cx.now.instant);
         }
+
         self.copies = copies;
         self.code = code;
         self.candidates = candidates;
     }
 
-    fn keep_layout(&mut self, cx: &mut Context<'_, impl Store>, arranged: Option<ClientCall>) {
-        self.fingerprint = self.layout.fingerprint();
-        self.list_candidates(cx);
-        let layout = Some(Box::new(self.layout.clone()));
-        self.persist(
-            cx,
-            Persist {
-                layout,
-                ..Persist::default()
-            },
-            Pending {
-                arranged,
-                ..Pending::default()
-            },
-        );
+    /// Returns the members that have an offer and are not forgotten. Offers do not count while the
+    /// settings make all nodes keep everything.
+    fn offering_members(&self, members: &Membership) -> Vec<Candidate> {
+        let mut candidates = Vec::new();
+        if self.settings().copies.number().is_none() {
+            return candidates;
+        }
+        for (&id, offer) in &self.layout.offers {
+            if let Some(member) = members.member(id)
+                && member.state != MemberState::Forgotten
+            {
+                candidates.push(Candidate {
+                    id,
+                    owner: member.owner(),
+                    is_live: member.state.is_live(),
+                    offer: offer.clone(),
+                });
+            }
+        }
+        candidates
     }
 
-    fn announce_layout(&mut self, cx: &mut Context<'_, impl Store>, arranged: Option<ClientCall>) {
-        self.keep_layout(cx, arranged);
-        cx.members
-            .pick_some(PUSH_FAN_OUT, &[], cx.rng)
-            .into_iter()
-            .for_each(|peer| self.send_layout(cx, peer));
+    /// Returns the replication factor, or `None` if this node can simply keep every block.
+    fn effective_copies(&self, members: &Membership, candidates: &[Candidate]) -> Option<usize> {
+        let settings = self.settings();
+        let copies = settings.copies.number()?;
+
+        // A newcomer may hear of the members before their offers. It must not begin to fetch
+        // everything.
+        let nodes = candidates.len().max(members.live_count() + 1);
+        let is_draining = candidates
+            .iter()
+            .any(|candidate| candidate.id == members.me().id && !candidate.offer.gives());
+        let declines_some_blocks = is_draining || !self.overdrawn.is_empty();
+        let needs_placement = nodes > copies || declines_some_blocks || settings.code.is_some();
+        needs_placement.then_some(copies)
+    }
+
+    /// Notes since when each candidate has been absent, if this node may change that candidate's
+    /// offer.
+    fn update_absent(&mut self, cx: &Context<'_, impl Store>, candidates: &[Candidate]) {
+        let my_owner = cx.members.me().owner();
+        let mut absent = BTreeMap::new();
+        for candidate in candidates {
+            let may_change_offer = my_owner == OwnerId::FOUNDER || my_owner == candidate.owner;
+            if !candidate.is_live && may_change_offer {
+                let since = self.absent.get(&candidate.id).unwrap_or(&cx.now.instant);
+                absent.insert(candidate.id, *since);
+            }
+        }
+        self.absent = absent;
+    }
+
+    /// Puts a changed layout into effect, and persists it. `client` gets its reply when that is
+    /// done.
+    fn save_layout(&mut self, cx: &mut Context<'_, impl Store>, client: Option<ClientCall>) {
+        self.fingerprint = self.layout.fingerprint();
+        self.update_candidates(cx);
+
+        let persist = Persist {
+            layout: Some(Box::new(self.layout.clone())),
+            ..Persist::default()
+        };
+        let pending = PendingPersist {
+            client,
+            ..PendingPersist::default()
+        };
+        self.persist(cx, persist, pending);
+    }
+
+    /// Saves a layout that this node has changed, and pushes it to some random peers.
+    fn announce_layout(&mut self, cx: &mut Context<'_, impl Store>, client: Option<ClientCall>) {
+        self.save_layout(cx, client);
+        for peer in cx.members.pick_some(PUSH_FAN_OUT, &[], cx.rng) {
+            self.send_layout(cx, peer);
+        }
     }
 
     /// Sends the layout to a peer, which answers with its own.
@@ -314,48 +349,80 @@ impl Placement {
         );
     }
 
-    /// Takes from a peer's layout what the peer may say.
+    /// Merges a peer's newer settings and offers into the layout, as far as the peer has the right
+    /// to change them.
     pub(crate) fn merge_layout(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         peer: NodeId,
         theirs: Layout,
     ) {
-        let me = cx.me();
-        let is_trusted = cx.members.trusts(peer);
-        let layout = &mut self.layout;
-        let mut has_changed = is_trusted && theirs.settings > layout.settings;
-        if has_changed {
-            layout.settings = theirs.settings;
+        let mut has_changed = false;
+        // Any settings are newer than `None`.
+        if cx.members.trusts(peer) && theirs.settings > self.layout.settings {
+            self.layout.settings = theirs.settings;
+            has_changed = true;
         }
         for (id, offer) in theirs.offers {
-            let is_believed = cx
-                .members
-                .member(id)
-                .is_some_and(|member| cx.members.speaks_for(peer, member.owner()));
-            if is_believed
-                && (is_trusted || offer.serial < MODEST)
-                && layout.offers.get(&id) < Some(&offer)
-            {
-                let held = layout.offers.entry(id).or_default();
-                *held = if id == me {
-                    Offer {
-                        serial: offer.serial + 1,
-                        ..held.clone()
-                    }
-                } else {
-                    offer
-                };
-                has_changed = true;
+            if may_report_offer(cx.members, peer, id, &offer) {
+                has_changed |= self.merge_offer(cx.me(), id, offer);
             }
         }
-        if has_changed {
-            cx.effects.push(Effect::Charge(peer, allowance::CLAIM));
-            if self.renew_offer(cx) {
-                self.announce_layout(cx, None)
-            } else {
-                self.keep_layout(cx, None)
-            }
+        if !has_changed {
+            return;
+        }
+
+        cx.effects.push(Effect::Charge(peer, allowance::CLAIM));
+        if self.renew_offer(cx) {
+            self.announce_layout(cx, None);
+        } else {
+            self.save_layout(cx, None);
         }
     }
+
+    /// Merges an offer of the node `id` into the layout. Returns whether it was newer than the
+    /// known one.
+    fn merge_offer(&mut self, me: NodeId, id: NodeId, offer: Offer) -> bool {
+        let is_newer = self
+            .layout
+            .offers
+            .get(&id)
+            .is_none_or(|known| *known < offer);
+        if !is_newer {
+            return false;
+        }
+        let known = self.layout.offers.entry(id).or_default();
+        if id == me {
+            // No peer overwrites this node's offer. The greater serial refutes the peer's version.
+            known.serial = offer.serial + 1;
+        } else {
+            *known = offer;
+        }
+        true
+    }
+}
+
+/// Returns whether this node accepts from `peer` an offer of the node `id`.
+fn may_report_offer(members: &Membership, peer: NodeId, id: NodeId, offer: &Offer) -> bool {
+    let Some(member) = members.member(id) else {
+        return false;
+    };
+    let is_serial_acceptable = members.trusts(peer) || offer.serial < MODEST;
+    members.speaks_for(peer, member.owner()) && is_serial_acceptable
+}
+
+/// Returns whether this node has taken over the address of the member `id`, which will then not
+/// return. A restored node, or one with a new disk, has another id at the same address.
+fn is_replaced_by_me(members: &Membership, id: NodeId) -> bool {
+    let Some(member) = members.member(id) else {
+        return false;
+    };
+    // Hidden members in different private networks may have the same address.
+    let is_hidden = !member.relays().is_empty();
+    member.address == members.me().address && !is_hidden
+}
+
+fn has_cache_or_shards(store: &impl Store) -> bool {
+    let space = store.space();
+    space.has_cache || space.has_shards
 }

@@ -3,7 +3,7 @@
 //!
 //! 1. The hashes of all shards of a code count once two nodes (*witnesses*) have computed the same
 //!    ones from the block. Each shard is stored with them, so later replicas need no witnesses.
-//! 2. A shard is kept only if it has its hash. So one faulty encoder cannot destroy redundancy
+//! 2. A shard is kept only if it matches its hash. So one faulty encoder cannot destroy redundancy
 //!    unnoticed.
 //! 3. The sources are tried from the cheapest on: a node that has the shard, a node that has the
 //!    block, and other shards. A witness has the block afterwards, so a replica with a faulty
@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::model::ids::{ContentHash, NodeId};
-use crate::model::layout::code::{Piece, Shard};
+use crate::model::layout::code::{Code, Piece, Shard};
 use crate::model::layout::holdings::Holdings;
 use crate::planted::{Bug, is_planted};
 use crate::wire::Inventory;
@@ -25,10 +25,13 @@ const MAX_WITNESSES: usize = 5;
 pub struct Recipe {
     shard: Shard,
     holdings: Holdings,
+    /// The witnesses that were not asked yet.
     witnesses: VecDeque<NodeId>,
-    /// What the witnesses have computed so far.
-    statements: BTreeMap<NodeId, Vec<ContentHash>>,
+    /// The hashes that each witness has computed, while no other witness confirms them.
+    unconfirmed: BTreeMap<NodeId, Vec<ContentHash>>,
+    /// The hashes of all shards, once they are confirmed.
     agreed: Option<Vec<ContentHash>>,
+    /// The sources that were not tried yet, the cheapest first.
     sources: VecDeque<ShardSource>,
 }
 
@@ -48,86 +51,119 @@ pub enum ShardSource {
 pub enum RecipeStep {
     /// Ask that node for the hashes, and report them with [`Recipe::on_hashes`].
     Ask(NodeId),
-    /// Get the bytes, and keep them if they have their hash among these. The recipe ends then.
+    /// Get the shard from that source, and check it against its entry in these hashes. If it
+    /// matches, keep it; the recipe has then succeeded.
     Fetch(ShardSource, Vec<ContentHash>),
 }
 
 impl Recipe {
-    /// A recipe for the node `me`, from its own inventory and those of others. All replicas should
-    /// list the others in the same order, so that they share their witnesses.
+    /// Plans how the node `me` gets `shard`, from its own inventory and those of other nodes. All
+    /// replicas should list the other nodes in the same order, so that they share their witnesses.
     pub fn new(me: NodeId, shard: Shard, inventories: &[(NodeId, Inventory)]) -> Self {
-        let holdings = Holdings(
-            inventories
-                .iter()
-                .flat_map(|(node, has)| has.pieces().map(|piece| (*node, piece)))
-                .collect(),
-        );
-        let nodes = || inventories.iter().map(|(node, _)| *node);
-        let (mut wholes, others): (Vec<_>, Vec<_>) =
-            nodes().partition(|node| holdings.has(*node, Piece::Whole));
-        let others = others
-            .into_iter()
-            .filter(|node| *node != me && holdings.copies() > 0);
-        let witnesses = wholes
-            .iter()
-            .copied()
-            .chain(others)
-            .take(MAX_WITNESSES)
-            .collect();
-
-        // The replicas of a new block spread over its holders.
-        let turn = shard.index().checked_rem(wholes.len()).unwrap_or(0);
-        wholes.rotate_left(turn);
-        wholes.sort_by_key(|node| *node != me);
-        let copies = nodes()
-            .filter(|node| holdings.has(*node, Piece::Shard(shard)))
-            .map(ShardSource::Copy);
-        let rebuild = holdings.readable_code().map(|_| ShardSource::OtherShards);
-        let sources = copies
-            .chain(wholes.into_iter().map(ShardSource::Whole))
-            .chain(rebuild)
-            .collect();
-
-        let mut stored = inventories.iter().flat_map(|(_, has)| &has.shards);
-        let agreed = stored.find(|(other, hashes)| {
-            other.code() == shard.code() && hashes.len() == shard.code().width()
-        });
+        let mut holdings = Holdings::default();
+        for (node, inventory) in inventories {
+            holdings
+                .0
+                .extend(inventory.pieces().map(|piece| (*node, piece)));
+        }
+        let nodes: Vec<NodeId> = inventories.iter().map(|(node, _)| *node).collect();
         Self {
             shard,
+            witnesses: choose_witnesses(me, &nodes, &holdings),
+            unconfirmed: BTreeMap::new(),
+            agreed: stored_hashes(shard.code(), inventories),
+            sources: rank_sources(me, shard, &nodes, &holdings),
             holdings,
-            witnesses,
-            statements: BTreeMap::new(),
-            agreed: agreed.map(|(_, hashes)| hashes.clone()),
-            sources,
         }
     }
 
-    /// The next step; `None` if this attempt has failed.
+    /// Returns the next step, or `None` if this attempt has failed.
     pub fn next_step(&mut self) -> Option<RecipeStep> {
-        let fetch = self
-            .agreed
-            .clone()
-            .and_then(|hashes| Some(RecipeStep::Fetch(self.sources.pop_front()?, hashes)));
-        fetch.or_else(|| self.witnesses.pop_front().map(RecipeStep::Ask))
+        if let Some(hashes) = &self.agreed
+            && let Some(source) = self.sources.pop_front()
+        {
+            return Some(RecipeStep::Fetch(source, hashes.clone()));
+        }
+        self.witnesses.pop_front().map(RecipeStep::Ask)
     }
 
-    /// A witness has computed the hashes.
+    /// Records the hashes of all shards, as a witness has computed them.
     pub fn on_hashes(&mut self, witness: NodeId, hashes: Vec<ContentHash>) {
         if hashes.len() != self.shard.code().width() {
             return;
         }
-        if self.holdings.0.insert((witness, Piece::Whole)) || self.sources.is_empty() {
+
+        // The witness has the whole block now, so it can also provide the shard.
+        let is_new_holder = self.holdings.0.insert((witness, Piece::Whole));
+        if is_new_holder || self.sources.is_empty() {
             self.sources.push_front(ShardSource::Whole(witness));
         }
-        if self
-            .statements
+
+        let is_confirmed = self
+            .unconfirmed
             .iter()
-            .any(|(other, theirs)| *other != witness && *theirs == hashes)
-            || is_planted(Bug::ShardUnchecked)
-        {
+            .any(|(other, their_hashes)| *other != witness && *their_hashes == hashes);
+        if is_confirmed || is_planted(Bug::ShardUnchecked) {
             self.agreed = Some(hashes);
         } else {
-            self.statements.insert(witness, hashes);
+            self.unconfirmed.insert(witness, hashes);
         }
     }
+}
+
+/// Returns the nodes to ask for the hashes of the shards. Those that have the whole block come
+/// first, because the others have to fetch it.
+fn choose_witnesses(me: NodeId, nodes: &[NodeId], holdings: &Holdings) -> VecDeque<NodeId> {
+    let (mut witnesses, others): (Vec<NodeId>, Vec<NodeId>) = nodes
+        .iter()
+        .partition(|node| holdings.has(**node, Piece::Whole));
+    let is_readable = holdings.copies() > 0;
+    if is_readable {
+        witnesses.extend(others.into_iter().filter(|node| *node != me));
+    }
+    witnesses.truncate(MAX_WITNESSES);
+    witnesses.into()
+}
+
+/// Returns the sources from which `me` can get `shard`, the cheapest first.
+fn rank_sources(
+    me: NodeId,
+    shard: Shard,
+    nodes: &[NodeId],
+    holdings: &Holdings,
+) -> VecDeque<ShardSource> {
+    let mut sources = VecDeque::new();
+    let mut whole_holders = Vec::new();
+    for &node in nodes {
+        if holdings.has(node, Piece::Shard(shard)) {
+            sources.push_back(ShardSource::Copy(node));
+        }
+        if holdings.has(node, Piece::Whole) {
+            whole_holders.push(node);
+        }
+    }
+
+    // Each replica begins with a different holder, which spreads the load of a new block. A copy
+    // on this node is still the cheapest.
+    let first = shard.index().checked_rem(whole_holders.len()).unwrap_or(0);
+    whole_holders.rotate_left(first);
+    whole_holders.sort_by_key(|node| *node != me);
+    sources.extend(whole_holders.into_iter().map(ShardSource::Whole));
+
+    if holdings.readable_code().is_some() {
+        sources.push_back(ShardSource::OtherShards);
+    }
+    sources
+}
+
+/// Returns the hashes of all shards of `code`, if some node has stored them with its own shard.
+fn stored_hashes(code: Code, inventories: &[(NodeId, Inventory)]) -> Option<Vec<ContentHash>> {
+    for (_, inventory) in inventories {
+        for (shard, hashes) in &inventory.shards {
+            if shard.code() == code && hashes.len() == code.width() {
+                return Some(hashes.clone());
+            }
+        }
+    }
+    None
 }

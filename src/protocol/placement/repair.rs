@@ -2,16 +2,16 @@
 //! that it should keep.
 //!
 //! A repair round takes blocks from the repair queue. For each block that this node stores or
-//! may have to store, it asks the likely holders whether they have a replica. If placement assigns
+//! may have to store, it asks the likely holders whether they have a copy. If placement assigns
 //! the block to this node, the node fetches it. If placement assigns it to other nodes (its
-//! replicas) and they already have it, the node starts a handoff, which turns its surplus replica
+//! replicas) and they already have it, the node starts a handoff, which turns its surplus copy
 //! into cache. The same procedure handles new uploads, failed nodes and nodes that are being
 //! drained. `coding` has the same decision for blocks with an erasure code.
 //!
-//! Fetches are throttled to the configured repair rate. If no trusted peer has a replica, the
+//! Fetches are throttled to the configured repair rate. If no trusted peer has a copy, the
 //! block is at risk, so its fetch is not throttled.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ use rand::seq::{IteratorRandom, SliceRandom};
 use super::handoff::Surplus;
 use super::replica_count::ReplicaCount;
 use super::shard_queue::WantedShard;
-use super::{Context, Pending, Placement};
+use super::{Context, PendingPersist, Placement, REPAIR_ROUND};
 use crate::io::{Counting, Persist};
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
-use crate::model::item::KeyHash;
+use crate::model::item::{KeyHash, RecordKey};
 use crate::model::layout::code::Piece;
 use crate::model::layout::holdings::Holdings;
 use crate::model::layout::rendezvous::{Candidate, Ranking};
@@ -38,41 +38,44 @@ use crate::wire::MAX_COUNTED;
 /// The least time between two repair rounds. A guess: they take at most a quarter of the core's
 /// time.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(25);
-/// A round of small blocks that leaves none due is followed by so much rest for each peer asked,
-/// and by at most [`LONGEST_REST`]. Steady uploads then share their calls, which cost far more than
-/// a further block in one.
+/// After a round of small blocks that leaves no block due, repair rests this long for each peer
+/// that it has asked, and at most for [`LONGEST_REST`]. Steady uploads then share their calls. A
+/// call costs far more than a further block in a call.
 const REST_FOR_PEER: Duration = Duration::from_millis(100);
 const LONGEST_REST: Duration = Duration::from_secs(2);
-/// At this repair round of a block that lacks copies, a node without room for it makes the others
-/// look.
+/// If a block still lacks copies after this many repair rounds, a node that does not keep it makes
+/// the other nodes check their blocks.
 const RELIEF_AT: u32 = 3;
-/// After so many repair rounds with [`Verdict::Alert`], a node makes the others look.
+/// After this many repair rounds with [`RepairAction::Alert`], a node makes the other nodes check
+/// their blocks.
 const ALERT_EVERY: u32 = 4;
-/// One block delays the next fetch at most so long, because a guest may name it with a false
-/// size. A block that takes longer shares the rate with the next ones.
-const LONGEST_TURN: Duration = Duration::from_secs(30);
-/// How many of the records that name one block are read at a time.
-pub(super) const MAX_CLAIMANTS: usize = 1024;
+/// One block delays the next fetch by at most this time, because a guest may reference it with a
+/// false size. A block that takes longer shares the repair rate with the next ones.
+const MAX_FETCH_DELAY: Duration = Duration::from_secs(30);
+/// How many of the records that reference one block are read at a time.
+pub(super) const MAX_REFERENCES: usize = 1024;
 
-/// What a node does about a block.
-pub(super) enum Verdict {
+/// What a repair round decides to do about a block at this node.
+pub(super) enum RepairAction {
     Nothing,
-    /// Keep its cached copy, or else fetch one.
+    /// Keep the cached copy, or fetch a copy if there is none.
     KeepWhole,
     FetchShard(WantedShard),
-    /// Stop waiting for a whole copy.
+    /// Make the store stop waiting for a whole copy, which will not come.
     Waive,
     HandOff(Surplus),
-    /// Look again later, and make the other nodes look if that does not help.
+    /// Check again later. If that does not help, make the other nodes check their blocks.
     Alert,
-    /// Look again later.
+    /// Check again later.
     Wait,
-    /// Forget it until its owner gives enough, so that a guest cannot fill the repair queue.
+    /// Forget the block until its owner is within its quota, so that a guest cannot fill the repair
+    /// queue.
     Decline,
 }
 
 impl Placement {
-    /// Ends a handoff and begins a repair round if they are due.
+    /// Does the repair work that is due: ends a handoff, begins a repair round, acts on finished
+    /// replica counts, and starts fetches of shards.
     pub(crate) fn repair(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         self.end_handoff(cx)?;
         self.begin_repair(cx)?;
@@ -81,132 +84,164 @@ impl Placement {
         Ok(())
     }
 
-    /// Begins a repair round if one is due.
+    /// Begins a repair round if one is due: takes blocks from the queue, and counts their copies.
     fn begin_repair(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        if self.repair_due().is_none_or(|due| due > cx.now.instant) {
+        let now = cx.now.instant;
+        let is_due = self.next_repair_round().is_some_and(|at| at <= now);
+        if !is_due {
             return Ok(());
         }
-        self.next_round = cx.now.instant + REPAIR_INTERVAL;
-        let repair_queue = &mut self.repair_queue;
-        let store = cx.records.store();
-        let mut hashes = repair_queue.take_due(
-            cx.now.instant,
-            if repair_queue.is_sweeping() {
-                MAX_COUNTED / 2
-            } else {
-                MAX_COUNTED
-            },
-        );
-        // A sweep does not run ahead of the transfers that it causes.
-        if cx.transfers.count() < MAX_WANTS / 2 && !self.shard_queue.is_crowded()
-            || self.copies.is_none()
-        {
-            let most = MAX_COUNTED - hashes.len();
-            hashes.extend(
-                repair_queue.take_page(cx.now.instant, most, |after| store.claimed(after, most))?,
-            );
-        }
+        self.next_round = now + REPAIR_INTERVAL;
+
         let mut blocks = Vec::new();
-        for hash in hashes {
-            match self.as_named(cx, hash)? {
-                Some(block) if self.is_concerned(cx, &block)? => blocks.push(block),
-                // One record is about to drop the block. Another one may still name it.
+        for hash in self.take_blocks_to_check(cx)? {
+            match self.referenced_block(cx, hash)? {
+                Some(block) if self.concerns_me(cx, &block)? => blocks.push(block),
+                // One record is about to drop the block. Another record may still reference it.
                 None if cx.records.store().names(hash)?.is_some() => {
-                    self.repair_queue.note(hash, cx.now.instant)
+                    self.repair_queue.check_soon(hash, now)
                 }
                 Some(_) | None => self.finish_repair(cx, hash),
             }
         }
-        let are_small = blocks.iter().all(|block| block.size <= SMALL);
-        self.begin_count(cx, None, blocks, Counting::All);
-        if are_small
-            && self
-                .repair_queue
-                .deadline()
-                .is_none_or(|due| due > cx.now.instant)
-        {
-            let peers = self.counts.get(&None).map_or(0, |count| {
-                u32::try_from(count.open.len()).unwrap_or(u32::MAX)
-            });
-            self.next_round =
-                cx.now.instant + (REST_FOR_PEER * peers).clamp(REPAIR_INTERVAL, LONGEST_REST);
+        let are_all_small = blocks.iter().all(|block| block.size <= SMALL);
+        self.begin_count(cx, REPAIR_ROUND, blocks, Counting::All);
+
+        let is_more_due = self.repair_queue.deadline().is_some_and(|at| at <= now);
+        if are_all_small && !is_more_due {
+            self.next_round = now + self.rest_after_round();
         }
         Ok(())
     }
 
-    /// A block that a live version names, with its true size if it is here.
-    fn as_named(
+    /// Takes the blocks of the next repair round: those that are due, and the next page of a sweep.
+    fn take_blocks_to_check(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+    ) -> Result<BTreeSet<ContentHash>, StoreError> {
+        let now = cx.now.instant;
+        // A sweep gets at least half of the round.
+        let max_due = if self.repair_queue.is_sweeping() {
+            MAX_COUNTED / 2
+        } else {
+            MAX_COUNTED
+        };
+        let mut hashes = self.repair_queue.take_due(now, max_due);
+
+        // A sweep does not run ahead of the transfers that it causes.
+        let has_backlog = cx.transfers.count() >= MAX_WANTS / 2 || self.shard_queue.is_crowded();
+        if !has_backlog || self.copies.is_none() {
+            let limit = MAX_COUNTED - hashes.len();
+            let read_page = |after| cx.records.store().claimed(after, limit);
+            hashes.extend(self.repair_queue.take_sweep_page(now, limit, read_page)?);
+        }
+        Ok(hashes)
+    }
+
+    /// Returns how long to rest after the round that has just begun: see [`REST_FOR_PEER`].
+    fn rest_after_round(&self) -> Duration {
+        let asked_peers = match self.counts.get(&REPAIR_ROUND) {
+            Some(count) => u32::try_from(count.unanswered.len()).unwrap_or(u32::MAX),
+            None => 0,
+        };
+        (REST_FOR_PEER * asked_peers).clamp(REPAIR_INTERVAL, LONGEST_REST)
+    }
+
+    /// Returns a reference to a block, with the block's true size if this node has a copy. Returns
+    /// `None` if no reference was found.
+    fn referenced_block(
         &self,
         cx: &mut Context<'_, impl Store>,
         hash: ContentHash,
     ) -> Result<Option<Missing>, StoreError> {
-        let copy = cx.records.store().copy(hash)?;
-        Ok(self.as_any_owner_names(cx, hash)?.map(|named| Missing {
-            size: copy.map_or(named.size, |copy| copy.size),
-            ..named
-        }))
+        let local_copy = cx.records.store().copy(hash)?;
+        let Some(mut block) = self.as_any_owner_names(cx, hash)? else {
+            return Ok(None);
+        };
+        if let Some(copy) = local_copy {
+            block.size = copy.size;
+        }
+        Ok(Some(block))
     }
 
-    /// A block as a trusted owner names it, or else as a random owner does. A guest can name
-    /// another owner's block with a false size, under which no node has it.
+    /// Picks one of the references to a block, and returns its record and the size that it states.
+    /// Returns `None` if there is no reference, or if the chosen record has just dropped the block.
+    ///
+    /// The choice is random, because a guest can reference another owner's block with a false size,
+    /// under which no node has it.
     pub(crate) fn as_any_owner_names(
         &self,
         cx: &mut Context<'_, impl Store>,
         hash: ContentHash,
     ) -> Result<Option<Missing>, StoreError> {
-        let mut claimants = cx
-            .records
-            .store()
-            .claimants(hash, KeyHash(0), MAX_CLAIMANTS)?;
-        if claimants.len() == MAX_CLAIMANTS {
-            claimants.extend(cx.records.store().claimants(
-                hash,
-                KeyHash(cx.rng.random()),
-                MAX_CLAIMANTS,
-            )?);
-        }
-        claimants.shuffle(cx.rng);
-        let of_owners: BTreeMap<_, _> = claimants
-            .into_iter()
-            .map(|key| (key.blob.owner(), key))
-            .collect();
-        let trusted = [OwnerId::FOUNDER, cx.members.me().owner()]
-            .into_iter()
-            .find_map(|owner| of_owners.get(&Some(owner)).copied());
-        // An overdrawn guest must not hold back a block of another one.
-        let (beyond, within): (Vec<_>, Vec<_>) = of_owners
-            .into_values()
-            .partition(|key| self.is_beyond_share(cx.members, cx.records.store(), *key, 0));
-        let any = within
-            .into_iter()
-            .choose(cx.rng)
-            .or(beyond.first().copied());
-        let Some(key) = trusted.or(any) else {
+        let Some(key) = self.pick_referencing_record(cx, hash)? else {
             return Ok(None);
         };
         let record = cx.records.record(key)?;
-        let named = record
+        let references = record
             .payloads()
             .filter_map(|payload| payload.blocks().find(|block| block.hash == hash));
-        Ok(named.choose(cx.rng).map(|block| Missing::new(block, key)))
+        let block = references.choose(cx.rng);
+        Ok(block.map(|block| Missing::new(block, key)))
     }
 
-    fn is_concerned(
+    /// Picks a random record that references a block. Prefers a trusted owner, then any owner
+    /// within its quota, so that an overdrawn guest cannot hold back a block of another owner.
+    fn pick_referencing_record(
+        &self,
+        cx: &mut Context<'_, impl Store>,
+        hash: ContentHash,
+    ) -> Result<Option<RecordKey>, StoreError> {
+        let store = cx.records.store();
+        let mut keys = store.claimants(hash, KeyHash(0), MAX_REFERENCES)?;
+        if keys.len() == MAX_REFERENCES {
+            // There may be more references. A page from a random position gives each of them a
+            // chance.
+            let start = KeyHash(cx.rng.random());
+            keys.extend(store.claimants(hash, start, MAX_REFERENCES)?);
+        }
+
+        // Keep one random record of each owner.
+        keys.shuffle(cx.rng);
+        let by_owner: BTreeMap<_, _> = keys
+            .into_iter()
+            .map(|key| (key.blob.owner(), key))
+            .collect();
+
+        let of_founder = by_owner.get(&Some(OwnerId::FOUNDER)).copied();
+        let of_my_owner = by_owner.get(&Some(cx.members.me().owner())).copied();
+        let (overdrawn, within_quota): (Vec<_>, Vec<_>) = by_owner
+            .into_values()
+            .partition(|key| self.is_beyond_share(cx.members, store, *key, 0));
+        let any_within_quota = within_quota.into_iter().choose(cx.rng);
+        let any_overdrawn = overdrawn.first().copied();
+        Ok(of_founder
+            .or(of_my_owner)
+            .or(any_within_quota)
+            .or(any_overdrawn))
+    }
+
+    /// Returns whether a block concerns this node: the node may have to keep it, keeps a piece of
+    /// it, or waits for it.
+    fn concerns_me(
         &self,
         cx: &Context<'_, impl Store>,
-        &Missing { hash, size, .. }: &Missing,
+        block: &Missing,
     ) -> Result<bool, StoreError> {
         let Some(copies) = self.copies else {
-            return cx.records.holds(hash);
+            // A node that keeps everything fetches its missing blocks without repair rounds.
+            return cx.records.holds(block.hash);
         };
-        let may_be_replica = self
-            .possible_replicas(&Ranking::new(hash, &self.candidates), copies, size)
-            .contains(&cx.me());
-        Ok(may_be_replica
-            || !cx.records.pieces(hash)?.is_empty()
-            || cx.records.store().awaits(hash)?)
+        let ranking = Ranking::new(block.hash, &self.candidates);
+        let possible_replicas = self.possible_replicas(&ranking, copies, block.size);
+        if possible_replicas.contains(&cx.me()) {
+            return Ok(true);
+        }
+        let keeps_piece = !cx.records.pieces(block.hash)?.is_empty();
+        Ok(keeps_piece || cx.records.store().awaits(block.hash)?)
     }
 
+    /// Removes a block from the repair queue, and cancels the fetches that were planned for it.
     fn finish_repair(&mut self, cx: &mut Context<'_, impl Store>, hash: ContentHash) {
         self.repair_queue.finish(hash);
         self.shard_queue.cancel(hash);
@@ -215,143 +250,166 @@ impl Placement {
         }
     }
 
-    /// Acts on the replica count of a repair round.
+    /// Ends a repair round: decides what to do about each block that was counted, and does it.
     pub(super) fn end_repair(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         count: &ReplicaCount,
     ) -> Result<(), StoreError> {
-        // If no transfer is planned, the turns taken so far were those of repairs that were called
-        // off.
+        // If no transfer is planned, the delay so far comes from repairs that were cancelled.
         if cx.transfers.count() == 0 {
-            self.next_fetch = self.next_fetch.min(cx.now.instant + LONGEST_TURN);
+            self.next_fetch = self.next_fetch.min(cx.now.instant + MAX_FETCH_DELAY);
         }
-        let mut keeping = Vec::new();
-        let mut leaving = Vec::new();
-        for block @ &Missing { hash, .. } in &count.blocks {
+
+        let mut persist = Persist::default();
+        let mut surpluses = Vec::new();
+        for block in &count.blocks {
+            let hash = block.hash;
             let holdings = count.holdings(cx, hash)?;
-            let (verdict, wanted) = match self.code_of(cx.records, block.block())? {
-                Some(code) => (
-                    self.judge_coded(cx, block.block(), code, count, &holdings),
-                    code.parity() + 1,
-                ),
-                None => (
-                    self.judge_whole(cx, block, count, &holdings),
-                    self.copies.unwrap_or(0),
-                ),
+            let code = self.code_of(cx.records, block.block())?;
+            let action = match code {
+                Some(code) => self.decide_coded(cx, block.block(), code, count, &holdings),
+                None => self.decide_whole(cx, block, count, &holdings),
             };
-            let is_short = holdings.copies() < wanted;
-            let attempts = self.repair_queue.attempts(hash).unwrap_or(0);
-            if !matches!(verdict, Verdict::FetchShard(_)) {
+            let wanted_copies = match code {
+                Some(code) => code.parity() + 1,
+                None => self.copies.unwrap_or(0),
+            };
+            let is_under_replicated = holdings.copies() < wanted_copies;
+            let attempts = self.repair_queue.attempts(hash);
+            if !matches!(action, RepairAction::FetchShard(_)) {
                 self.shard_queue.cancel(hash);
             }
-            match amend(cx, hash, &holdings, verdict)? {
-                Verdict::Nothing if is_short => {
-                    self.needs_relief |=
-                        holdings.at(cx.me()).next().is_none() && attempts == RELIEF_AT
+
+            match adjust_for_store(cx, hash, &holdings, action)? {
+                RepairAction::Nothing if is_under_replicated => {
+                    let has_piece = holdings.at(cx.me()).next().is_some();
+                    self.needs_relief |= !has_piece && attempts == RELIEF_AT;
                 }
-                Verdict::Nothing | Verdict::Decline => {
+                RepairAction::Nothing | RepairAction::Decline => {
                     self.finish_repair(cx, hash);
                     continue;
                 }
-                Verdict::Wait => {}
-                Verdict::Alert => self.needs_relief |= attempts % ALERT_EVERY == ALERT_EVERY - 1,
-                Verdict::KeepWhole if cx.records.store().copy(hash)?.is_some() => {
-                    keeping.push((hash, KeepingChange::Keep))
+                RepairAction::Wait => {}
+                RepairAction::Alert => {
+                    self.needs_relief |= attempts % ALERT_EVERY == ALERT_EVERY - 1
                 }
-                Verdict::KeepWhole => self.plan_fetch(cx, block, &holdings)?,
-                Verdict::FetchShard(wanted) => self.shard_queue.plan(wanted, cx.now.instant),
-                Verdict::Waive => keeping.push((hash, KeepingChange::Waive)),
-                Verdict::HandOff(surplus) => leaving.push((block, surplus)),
+                RepairAction::KeepWhole if cx.records.store().copy(hash)?.is_some() => {
+                    persist.keeping.push((hash, KeepingChange::Keep))
+                }
+                RepairAction::KeepWhole => self.plan_fetch(cx, block, &holdings)?,
+                RepairAction::FetchShard(shard) => self.shard_queue.plan(shard, cx.now.instant),
+                RepairAction::Waive => persist.keeping.push((hash, KeepingChange::Waive)),
+                RepairAction::HandOff(surplus) => surpluses.push((block, surplus)),
             }
             self.repair_queue
-                .put_off(hash, is_short, cx.now.instant, cx.rng);
+                .back_off(hash, is_under_replicated, cx.now.instant, cx.rng);
         }
-        if !keeping.is_empty() {
-            self.persist(
-                cx,
-                Persist {
-                    keeping,
-                    ..Persist::default()
-                },
-                Pending::default(),
-            );
+
+        if !persist.keeping.is_empty() {
+            self.persist(cx, persist, PendingPersist::default());
         }
-        self.begin_handoff(cx, leaving)
+        self.begin_handoff(cx, surpluses)
     }
 
-    /// What this node does about a block that should have whole copies.
-    fn judge_whole(
+    /// Decides what this node does about a block that should have whole copies.
+    fn decide_whole(
         &self,
         cx: &Context<'_, impl Store>,
-        &Missing { hash, size, key }: &Missing,
+        block: &Missing,
         count: &ReplicaCount,
         holdings: &Holdings,
-    ) -> Verdict {
+    ) -> RepairAction {
         let me = cx.me();
-        let is_whole = |id| holdings.has(id, Piece::Whole);
-        let mut replicas = vec![me];
-        if let Some(copies) = self.copies {
-            let ranking = Ranking::new(hash, &self.candidates);
-            let possible = ranking.possible_replicas(copies, size);
-            // A silent node keeps its place until it has been away for too long.
-            replicas = ranking.replicas(copies, |Candidate { id, offer, .. }| {
-                possible.contains(id)
-                    && (offer.fits(size) || is_whole(*id) || *id != me && count.is_silent(*id))
-            });
-        }
+        let mut replicas = self.whole_replicas(me, block, count, holdings);
         let is_replica = replicas.contains(&me);
-        replicas.retain(|id| is_whole(*id));
-        let pieces = Vec::from_iter(
-            holdings
-                .at(me)
-                .filter(|piece| !is_replica || *piece != Piece::Whole),
-        );
-        match (is_replica, is_whole(me)) {
-            (true, false)
-                if !has_trusted_copy(cx, holdings)
-                    && self.is_beyond_share(cx.members, cx.records.store(), key, 0) =>
-            {
-                let will_sweep = key
-                    .blob
-                    .owner()
-                    .is_some_and(|owner| self.overdrawn.contains(&owner));
-                if will_sweep && !count.has_gaps {
-                    Verdict::Decline
-                } else {
-                    Verdict::Wait
-                }
-            }
-            (true, false) => Verdict::KeepWhole,
-            _ if pieces.is_empty() => Verdict::Nothing,
-            (true, true) => Verdict::HandOff(Surplus {
+        if is_replica && !holdings.has(me, Piece::Whole) {
+            return self.decide_missing_copy(cx, block.key, count, holdings);
+        }
+
+        let mut pieces: Vec<Piece> = holdings.at(me).collect();
+        if is_replica {
+            // A replica gives up only its shards, and its own whole copy confirms that handoff.
+            pieces.retain(|piece| *piece != Piece::Whole);
+            replicas = vec![me];
+        } else {
+            replicas.retain(|id| holdings.has(*id, Piece::Whole));
+        }
+
+        if pieces.is_empty() {
+            RepairAction::Nothing
+        } else if is_replica || self.are_enough_copies(cx.members, replicas.iter().copied()) {
+            RepairAction::HandOff(Surplus {
                 pieces,
-                replicas: vec![me],
+                replicas,
                 code: None,
-            }),
-            (false, _) if self.suffice(cx.members, replicas.iter().copied()) => {
-                Verdict::HandOff(Surplus {
-                    pieces,
-                    replicas,
-                    code: None,
-                })
-            }
-            (false, _) => Verdict::Wait,
+            })
+        } else {
+            RepairAction::Wait
         }
     }
 
-    /// How long so many bytes delay the next fetch.
-    pub(super) fn turn_of(&self, bytes: u64) -> Duration {
-        Duration::from_micros(
-            bytes
-                .saturating_mul(1_000_000)
-                .checked_div(self.config.repair_rate)
-                .unwrap_or(0),
-        )
-        .min(LONGEST_TURN)
+    /// Returns the nodes that should keep whole copies of a block. Returns only `me` if this node
+    /// keeps everything.
+    fn whole_replicas(
+        &self,
+        me: NodeId,
+        block: &Missing,
+        count: &ReplicaCount,
+        holdings: &Holdings,
+    ) -> Vec<NodeId> {
+        let Some(copies) = self.copies else {
+            return vec![me];
+        };
+        let ranking = Ranking::new(block.hash, &self.candidates);
+        let possible_replicas = ranking.possible_replicas(copies, block.size);
+        ranking.replicas(copies, |Candidate { id, offer, .. }| {
+            // A silent node keeps its place until it has been away for too long.
+            let is_silent = *id != me && count.is_silent(*id);
+            let can_keep = offer.fits(block.size) || holdings.has(*id, Piece::Whole) || is_silent;
+            possible_replicas.contains(id) && can_keep
+        })
     }
 
-    /// Wants a block, as soon as the repair rate allows it.
+    /// Decides what a replica does that lacks its whole copy. It gets the copy, unless the record
+    /// `key` belongs to an overdrawn guest and no trusted node has the block yet.
+    fn decide_missing_copy(
+        &self,
+        cx: &Context<'_, impl Store>,
+        key: RecordKey,
+        count: &ReplicaCount,
+        holdings: &Holdings,
+    ) -> RepairAction {
+        if has_trusted_copy(cx, holdings)
+            || !self.is_beyond_share(cx.members, cx.records.store(), key, 0)
+        {
+            return RepairAction::KeepWhole;
+        }
+        // The block may be forgotten only if a sweep will find it again. A sweep follows when a
+        // guest leaves the set of overdrawn ones. A peer whose call has failed may have a trusted
+        // copy.
+        let will_sweep = key
+            .blob
+            .owner()
+            .is_some_and(|owner| self.overdrawn.contains(&owner));
+        if will_sweep && !count.has_failed_call {
+            RepairAction::Decline
+        } else {
+            RepairAction::Wait
+        }
+    }
+
+    /// Returns how long a fetch of that many bytes delays the next fetch. A repair rate of zero
+    /// means no limit.
+    pub(super) fn time_at_repair_rate(&self, bytes: u64) -> Duration {
+        let Some(bytes_per_second) = NonZeroU64::new(self.config.repair_rate) else {
+            return Duration::ZERO;
+        };
+        let micros = bytes.saturating_mul(1_000_000) / bytes_per_second;
+        Duration::from_micros(micros).min(MAX_FETCH_DELAY)
+    }
+
+    /// Schedules the download of a block for the time at which the repair rate allows it.
     fn plan_fetch(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -361,67 +419,63 @@ impl Placement {
         if cx.transfers.wants(block.hash) {
             return Ok(());
         }
-        // A block that no trusted node keeps is in danger, or its size is a lie. It neither waits
-        // nor delays others. After a wide code was turned off, a count may see only some of the
-        // shards.
-        let rate = NonZeroU64::new(self.config.repair_rate)
-            .filter(|_| has_trusted_copy(cx, holdings) || !holdings.shards().is_empty());
-        let mut holders = Vec::from_iter(holdings.nodes().into_iter().filter(|id| *id != cx.me()));
+
+        // The last source is tried first: the holders of whole copies, then of shards, then the
+        // writer.
+        let mut holders: Vec<NodeId> = holdings.nodes().into_iter().collect();
+        holders.retain(|id| *id != cx.me());
         holders.shuffle(cx.rng);
         holders.sort_by_key(|id| holdings.has(*id, Piece::Whole));
-        let candidates: Vec<NodeId> = cx
-            .records
-            .writer_of(block)?
-            .into_iter()
-            .chain(holders)
-            .collect();
-        let Some(rate) = rate else {
+        let mut sources = Vec::from_iter(cx.records.writer_of(block)?);
+        sources.extend(holders);
+
+        // A block that no trusted node keeps is at risk, or its size is false. It neither waits nor
+        // delays others. Any shard counts here, because a count may see only some of the shards
+        // after a wide code was turned off.
+        let is_safe = has_trusted_copy(cx, holdings) || !holdings.shards().is_empty();
+        if is_safe && let Some(rate) = NonZeroU64::new(self.config.repair_rate) {
+            let start = self.next_fetch.max(cx.now.instant);
+            let is_queued = cx
+                .transfers
+                .want_as_repair(block.clone(), &sources, rate, start);
+            if is_queued {
+                self.next_fetch = start + self.time_at_repair_rate(block.size);
+            }
+        } else {
             cx.transfers
-                .want(block.clone(), &candidates, None, cx.now.instant);
-            return Ok(());
-        };
-        let at = self.next_fetch.max(cx.now.instant);
-        if cx
-            .transfers
-            .want_as_repair(block.clone(), &candidates, rate, at)
-        {
-            self.next_fetch = at + self.turn_of(block.size);
+                .want(block.clone(), &sources, None, cx.now.instant);
         }
         Ok(())
     }
 }
 
-/// Whether the word of trusted nodes says that the block can be read.
+/// Returns whether trusted nodes have a whole copy of a block, or enough shards to read it.
 fn has_trusted_copy(cx: &Context<'_, impl Store>, holdings: &Holdings) -> bool {
-    holdings
-        .wholes()
-        .any(|id| id == cx.me() || cx.members.trusts(id))
-        || holdings.readable_code().is_some()
+    let is_trusted = |id| id == cx.me() || cx.members.trusts(id);
+    holdings.wholes().any(is_trusted) || holdings.readable_code().is_some()
 }
 
-/// Adds what only the store knows to a verdict.
-fn amend(
+/// Corrects an action for two things that only the store knows: whether the block is also the file
+/// of a shard, and whether the store waits for the block.
+fn adjust_for_store(
     cx: &Context<'_, impl Store>,
     hash: ContentHash,
     holdings: &Holdings,
-    verdict: Verdict,
-) -> Result<Verdict, StoreError> {
+    action: RepairAction,
+) -> Result<RepairAction, StoreError> {
     let store = cx.records.store();
-    if let Verdict::HandOff(surplus) = &verdict
+    if let RepairAction::HandOff(surplus) = &action
         && surplus.pieces == [Piece::Whole]
         && store.is_shard(hash)?
     {
-        // The store would refuse. The end of that shard brings another repair round.
-        return Ok(Verdict::Nothing);
+        // The store would refuse the handoff. Another repair round follows when that shard is gone.
+        return Ok(RepairAction::Nothing);
     }
-    if matches!(verdict, Verdict::Nothing) && store.awaits(hash)? {
-        return Ok(
-            if !cx.transfers.is_coming(hash) && has_trusted_copy(cx, holdings) {
-                Verdict::Waive
-            } else {
-                Verdict::Wait
-            },
-        );
+    if matches!(action, RepairAction::Nothing) && store.awaits(hash)? {
+        if !cx.transfers.is_coming(hash) && has_trusted_copy(cx, holdings) {
+            return Ok(RepairAction::Waive);
+        }
+        return Ok(RepairAction::Wait);
     }
-    Ok(verdict)
+    Ok(action)
 }

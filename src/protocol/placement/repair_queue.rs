@@ -1,11 +1,11 @@
 //! The repair queue: schedules the checks for blocks (file contents) that may have too few or too
-//! many replicas.
+//! many copies.
 //!
 //! 1. A block stays in the queue until a repair round finds nothing to do for it. Retries use
 //!    exponential backoff.
 //! 2. When the layout (the replication settings and the nodes' capacities) changes, a sweep checks
 //!    all blocks, one page at a time.
-//! 3. The queue holds at most [`MAX_LISTED`] blocks. A later sweep finds those that did not fit.
+//! 3. The queue holds at most [`MAX_QUEUED`] blocks. A later sweep finds those that did not fit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,70 +17,78 @@ use crate::model::ids::ContentHash;
 use crate::model::time::Instant;
 use crate::schedule::Schedule;
 
-/// Most blocks listed: some megabytes.
-const MAX_LISTED: usize = 16_384;
+/// Most blocks in the queue. They take some megabytes.
+const MAX_QUEUED: usize = 16_384;
 /// The pause before a first repair round. A guess: by then the replicas have a small upload.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(400);
-/// The pause doubles so often.
+/// The pause doubles at most this many times.
 const DOUBLINGS: u32 = 5;
 /// How soon a sweep looks for blocks that did not fit.
 const AFTER_OVERFLOW: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct RepairQueue {
-    /// How often each listed block was checked for repair.
+    /// All queued blocks, each with the number of repair rounds that have checked it.
     attempts: BTreeMap<ContentHash, u32>,
-    /// The listed blocks that are not being repaired.
+    /// The queued blocks that are not in the current repair round.
     due: Schedule<ContentHash>,
-    /// The listed blocks that had too few copies at their last repair round.
-    short: BTreeSet<ContentHash>,
+    /// The queued blocks that had too few copies at their last repair round.
+    under_replicated: BTreeSet<ContentHash>,
     /// The sweep under way continues after this block.
-    behind: Option<ContentHash>,
+    sweep_cursor: Option<ContentHash>,
     next_sweep: Option<Instant>,
 }
 
 impl RepairQueue {
-    /// Something has happened to a block, so it is checked for repair soon.
-    pub(super) fn note(&mut self, hash: ContentHash, now: Instant) {
+    /// Schedules a block for a repair round after a short pause, and resets its backoff.
+    pub(super) fn check_soon(&mut self, hash: ContentHash, now: Instant) {
+        let mut at = now + INITIAL_BACKOFF;
         // Frequent writes of the same bytes must not postpone their repair round.
-        let soon = now + INITIAL_BACKOFF;
-        let at = self.due.remove(hash).map_or(soon, |due| due.min(soon));
-        self.list(hash, 0, at);
+        if let Some(scheduled) = self.due.remove(hash) {
+            at = at.min(scheduled);
+        }
+        self.enqueue(hash, 0, at);
     }
 
-    /// The same without a pause.
-    pub(super) fn hurry(&mut self, hash: ContentHash, now: Instant) {
-        self.list(hash, 0, now);
+    /// Schedules a block for the next repair round, and resets its backoff.
+    pub(super) fn check_now(&mut self, hash: ContentHash, now: Instant) {
+        self.enqueue(hash, 0, now);
     }
 
-    /// Lists a block, unless it is listed.
-    pub(super) fn include(&mut self, hash: ContentHash, now: Instant) {
+    /// Queues a block. If it is queued already, its backoff stays as it is.
+    pub(super) fn ensure_queued(&mut self, hash: ContentHash, now: Instant) {
         if !self.attempts.contains_key(&hash) {
-            self.note(hash, now);
+            self.check_soon(hash, now);
         }
     }
 
-    /// A repair round has left something to do. The pause is random, so that two nodes do not keep
-    /// refusing each other.
-    pub(super) fn put_off(
+    /// Schedules another check of a block for which a repair round has left something to do. The
+    /// pause grows with each attempt.
+    pub(super) fn back_off(
         &mut self,
         hash: ContentHash,
-        is_short: bool,
+        is_under_replicated: bool,
         now: Instant,
         rng: &mut ChaCha8Rng,
     ) {
-        let attempts = self.attempts(hash).unwrap_or(0);
-        let pause =
-            INITIAL_BACKOFF * (1 << attempts.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
-        if self.list(hash, attempts.saturating_add(1), now + pause) && is_short {
-            self.short.insert(hash);
+        let attempts = self.attempts(hash);
+        let backoff = INITIAL_BACKOFF * 2_u32.pow(attempts.min(DOUBLINGS));
+        // The jitter keeps two nodes from refusing each other's handoffs again and again.
+        let percent: u32 = rng.random_range(100..200);
+        let pause = backoff * percent / 100;
+
+        let is_queued = self.enqueue(hash, attempts.saturating_add(1), now + pause);
+        if is_queued && is_under_replicated {
+            self.under_replicated.insert(hash);
         } else {
-            self.short.remove(&hash);
+            self.under_replicated.remove(&hash);
         }
     }
 
-    fn list(&mut self, hash: ContentHash, attempts: u32, at: Instant) -> bool {
-        let fits = self.attempts.len() < MAX_LISTED || self.attempts.contains_key(&hash);
+    /// Schedules a block for the time `at`. If the queue is full, schedules a sweep instead, and
+    /// returns false.
+    fn enqueue(&mut self, hash: ContentHash, attempts: u32, at: Instant) -> bool {
+        let fits = self.attempts.len() < MAX_QUEUED || self.attempts.contains_key(&hash);
         if fits {
             self.attempts.insert(hash, attempts);
             self.due.set(hash, at);
@@ -90,67 +98,82 @@ impl RepairQueue {
         fits
     }
 
-    /// A repair round has found nothing to do. If the block was noted meanwhile, it stays listed.
+    /// Removes a block for which a repair round has found nothing to do, unless the block was
+    /// scheduled again during the round.
     pub(super) fn finish(&mut self, hash: ContentHash) {
-        self.short.remove(&hash);
+        self.under_replicated.remove(&hash);
         if !self.due.contains(hash) {
             self.attempts.remove(&hash);
         }
     }
 
-    /// How often a block was checked for repair; `None` if it is not listed.
-    pub(super) fn attempts(&self, hash: ContentHash) -> Option<u32> {
-        self.attempts.get(&hash).copied()
+    /// Returns how many repair rounds have checked a block, or 0 if the block is not queued.
+    pub(super) fn attempts(&self, hash: ContentHash) -> u32 {
+        self.attempts.get(&hash).copied().unwrap_or(0)
     }
 
-    /// Takes blocks that are due. The caller finishes each one or puts it off.
-    pub(super) fn take_due(&mut self, now: Instant, most: usize) -> BTreeSet<ContentHash> {
+    /// Takes at most `limit` blocks that are due. The caller passes each one to [`Self::finish`] or
+    /// to [`Self::back_off`].
+    pub(super) fn take_due(&mut self, now: Instant, limit: usize) -> BTreeSet<ContentHash> {
         std::iter::from_fn(|| self.due.pop_due(now))
-            .take(most)
+            .take(limit)
             .collect()
     }
 
-    /// Asks for a sweep. One that is under way ends first.
-    pub(super) fn sweep(&mut self, now: Instant) {
+    /// Requests a sweep of all blocks. A sweep that is under way ends first.
+    pub(super) fn request_sweep(&mut self, now: Instant) {
         self.next_sweep = Some(now);
     }
 
-    /// Takes the next page of a sweep, if one is due. `read` gets the block after which the page
-    /// begins.
-    pub(super) fn take_page<E>(
+    /// Takes the next page of a sweep, if a sweep is under way or due. `read_page` gets the last
+    /// block of the previous page, and returns at most `limit` blocks that follow it.
+    pub(super) fn take_sweep_page<E>(
         &mut self,
         now: Instant,
-        most: usize,
-        read: impl FnOnce(Option<ContentHash>) -> Result<Vec<ContentHash>, E>,
+        limit: usize,
+        read_page: impl FnOnce(Option<ContentHash>) -> Result<Vec<ContentHash>, E>,
     ) -> Result<Vec<ContentHash>, E> {
-        if self.behind.is_none() && self.next_sweep.take_if(|at| *at <= now).is_none() {
-            return Ok(vec![]);
+        if self.sweep_cursor.is_none() {
+            let is_due = self.next_sweep.is_some_and(|at| at <= now);
+            if !is_due {
+                return Ok(vec![]);
+            }
+            self.next_sweep = None;
         }
-        let page = read(self.behind)?;
-        self.behind = page.last().copied().filter(|_| page.len() == most);
-        page.iter().for_each(|hash| _ = self.due.remove(*hash));
+
+        let page = read_page(self.sweep_cursor)?;
+        let is_full_page = page.len() == limit;
+        self.sweep_cursor = if is_full_page {
+            page.last().copied()
+        } else {
+            None
+        };
+        for hash in &page {
+            self.due.remove(*hash);
+        }
         Ok(page)
     }
 
     pub(super) fn is_sweeping(&self) -> bool {
-        self.behind.is_some() || self.next_sweep.is_some()
+        self.sweep_cursor.is_some() || self.next_sweep.is_some()
     }
 
-    /// How many blocks are listed, and how many of them have too few copies.
-    pub(super) fn counts(&self) -> (usize, usize) {
-        (self.attempts.len(), self.short.len())
+    pub(super) fn queued_count(&self) -> usize {
+        self.attempts.len()
     }
 
-    /// When the next repair round is due.
+    pub(super) fn under_replicated_count(&self) -> usize {
+        self.under_replicated.len()
+    }
+
+    /// Returns when the next repair round is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        [
-            self.behind.map(|_| Instant(0)),
-            self.next_sweep,
-            self.due.first(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        if self.sweep_cursor.is_some() {
+            // A sweep that is under way continues at once.
+            return Some(Instant(0));
+        }
+        let deadlines = [self.next_sweep, self.due.first()];
+        deadlines.into_iter().flatten().min()
     }
 }
 
@@ -162,8 +185,8 @@ mod tests {
     fn a_second_note_does_not_postpone_a_repair() {
         let mut repair_queue = RepairQueue::default();
         let hash = ContentHash::of(b"a");
-        repair_queue.note(hash, Instant(0));
-        repair_queue.note(hash, Instant(0) + INITIAL_BACKOFF / 2);
+        repair_queue.check_soon(hash, Instant(0));
+        repair_queue.check_soon(hash, Instant(0) + INITIAL_BACKOFF / 2);
         assert_eq!(
             repair_queue.take_due(Instant(0) + INITIAL_BACKOFF, 1),
             [hash].into()

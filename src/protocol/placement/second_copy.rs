@@ -31,6 +31,7 @@ use crate::membership::pings::MAX_WATCHED;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::layout::Offer;
+use crate::model::layout::rendezvous::Candidate;
 use crate::model::time::Instant;
 use crate::placement::acks::{ACK_TIMEOUT, MAX_WAITING};
 use crate::store::{Missing, Store};
@@ -43,28 +44,34 @@ const BASE_TIMEOUT: Duration = Duration::from_secs(20);
 const BYTES_PER_SECOND: u64 = 1 << 20;
 /// How many peers are asked at a time if every node keeps everything. With two, one slow peer
 /// delays no client.
-const ASKED: usize = 2;
-/// For so long only one replica is asked for a block that will get shards, because a third whole
+const PEERS_ASKED: usize = 2;
+/// For this long, only one replica is asked for a block that will get shards, because a third whole
 /// copy would be wasted.
 const ONE_REPLICA_FOR: Duration = Duration::from_secs(3);
 
+/// One client's wait for a second copy.
 #[derive(Debug, Clone, Copy)]
 struct Wait {
     ack: Ack,
+    /// The size of the block, or 0 if the write has none.
     size: u64,
     began: Instant,
+    /// When to ask peers next.
     ask_at: Instant,
+    /// When the wait times out.
     until: Instant,
 }
 
 /// The clients that wait for a second copy, at most [`MAX_WAITING`].
 #[derive(Debug, Default)]
-pub(super) struct SecondCopies(BTreeMap<ClientCall, Wait>);
+pub(super) struct SecondCopies {
+    waits: BTreeMap<ClientCall, Wait>,
+}
 
 impl SecondCopies {
     /// When peers must be asked again. Timeouts are checked then too.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.0.values().map(|wait| wait.ask_at).min()
+        self.waits.values().map(|wait| wait.ask_at).min()
     }
 }
 
@@ -77,37 +84,35 @@ pub(crate) struct SecondNode {
     pub(crate) shares_zone: bool,
 }
 
+/// Returns the reply that ends a wait with that many durable copies. `None` means that it failed.
 fn reply(call: ClientCall, copies: Option<usize>) -> Output {
     Output::Reply(call, Reply::Replicated(copies))
 }
 
 impl Placement {
-    /// A trusted peer has sent an ack.
+    /// Ends the waits for `ack`, which a trusted peer has sent.
     pub(crate) fn on_ack(&mut self, ack: Ack, out: &mut Outbox) {
-        out.extend(
-            self.second_copies
-                .0
-                .extract_if(.., |_, wait| wait.ack == ack)
-                .map(|(call, _)| reply(call, Some(2))),
-        );
+        let waits = &mut self.second_copies.waits;
+        for (call, _) in waits.extract_if(.., |_, wait| wait.ack == ack) {
+            out.push(reply(call, Some(2)));
+        }
     }
 
-    /// A peer is no longer eligible, so every wait turns to the others at once, or ends.
+    /// Makes every wait ask the other peers at once, or end, because a peer is no longer eligible.
     pub(crate) fn on_peer_unresponsive(&mut self, now: Instant) {
-        for wait in self.second_copies.0.values_mut() {
+        for wait in self.second_copies.waits.values_mut() {
             wait.ask_at = now;
         }
     }
 
     /// Fails all waits, because the node stops.
     pub(crate) fn fail_second_copies(&mut self, out: &mut Outbox) {
-        out.extend(
-            std::mem::take(&mut self.second_copies.0)
-                .into_keys()
-                .map(|call| reply(call, None)),
-        );
+        for call in std::mem::take(&mut self.second_copies.waits).into_keys() {
+            out.push(reply(call, None));
+        }
     }
 
+    /// Makes a client wait until a second node has sent `ack` for the client's write.
     pub(crate) fn on_replicate(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -115,38 +120,36 @@ impl Placement {
         ack: Ack,
         is_stopping: bool,
     ) -> Result<(), StoreError> {
-        let block = cx
-            .records
-            .promised_block(ack)
-            .inspect_err(|_| cx.output(reply(call, None)))?;
-        let size = block.map_or(0, |block| block.size);
-        if is_stopping || self.second_copies.0.len() >= MAX_WAITING {
-            cx.output(reply(
-                call,
-                self.eligible_peers(cx.members, size)
-                    .is_empty()
-                    .then_some(1),
-            ));
+        let size = match cx.records.promised_block(ack) {
+            Ok(block) => block.map_or(0, |block| block.size),
+            Err(error) => {
+                cx.output(reply(call, None));
+                return Err(error);
+            }
+        };
+        if is_stopping || self.second_copies.waits.len() >= MAX_WAITING {
+            // The client cannot wait. One copy is enough only if no peer could take a second one.
+            let is_alone = self.eligible_peers(cx.members, size).is_empty();
+            cx.output(reply(call, is_alone.then_some(1)));
             return Ok(());
         }
-        // The blocks of the clients that wait already share the link with this one.
-        let backlog = self
-            .second_copies
-            .0
+
+        // The blocks of the clients that wait already share the link with this block.
+        let waits = &mut self.second_copies.waits;
+        let backlog = waits
             .values()
             .map(|wait| wait.size)
             .fold(size, u64::saturating_add);
-        let until = cx.now.instant + BASE_TIMEOUT + Duration::from_secs(backlog / BYTES_PER_SECOND);
-        self.second_copies.0.insert(
-            call,
-            Wait {
-                ack,
-                size,
-                began: cx.now.instant,
-                ask_at: cx.now.instant,
-                until,
-            },
-        );
+        let now = cx.now.instant;
+        let until = now + BASE_TIMEOUT + Duration::from_secs(backlog / BYTES_PER_SECOND);
+        let wait = Wait {
+            ack,
+            size,
+            began: now,
+            ask_at: now,
+            until,
+        };
+        waits.insert(call, wait);
         Ok(())
     }
 
@@ -155,61 +158,65 @@ impl Placement {
         &mut self,
         cx: &mut Context<'_, impl Store>,
     ) -> Result<(), StoreError> {
-        let due = self
-            .second_copies
-            .0
-            .iter_mut()
-            .filter(|(_, wait)| wait.ask_at <= cx.now.instant)
-            .map(|(call, wait)| {
-                wait.ask_at = cx.now.instant + ACK_TIMEOUT;
-                (*call, *wait)
-            });
-        for (
-            call,
-            Wait {
-                ack,
-                size,
-                began,
-                until,
-                ..
-            },
-        ) in due.collect::<Vec<_>>()
-        {
-            let eligible = self.eligible_peers(cx.members, size);
-            if eligible.is_empty() || until <= cx.now.instant {
-                self.second_copies.0.remove(&call);
-                // A node with hundreds of peers may not have pinged them all by the timeout.
+        let now = cx.now.instant;
+        let mut due_waits = Vec::new();
+        for (call, wait) in &mut self.second_copies.waits {
+            if wait.ask_at <= now {
+                wait.ask_at = now + ACK_TIMEOUT;
+                due_waits.push((*call, *wait));
+            }
+        }
+
+        for (call, wait) in due_waits {
+            let eligible = self.eligible_peers(cx.members, wait.size);
+            if eligible.is_empty() || wait.until <= now {
+                self.second_copies.waits.remove(&call);
+                // One copy is enough if all eligible peers are suspected of being down. A node with
+                // hundreds of peers may not have pinged them all by the timeout.
                 let is_alone = !eligible.iter().any(|peer| cx.members.is_probed(*peer));
                 cx.output(reply(call, is_alone.then_some(1)));
-                continue;
+            } else {
+                self.ask_for_second_copy(cx, wait, eligible)?;
             }
-            // If nobody answers, this node may be cut off. Watching one peer after another would
-            // then take too long.
-            let hears_nobody = !eligible.iter().any(|peer| {
-                cx.members
-                    .was_heard_within(*peer, ACK_TIMEOUT, cx.now.instant)
-            });
-            if hears_nobody && began < cx.now.instant {
-                cx.effects.extend(
-                    eligible
-                        .iter()
-                        .take(MAX_WATCHED)
-                        .map(|peer| Effect::Watch(*peer)),
-                );
+        }
+        Ok(())
+    }
+
+    /// Pushes the record of a waiting write to some of the `eligible` peers, and asks them for
+    /// acks.
+    fn ask_for_second_copy(
+        &self,
+        cx: &mut Context<'_, impl Store>,
+        wait: Wait,
+        eligible: Vec<NodeId>,
+    ) -> Result<(), StoreError> {
+        let now = cx.now.instant;
+
+        // If nobody answers, this node may be cut off. Watching one peer after another would then
+        // take too long.
+        let is_retry = wait.began < now;
+        let hears_a_peer = eligible
+            .iter()
+            .any(|peer| cx.members.was_heard_within(*peer, ACK_TIMEOUT, now));
+        if is_retry && !hears_a_peer {
+            for peer in eligible.iter().take(MAX_WATCHED) {
+                cx.effects.push(Effect::Watch(*peer));
             }
-            let key = cx.records.key(ack.id);
-            let block = cx.records.promised_block(ack)?;
-            let mut peers = self.peers_to_ask(cx, eligible, block);
-            if self.code.is_some()
-                && cx.now.instant < began + ONE_REPLICA_FOR
-                && self.will_code(key, &cx.records.record(key)?, size)
-            {
-                peers.truncate(1);
-            }
-            for peer in peers {
-                cx.effects.push(Effect::Push(peer, key, ack));
-                cx.effects.push(Effect::Watch(peer));
-            }
+        }
+
+        let key = cx.records.key(wait.ack.id);
+        let block = cx.records.promised_block(wait.ack)?;
+        let mut peers = self.peers_to_ask(cx, eligible, block);
+        // A third whole copy would be wasted on a block that will get shards.
+        if self.code.is_some()
+            && now < wait.began + ONE_REPLICA_FOR
+            && self.will_code(key, &cx.records.record(key)?, wait.size)
+        {
+            peers.truncate(1);
+        }
+        for peer in peers {
+            cx.effects.push(Effect::Push(peer, key, wait.ack));
+            cx.effects.push(Effect::Watch(peer));
         }
         Ok(())
     }
@@ -219,8 +226,8 @@ impl Placement {
         self.settings().copies.number() == Some(1)
     }
 
-    /// Nodes make no offers while the network keeps all copies, and a newcomer's offer may not have
-    /// arrived.
+    /// Returns a node's offer, if it is known. Nodes make no offers while all of them keep
+    /// everything, and a newcomer's offer may not have arrived.
     fn offer_of(&self, id: NodeId) -> Option<&Offer> {
         self.candidates
             .iter()
@@ -228,70 +235,88 @@ impl Placement {
             .map(|candidate| &candidate.offer)
     }
 
+    /// Returns whether a node can take `size` more bytes. A node without an offer is assumed to.
     fn has_room_at(&self, id: NodeId, size: u64) -> bool {
         self.offer_of(id)
             .is_none_or(|offer| offer.gives() && offer.fits(size))
     }
 
-    /// The live trusted nodes, which could hold the second copy of an ordered write.
+    /// Describes the live trusted nodes, which could hold the second copy of an ordered write.
     pub(crate) fn second_nodes(
         &self,
         members: &Membership,
         hash: ContentHash,
         size: u64,
     ) -> Vec<SecondNode> {
-        let me = members.me().id;
         let replicas = self.other_replicas(members, hash, |candidate| {
             members.is_live(candidate.id) && candidate.offer.fits(size)
         });
-        let zone = |id| self.offer_of(id).and_then(|offer| offer.zone.as_ref());
-        let describe = |id| SecondNode {
-            id,
-            has_room: self.has_room_at(id, size),
-            is_replica: replicas
-                .as_ref()
-                .is_none_or(|replicas| replicas.contains(&id)),
-            shares_zone: zone(id).is_some() && zone(id) == zone(me),
-        };
-        let others = members.others().map(|(member, _)| member.id);
-        others
-            .filter(|id| members.is_live(*id) && members.trusts(*id))
-            .map(describe)
-            .collect()
+        let my_zone = self.zone_of(members.me().id);
+
+        let mut nodes = Vec::new();
+        for (member, _) in members.others() {
+            let id = member.id;
+            if !members.is_live(id) || !members.trusts(id) {
+                continue;
+            }
+            let is_replica = match &replicas {
+                Some(replicas) => replicas.contains(&id),
+                // Every node keeps everything.
+                None => true,
+            };
+            nodes.push(SecondNode {
+                id,
+                has_room: self.has_room_at(id, size),
+                is_replica,
+                shares_zone: my_zone.is_some() && self.zone_of(id) == my_zone,
+            });
+        }
+        nodes
     }
 
-    /// The peers for whose copy of so many bytes a write waits. Without any, one copy is enough.
+    fn zone_of(&self, id: NodeId) -> Option<&str> {
+        self.offer_of(id)?.zone.as_deref()
+    }
+
+    /// Returns the peers that could take the second copy of a block of `size` bytes. If there are
+    /// none, a write does not wait for a second copy.
     pub(crate) fn eligible_peers(&self, members: &Membership, size: u64) -> Vec<NodeId> {
-        let others = members
+        if self.keeps_one_copy() {
+            return Vec::new();
+        }
+        members
             .others()
             .map(|(member, _)| member.id)
-            .filter(|_| !self.keeps_one_copy());
-        let answering = others.filter(|id| members.is_live(*id) && !members.is_unresponsive(*id));
-        answering
+            .filter(|id| members.is_live(*id) && !members.is_unresponsive(*id))
             .filter(|id| members.trusts(*id) && self.has_room_at(*id, size))
             .collect()
     }
 
-    /// The replicas among the eligible peers. Peers that this node suspects are asked only if there
-    /// are no others.
+    /// Chooses which of the eligible `peers` to ask for a second copy: the replicas of the block,
+    /// or random peers if it has no particular replicas.
     fn peers_to_ask(
         &self,
         cx: &mut Context<'_, impl Store>,
         mut peers: Vec<NodeId>,
-        missing: Option<Missing>,
+        block: Option<Missing>,
     ) -> Vec<NodeId> {
+        // Peers that this node suspects are asked only if there are no others.
         if peers.iter().any(|id| cx.members.is_probed(*id)) {
             peers.retain(|id| cx.members.is_probed(*id));
         }
-        if let Some(Missing { hash, .. }) = missing
-            && let Some(replicas) =
-                self.other_replicas(cx.members, hash, |candidate| peers.contains(&candidate.id))
-            && !replicas.is_empty()
-        {
-            return replicas;
+
+        if let Some(block) = block {
+            let is_eligible = |candidate: &Candidate| peers.contains(&candidate.id);
+            let replicas = self
+                .other_replicas(cx.members, block.hash, is_eligible)
+                .unwrap_or_default();
+            if !replicas.is_empty() {
+                return replicas;
+            }
         }
+
         peers.shuffle(cx.rng);
-        peers.truncate(ASKED);
+        peers.truncate(PEERS_ASKED);
         peers
     }
 }

@@ -1,9 +1,10 @@
 //! Schedules the fetches of the shards that this node lacks.
 //!
-//! 1. The shards of new uploads come first, at full speed. All others keep the repair rate.
-//! 2. Those others go in the order of their blocks' hashes. So during a change of the code, all
-//!    nodes work on the same blocks, whose old pieces can then go. Otherwise nearly full disks
-//!    would fill with unfinished sets of shards.
+//! 1. The shards of new uploads come first, at full speed. All others are throttled to the repair
+//!    rate.
+//! 2. The throttled fetches go in the order of their blocks' hashes. So during a change of the
+//!    code, all nodes work on the same blocks, whose old pieces can then go. Otherwise nearly full
+//!    disks would fill with unfinished sets of shards.
 //! 3. A fetch that fails is forgotten. The next repair round of its block plans it again.
 
 use std::collections::BTreeMap;
@@ -29,38 +30,41 @@ const MAX_PLANNED: usize = 2048;
 pub(super) struct WantedShard {
     pub(super) block: Block,
     pub(super) shard: Shard,
-    /// How long it takes at the repair rate; `None` for a new upload.
-    pub(super) turn: Option<Duration>,
+    /// How long the fetch takes at the repair rate. `None` for a new upload, which is not
+    /// throttled.
+    pub(super) repair_time: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ShardQueue {
     planned: BTreeMap<ContentHash, WantedShard>,
-    /// Those of new uploads, the oldest first.
+    /// The planned fetches that belong to new uploads, the oldest first.
     urgent: Schedule<ContentHash>,
     running: BTreeMap<TransferId, WantedShard>,
 }
 
 impl ShardQueue {
+    /// Plans the fetch of a shard, in place of any earlier plan for the same block. Nothing is
+    /// planned if the queue is full, or if a shard of that block is being fetched.
     pub(super) fn plan(&mut self, wanted: WantedShard, now: Instant) {
         let hash = wanted.block.hash;
-        let since = self.urgent.remove(hash).unwrap_or(now);
+        let urgent_since = self.urgent.remove(hash).unwrap_or(now);
         self.planned.remove(&hash);
-        let waiting = if wanted.turn.is_none() {
+
+        let is_urgent = wanted.repair_time.is_none();
+        let queue_length = if is_urgent {
             self.urgent.len()
         } else {
             self.planned.len()
         };
-        if waiting < MAX_PLANNED
-            && self
-                .running
-                .values()
-                .all(|running| running.block.hash != hash)
-        {
-            self.planned.insert(hash, wanted);
-            if wanted.turn.is_none() {
-                self.urgent.set(hash, since);
-            }
+        let is_running = self.running.values().any(|other| other.block.hash == hash);
+        if is_running || queue_length >= MAX_PLANNED {
+            return;
+        }
+
+        self.planned.insert(hash, wanted);
+        if is_urgent {
+            self.urgent.set(hash, urgent_since);
         }
     }
 
@@ -73,66 +77,63 @@ impl ShardQueue {
         self.planned.len() >= MAX_PLANNED / 2
     }
 
-    /// When the next fetch may begin, if the repair rate allows one at `next_turn`.
-    pub(super) fn deadline(&self, next_turn: Instant) -> Option<Instant> {
-        (!self.planned.is_empty() && self.running.len() < MAX_RUNNING)
-            .then(|| self.urgent.first().unwrap_or(next_turn))
+    /// Returns when the next fetch may begin. `next_fetch` is when the repair rate allows one.
+    pub(super) fn deadline(&self, next_fetch: Instant) -> Option<Instant> {
+        if self.planned.is_empty() || self.running.len() >= MAX_RUNNING {
+            return None;
+        }
+        Some(self.urgent.first().unwrap_or(next_fetch))
+    }
+
+    /// Takes the next fetch if it may begin now: the oldest urgent one, or else the one with the
+    /// lowest hash. `next_fetch` is when the repair rate allows a fetch.
+    fn take_due(&mut self, next_fetch: Instant, now: Instant) -> Option<WantedShard> {
+        if self.deadline(next_fetch)? > now {
+            return None;
+        }
+        let hash = match self.urgent.pop_due(now) {
+            Some(hash) => hash,
+            None => *self.planned.keys().next()?,
+        };
+        self.planned.remove(&hash)
     }
 }
 
 impl Placement {
-    /// Begins the fetches that are due.
+    /// Begins the fetches of shards that are due.
     pub(super) fn fetch_shards(&mut self, cx: &mut Context<'_, impl Store>) {
         let now = cx.now.instant;
-        while self
-            .shard_queue
-            .deadline(self.next_fetch)
-            .is_some_and(|at| at <= now)
-        {
-            let ShardQueue {
-                planned,
-                urgent,
-                running,
-            } = &mut self.shard_queue;
-            let next = urgent.pop_due(now).or(planned.keys().next().copied());
-            let Some(wanted @ WantedShard { block, shard, turn }) =
-                next.and_then(|hash| planned.remove(&hash))
-            else {
-                return;
-            };
+        while let Some(wanted) = self.shard_queue.take_due(self.next_fetch, now) {
             let transfer = cx.transfers.next_id();
-            running.insert(transfer, wanted);
-            self.next_fetch = self.next_fetch.max(now) + turn.unwrap_or_default();
+            self.shard_queue.running.insert(transfer, wanted);
+            self.next_fetch = self.next_fetch.max(now) + wanted.repair_time.unwrap_or_default();
             cx.output(Output::FetchShard(ShardFetch {
                 transfer,
-                block,
-                shard,
-                holders: self.shard_holders(cx.members, block),
+                block: wanted.block,
+                shard: wanted.shard,
+                holders: self.shard_holders(cx.members, wanted.block),
             }));
         }
     }
 
-    /// A transfer has ended. Returns whether it was the fetch of a shard.
+    /// Handles the end of a transfer. Returns false if the transfer was not the fetch of a shard.
     pub(crate) fn on_shard_fetched(
         &mut self,
         transfer: TransferId,
-        is_here: bool,
+        has_succeeded: bool,
         now: Instant,
     ) -> bool {
-        let Some(WantedShard { block, turn, .. }) = self.shard_queue.running.remove(&transfer)
-        else {
+        let Some(wanted) = self.shard_queue.running.remove(&transfer) else {
             return false;
         };
-        if is_here {
+        if has_succeeded {
             self.has_shards = true;
-            self.repair_queue.note(block.hash, now);
+            self.repair_queue.check_soon(wanted.block.hash, now);
         } else {
-            // Blocks that cannot be read must not use up the rate.
-            self.next_fetch = now
-                + self
-                    .next_fetch
-                    .since(now)
-                    .saturating_sub(turn.unwrap_or_default());
+            // Blocks that cannot be read must not use up the repair rate, so the time is given
+            // back.
+            let unused_time = wanted.repair_time.unwrap_or_default();
+            self.next_fetch = now + self.next_fetch.since(now).saturating_sub(unused_time);
         }
         true
     }

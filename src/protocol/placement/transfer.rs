@@ -4,7 +4,7 @@
 //! block that it lacks, it queues a pending download, called a **want**. There is one want per
 //! block, so concurrent cache misses share one download (request coalescing, or single flight). A
 //! **holder** is a peer that has the block. A **transfer** fetches from one holder. A **repair**
-//! is a download that restores or moves a replica in the background.
+//! is a download that restores or moves a copy in the background.
 //!
 //! 1. A block is fetched from one holder at a time. The blocks of a large file are spread over
 //!    its holders.
@@ -28,8 +28,8 @@ use crate::store::Missing;
 
 /// Most wants held in memory.
 pub const MAX_WANTS: usize = 4096;
-/// No repair is planned while so many blocks are wanted. A repair that made way for an upload
-/// would lose its turn, and would delay all others by a second one.
+/// No repair is planned while this many blocks are wanted. A repair that an upload evicted
+/// would be planned again, and would then delay all other repairs twice.
 const MAX_WANTS_FOR_REPAIR: usize = MAX_WANTS / 4 * 3;
 /// If fewer wants than this are at hand, the store is asked for more. It is enough to fill all
 /// batches.
@@ -52,8 +52,11 @@ const _: () = assert!(
             + 2 * (MAX_IN_FLIGHT / MIN_IN_FLIGHT)
             + 2 * (MAX_IN_FLIGHT / MEDIUM)
 );
-/// Most different sizes of one block that are kept as claims.
-const MAX_CLAIMS: usize = 4;
+/// Most references with a different size that a want remembers.
+const MAX_OTHER_REFERENCES: usize = 4;
+/// Most likely holders that a want remembers when it gets new ones. They are only hints, so a few
+/// of the freshest are enough.
+const MAX_CANDIDATES: usize = 8;
 /// Largest block that travels in a batch. Also the largest that the node's store keeps inside its
 /// database.
 pub const SMALL: u64 = (64 << 10) - 64;
@@ -71,15 +74,17 @@ const MAX_BACKOFF: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 struct Want {
     missing: Missing,
-    /// Claims of other records with another size, at most [`MAX_CLAIMS`].
-    claims: VecDeque<Missing>,
+    /// References of other records that state a different size, at most [`MAX_OTHER_REFERENCES`].
+    other_references: VecDeque<Missing>,
     /// The nodes that are likely to hold it, the likeliest last.
     candidates: Vec<NodeId>,
     /// The nodes that failed since the last pause.
     tried: Vec<NodeId>,
     running: Option<TransferId>,
-    /// Its place in `ready`, while it is neither running nor blocked.
-    ready: (Instant, u64),
+    /// When it is due, while it is neither running nor blocked.
+    ready_at: Instant,
+    /// Its number of arrival, which orders the wants that are due at the same time.
+    arrival: u64,
     pause: Duration,
     waiters: Vec<ClientCall>,
     /// Only readers want it. It has a lane of its own, so that they do not wait for other large
@@ -150,23 +155,29 @@ pub enum Choice {
 }
 
 impl Want {
-    /// Another record names the block. If it claims another size, the claim is kept; what a
-    /// reader asks for is tried first.
+    /// Remembers another record's reference to the block, if it states a different size. With
+    /// `try_first`, that size is tried next, unless a transfer is running.
     ///
-    /// If two records give different sizes for the same block hash, one record is false. Each
-    /// size is tried in turn.
-    fn claim(&mut self, claim: Missing, first: bool) {
-        if claim.size == self.missing.size {
+    /// If two records give different sizes for the same block hash, one record is false. Each size
+    /// is tried in turn.
+    fn add_reference(&mut self, reference: Missing, try_first: bool) {
+        if reference.size == self.missing.size {
             return;
         }
-        self.claims.retain(|known| known.size != claim.size);
-        if first && self.running.is_none() {
-            self.claims
-                .push_front(std::mem::replace(&mut self.missing, claim));
+        self.other_references
+            .retain(|known| known.size != reference.size);
+        if try_first && self.running.is_none() {
+            let previous = std::mem::replace(&mut self.missing, reference);
+            self.other_references.push_front(previous);
         } else {
-            self.claims.push_back(claim);
+            self.other_references.push_back(reference);
         }
-        self.claims.truncate(MAX_CLAIMS);
+        self.other_references.truncate(MAX_OTHER_REFERENCES);
+    }
+
+    /// Returns the entry of this want in `Transfers::ready`.
+    fn queue_entry(&self) -> (Instant, u64, ContentHash) {
+        (self.ready_at, self.arrival, self.missing.hash)
     }
 
     fn lane(&self) -> Lane {
@@ -182,7 +193,7 @@ impl Want {
             .filter(|node| members.is_live(*node) && !self.tried.contains(node))
     }
 
-    /// Whether enough members were asked that are no candidates.
+    /// Returns whether enough random members were asked, besides the likely holders.
     fn has_asked_strangers(&self) -> bool {
         self.tried
             .iter()
@@ -191,7 +202,8 @@ impl Want {
             >= RANDOM_TRIES
     }
 
-    /// Whether it may join a batch that `from` is asked for.
+    /// Returns whether this want may join a batch that is fetched from `from`: either `from` is a
+    /// likely holder, or no likely holder is left and random members are being tried.
     fn may_join(&self, from: NodeId, members: &Membership) -> bool {
         let likely = self.candidates.contains(&from);
         self.missing.size <= SMALL
@@ -252,16 +264,19 @@ impl Transfers {
             } else {
                 MAX_WANTS
             };
-            return self.make_room(most, now) && self.begin(missing, candidates, waiter, now);
+            let has_room = self.make_room(most, now);
+            if has_room {
+                self.begin(missing, candidates, waiter, now);
+            }
+            return has_room;
         };
         for candidate in candidates {
             want.candidates.retain(|known| known != candidate);
             want.candidates.push(*candidate);
         }
-        // Candidates are hints; a few of the freshest are enough.
-        let surplus = want.candidates.len().saturating_sub(8);
+        let surplus = want.candidates.len().saturating_sub(MAX_CANDIDATES);
         want.candidates.drain(..surplus);
-        want.claim(missing, waiter.is_some());
+        want.add_reference(missing, waiter.is_some());
         want.is_cache &= waiter.is_some();
         if want.rate.take().is_some() {
             let is_throttled = |transfer: &&TransferId| {
@@ -272,7 +287,7 @@ impl Transfers {
             self.hurried
                 .extend(want.running.iter().filter(is_throttled));
             if self.blocked.remove(&hash) {
-                self.ready.insert((want.ready.0, want.ready.1, hash));
+                self.ready.insert(want.queue_entry());
             }
         }
         let taken = waiter.is_none() || want.waiters.len() < MAX_WAITERS;
@@ -284,14 +299,14 @@ impl Transfers {
             // Ahead of all others; strangers may be free while the likely holders are busy.
             self.blocked.remove(&hash);
             self.defer(hash, Instant(0));
-        } else if !candidates.is_empty() && want.ready.0 > now && !self.blocked.contains(&hash) {
+        } else if !candidates.is_empty() && want.ready_at > now && !self.blocked.contains(&hash) {
             self.defer(hash, now);
         }
         taken
     }
 
-    /// The same for a reader at a node that does not keep everything. A block that was not wanted
-    /// yet becomes cache.
+    /// Wants a block for a reader at a node that does not keep everything. A block that was not
+    /// wanted yet becomes cache. Returns false if there was no room for the want or for its waiter.
     pub(crate) fn want_as_cache(
         &mut self,
         missing: Missing,
@@ -302,9 +317,9 @@ impl Transfers {
         let hash = missing.hash;
         let is_new = !self.wants(missing.hash);
         let taken = self.want(missing, candidates, Some(waiter), now);
-        self.wants
-            .entry(hash)
-            .and_modify(|want| want.is_cache |= is_new);
+        if let Some(want) = self.wants.get_mut(&hash) {
+            want.is_cache |= is_new;
+        }
         taken
     }
 
@@ -340,14 +355,14 @@ impl Transfers {
         TransferId(self.ids.next())
     }
 
-    /// The transfers that are no longer throttled since the last call.
+    /// Takes the transfers whose throttle was lifted since the last call.
     pub(crate) fn take_hurried(&mut self) -> Vec<TransferId> {
         std::mem::take(&mut self.hurried)
     }
 
     /// Drops a repair, or a want whose time has not come, unless a transfer has begun.
     pub(crate) fn drop_planned(&mut self, hash: ContentHash, now: Instant) {
-        let is_planned = |want: &Want| want.rate.is_some() || want.ready.0 > now;
+        let is_planned = |want: &Want| want.rate.is_some() || want.ready_at > now;
         if self.wants.get(&hash).is_some_and(|want| {
             is_planned(want) && want.running.is_none() && want.waiters.is_empty()
         }) {
@@ -355,8 +370,8 @@ impl Transfers {
         }
     }
 
-    /// Whether there is room for one more want. If necessary, drops the want that pauses longest,
-    /// which the store names again later.
+    /// Makes room for one more want, and returns whether that succeeded. If necessary, drops the
+    /// want whose pause ends last. A later refill from the store brings it back.
     fn make_room(&mut self, most: usize, now: Instant) -> bool {
         if self.wants.len() < most {
             return true;
@@ -373,34 +388,37 @@ impl Transfers {
             .take_while(|(at, ..)| *at > now)
             .map(|(.., hash)| *hash)
             .find(idle);
-        pausing.is_some_and(|hash| self.drop_want(hash).is_empty())
+        let Some(hash) = pausing else {
+            return false;
+        };
+        self.drop_want(hash);
+        true
     }
 
+    /// Queues a new want. One for which a client waits goes to the front.
     fn begin(
         &mut self,
         missing: Missing,
         candidates: &[NodeId],
         waiter: Option<ClientCall>,
         now: Instant,
-    ) -> bool {
+    ) {
         let hash = missing.hash;
-        let at = if waiter.is_some() { Instant(0) } else { now };
-        let ready = (at, self.ids.next());
-        self.ready.insert((ready.0, ready.1, hash));
         let want = Want {
             missing,
-            claims: VecDeque::new(),
+            other_references: VecDeque::new(),
             candidates: candidates.to_vec(),
             tried: vec![],
             running: None,
-            ready,
+            ready_at: if waiter.is_some() { Instant(0) } else { now },
+            arrival: self.ids.next(),
             pause: INITIAL_BACKOFF,
             waiters: waiter.into_iter().collect(),
             is_cache: false,
             rate: None,
         };
+        self.ready.insert(want.queue_entry());
         self.wants.insert(hash, want);
-        true
     }
 
     /// How many blocks are wanted.
@@ -429,7 +447,7 @@ impl Transfers {
         coming + due + self.blocked.len() < REFILL_BELOW
     }
 
-    /// The next want that is due.
+    /// Returns the next want that is due.
     pub fn due(&self, now: Instant) -> Option<Missing> {
         let (at, _, hash) = self.ready.first()?;
         if *at <= now {
@@ -525,7 +543,7 @@ impl Transfers {
         let mut wants = Vec::with_capacity(hashes.len());
         for hash in &hashes {
             if let Some(want) = self.wants.get_mut(hash) {
-                self.ready.remove(&(want.ready.0, want.ready.1, *hash));
+                self.ready.remove(&want.queue_entry());
                 want.running = Some(transfer);
                 wants.push(want.missing.clone());
             }
@@ -558,10 +576,10 @@ impl Transfers {
         })
     }
 
-    /// The holders of a block are all busy, so it waits for the end of a transfer.
+    /// Makes a want wait for the end of a transfer, because all its holders are busy.
     pub fn block(&mut self, hash: ContentHash) {
         if let Some(want) = self.wants.get(&hash) {
-            self.ready.remove(&(want.ready.0, want.ready.1, hash));
+            self.ready.remove(&want.queue_entry());
             self.blocked.insert(hash);
         }
     }
@@ -571,13 +589,13 @@ impl Transfers {
         let Some(want) = self.wants.get_mut(&hash) else {
             return;
         };
-        self.ready.remove(&(want.ready.0, want.ready.1, hash));
-        want.ready.0 = until;
-        self.ready.insert((until, want.ready.1, hash));
+        self.ready.remove(&want.queue_entry());
+        want.ready_at = until;
+        self.ready.insert(want.queue_entry());
     }
 
-    /// The hash itself and, if its block is small, other small ones that are due and that `from`
-    /// may be asked for.
+    /// Returns the blocks to fetch from `from` in one transfer: the block `hash` and, if that is
+    /// small, other small blocks that are due.
     ///
     /// Blocks of up to `SMALL` bytes are batched into one call. Once all likely holders of a
     /// small block have been tried, it may be added to a batch for any other peer.
@@ -620,8 +638,8 @@ impl Transfers {
         batch
     }
 
-    /// Every node was asked in vain. The block is asked for again after a pause, with the size
-    /// that another record claims. Returns the clients that waited in vain.
+    /// Pauses a want after every node was asked in vain. If another record states a different size,
+    /// that size is tried next. Returns the clients that waited in vain.
     pub fn pause(&mut self, hash: ContentHash, now: Instant) -> Vec<ClientCall> {
         let Some(want) = self.wants.get_mut(&hash) else {
             return vec![];
@@ -629,25 +647,25 @@ impl Transfers {
         want.tried.clear();
         let until = now + want.pause;
         want.pause = (want.pause * 2).min(MAX_BACKOFF);
-        if let Some(claim) = want.claims.pop_front() {
-            want.claims
-                .push_back(std::mem::replace(&mut want.missing, claim));
+        if let Some(reference) = want.other_references.pop_front() {
+            let previous = std::mem::replace(&mut want.missing, reference);
+            want.other_references.push_back(previous);
         }
         let waiters = std::mem::take(&mut want.waiters);
         self.defer(hash, until);
         waiters
     }
 
-    /// A wanted block is asked for with this size next.
-    pub(crate) fn try_next(&mut self, claim: Missing) {
-        if let Some(want) = self.wants.get_mut(&claim.hash) {
-            want.claim(claim, true);
+    /// Makes the next attempt to fetch a wanted block use the size in `reference`.
+    pub(crate) fn try_next(&mut self, reference: Missing) {
+        if let Some(want) = self.wants.get_mut(&reference.hash) {
+            want.add_reference(reference, true);
         }
     }
 
-    /// A member is live again. Blocks that it may hold, and that no other node is bringing, no
-    /// longer pause. Otherwise, when a partition ends, both sides would wait for pauses that began
-    /// before it ended.
+    /// Ends the pauses of the blocks that the member `id` may hold, because it is live again.
+    /// Otherwise, when a partition ends, both sides would wait for pauses that began before it
+    /// ended.
     pub fn on_returned(&mut self, id: NodeId, now: Instant) {
         let pausing = self
             .ready
@@ -675,7 +693,7 @@ impl Transfers {
         self.running.get(&transfer).map(|running| running.from)
     }
 
-    /// A block of a transfer did not come, or not all of it. The next candidate is asked.
+    /// Notes that a transfer has failed to bring a block, so that the next candidate is asked.
     pub fn on_failed(&mut self, transfer: TransferId, hash: ContentHash, now: Instant) {
         let Some(from) = self.holder(transfer) else {
             return;
@@ -693,7 +711,8 @@ impl Transfers {
         }
     }
 
-    /// The transfer is over. What it did not report has failed.
+    /// Ends a transfer, and unblocks the wants that waited for that. Blocks that the transfer has
+    /// not brought count as failed.
     pub fn on_ended(&mut self, transfer: TransferId, now: Instant) {
         let Some(running) = self.running.get(&transfer) else {
             return;
@@ -704,17 +723,18 @@ impl Transfers {
         self.running.remove(&transfer);
         for hash in std::mem::take(&mut self.blocked) {
             if let Some(want) = self.wants.get(&hash) {
-                self.ready.insert((want.ready.0, want.ready.1, hash));
+                self.ready.insert(want.queue_entry());
             }
         }
     }
 
-    /// The block is here, or no record names it any more. Returns the clients that waited.
+    /// Drops a want, because its block is here or no record references it any more. Returns the
+    /// clients that waited.
     pub fn drop_want(&mut self, hash: ContentHash) -> Vec<ClientCall> {
         let Some(want) = self.wants.remove(&hash) else {
             return vec![];
         };
-        self.ready.remove(&(want.ready.0, want.ready.1, hash));
+        self.ready.remove(&want.queue_entry());
         self.blocked.remove(&hash);
         want.waiters
     }
@@ -740,7 +760,7 @@ impl Transfers {
         self.ready.first().map(|(at, _, _)| *at)
     }
 
-    /// Asserts what must hold at all times.
+    /// Asserts the invariants of the scheduler.
     pub fn check(&self) {
         assert!(
             self.running.len() <= MAX_RUNNING && self.wants.len() <= MAX_WANTS + MAX_WAITERS,
