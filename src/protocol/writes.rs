@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The **requester** is the node that has the client. Only metadata goes through the log: the
-//! leader (the Paxos leader) judges each request by its own records, and logs the finished
+//! Paxos leader judges each request by its own records, and logs the finished
 //! version. Other nodes only merge it.
 //!
 //! | module | responsibility |
@@ -18,7 +18,7 @@
 //! | `pins` | keeps the bytes on two disks until the write is decided |
 //! | `queue` | holds the requests, and forwards them to the leader |
 //! | `judge` | turns requests into the outcomes of one slot |
-//! | `floor` | raises the floor, below which tombstones are collected |
+//! | `floor` | raises the floor, below which tombstones are deleted |
 //! | `barrier` | makes a read wait for all writes that were acknowledged before it |
 //! | `gc` | keeps bytes that a version which is not here yet may have taken over |
 //!
@@ -44,7 +44,7 @@ use rand::rngs::ChaCha8Rng;
 
 use self::barrier::Barriers;
 use self::floor::NextFloor;
-use self::gc::{GarbageCollector, Transition};
+use self::gc::GarbageCollector;
 use self::pins::Pins;
 use self::queue::Queue;
 use self::requester::Requester;
@@ -60,6 +60,7 @@ use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::member::Member;
 use crate::model::owner::OwnerId;
+use crate::model::record::Record;
 use crate::model::stamp::HybridClock;
 use crate::model::time::{Instant, NetworkTime, Now};
 use crate::placement::Placement;
@@ -78,10 +79,16 @@ pub(crate) struct Writes {
     barriers: Barriers,
     gc: GarbageCollector,
     floor: NextFloor,
-    /// Since when and until when an open slot waits for more writes.
-    lingering: Option<(Instant, Instant)>,
+    lingering: Option<Linger>,
     /// The voters whose last vote said that their disk is at its reserve.
     full_voters: BTreeSet<NodeId>,
+}
+
+/// The time during which the leader delays an open slot, so that more writes can join it.
+#[derive(Debug, Clone, Copy)]
+struct Linger {
+    since: Instant,
+    until: Instant,
 }
 
 /// What [`Writes`] borrows from its node for one step.
@@ -109,9 +116,10 @@ pub(crate) enum Effect {
     Answer(PeerCall, Answer),
     /// Fetch decided slots from that node.
     FetchSlots(NodeId),
-    /// End the deferrals of these blocks, and report the persist with [`Writes::on_collecting`].
+    /// End the deferral of these blocks' garbage collection, and report the persist with
+    /// [`Writes::on_collecting`].
     Collect(Vec<ContentHash>),
-    /// A client's write is durable here. Answer when it has so many copies, or after the timeout.
+    /// A client's write is durable here. Answer when it has that many copies, or after the timeout.
     Written(ClientCall, Written, usize, Duration),
     Output(Output),
 }
@@ -119,10 +127,10 @@ pub(crate) enum Effect {
 /// The purpose of a call. The node hands it back with the result.
 #[derive(Debug, Clone)]
 pub(crate) enum WritePurpose {
-    /// For these clients, each with the period of its pin. The call was made then.
+    /// Pins for these clients, each with the period of its pin, and the time of the call.
     Pin(Vec<(ClientCall, u64)>, Instant),
     Submit,
-    /// For the round with that number. The call was made then.
+    /// A question of the barrier round with that number, and the time of the call.
     Barrier(u64, Instant),
     Garbage,
 }
@@ -146,45 +154,50 @@ impl<S: Store> Context<'_, S> {
         true
     }
 
-    /// The id of this node's log, unless it has none or is leaving it.
+    /// Returns the id of this node's log, unless the node has none or is moving to another log.
     fn log_id(&self) -> Option<uuid::Uuid> {
-        self.log
-            .founding()
-            .filter(|_| !self.log.is_joining())
-            .map(|founding| founding.id)
+        if self.log.is_joining() {
+            return None;
+        }
+        Some(self.log.founding()?.id)
     }
 
-    /// The writer of the versions that this node's log decides.
+    /// Reads this node's record of a blob, including the changes that are not durable yet.
+    fn record_of(&self, blob: BlobId) -> Result<Record, StoreError> {
+        self.records.record(self.records.key(blob))
+    }
+
+    /// Returns the id that the versions decided by this node's log have as their writer.
     fn log_writer_id(&self) -> Option<NodeId> {
-        Some(
-            self.log.founding()?.writer_id(
-                self.credentials
-                    .map(|credentials| credentials.node.network.id),
-            ),
-        )
+        let network = self
+            .credentials
+            .map(|credentials| credentials.node.network.id);
+        Some(self.log.founding()?.writer_id(network))
     }
 
-    /// How many voters are not known to be dead.
+    /// Returns how many voters are not known to be dead.
     fn live_voters(&self) -> usize {
-        self.log
-            .voters()
-            .voters
+        let voters = &self.log.voters().voters;
+        voters
             .iter()
             .filter(|voter| **voter == self.me() || self.members.is_live(**voter))
             .count()
     }
 
-    /// Why it is useless to wait for the answers of `needed` voters.
+    /// Returns why it is useless to wait for the answers of `needed` voters, or `None` if a client
+    /// should wait.
     fn obstacle(&self, needed: usize) -> Option<Unavailable> {
         if self.log_id().is_none() || is_stranded(self.log, self.members) {
-            // The node may found a log for the clients that wait.
+            // The node may still create a log for the clients that wait.
             None
         } else if self.log.is_superseded() {
             Some(Unavailable::Superseded)
         } else if self.log.is_full() {
             Some(Unavailable::DiskFull)
+        } else if self.live_voters() < needed {
+            Some(Unavailable::NoMajority)
         } else {
-            (self.live_voters() < needed).then_some(Unavailable::NoMajority)
+            None
         }
     }
 }
@@ -199,40 +212,40 @@ pub(crate) fn is_stranded(log: &Replica, members: &Membership) -> bool {
         && members.others().next().is_none()
 }
 
-/// Whether the nodes of that member's owner may write the blob, in the eyes of other nodes.
+/// Returns whether other nodes accept writes of `blob` from that member.
 pub(crate) fn may_write(member: &Member, blob: BlobId) -> bool {
-    blob.owner()
-        .is_none_or(|owner| [owner, OwnerId::FOUNDER].contains(&member.owner()))
+    match blob.owner() {
+        Some(owner) => member.owner() == owner || member.owner() == OwnerId::FOUNDER,
+        None => true,
+    }
 }
 
 impl Writes {
-    /// Begins with the pins that the disk has.
+    /// Creates the state of a starting node, with the pins that its disk has.
     pub(crate) fn new(pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
-        let (requester, queue, barriers, gc, floor) = Default::default();
         Self {
-            requester,
+            requester: Requester::default(),
             pins: Pins::new(pins, me, now),
-            queue,
-            barriers,
-            gc,
-            floor,
+            queue: Queue::default(),
+            barriers: Barriers::default(),
+            gc: GarbageCollector::default(),
+            floor: NextFloor::default(),
             lingering: None,
             full_voters: BTreeSet::new(),
         }
     }
 
+    /// Returns the next time at which one of the state machines has work to do.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        [
+        let deadlines = [
             self.requester.deadline(),
             self.pins.deadline(),
             self.queue.deadline(),
             self.barriers.deadline(),
             self.gc.deadline(),
-        ]
-        .into_iter()
-        .flatten()
-        .chain(self.lingering.map(|(_, until)| until))
-        .min()
+            self.lingering.map(|linger| linger.until),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Whether a client waits that needs a log.
@@ -246,13 +259,17 @@ impl Writes {
         self.requester
             .advance(cx, &mut self.pins, &mut self.queue)?;
         self.barriers.advance(cx, &mut self.queue);
-        if self.gc.advance(cx, &self.barriers)? {
+        let gc_needs_barrier = self.gc.advance(cx, &self.barriers)?;
+        if gc_needs_barrier {
             self.barriers.on_own_read(cx, &mut self.queue);
         }
         self.floor.advance(cx, &mut self.queue)?;
         self.queue.expire(cx);
-        self.lingering
-            .take_if(|_| !cx.log.is_open() || !self.queue.has_work(cx.log.decided()));
+
+        let can_propose = cx.log.is_open() && self.queue.has_work(cx.log.decided());
+        if !can_propose {
+            self.lingering = None;
+        }
         Ok(())
     }
 
@@ -264,54 +281,71 @@ impl Writes {
         cx: &mut Context<'_, impl Store>,
         unmerged: &[&Outcomes],
     ) -> Result<Option<Outcomes>, StoreError> {
-        let since = self.lingering.map_or(cx.now.instant, |(since, _)| since);
-        self.lingering = self
-            .requester
-            .awaits_pins(since, cx.now.instant)
-            .filter(|_| !cx.log.is_only_voter())
-            .map(|until| (since, until));
+        self.lingering = self.linger_for_pins(cx);
         if self.lingering.is_some() {
             return Ok(None);
         }
-        let voters = cx.log.voters();
+
         self.full_voters
-            .retain(|voter| voters.voters.contains(voter));
-        let is_majority_full = voters.voters.len() > 1 && {
-            let mut full = self.full_voters.clone();
-            full.extend((!cx.records.has_room_on_disk(0)).then_some(cx.me()));
-            voters.is_majority(&full)
+            .retain(|voter| cx.log.voters().voters.contains(voter));
+        let is_majority_full = self.is_majority_full(cx);
+        let Some(mut slot) = judge::next_slot(cx, &mut self.queue, unmerged, is_majority_full)?
+        else {
+            return Ok(None);
         };
-        let mut slot = judge::next_slot(cx, &mut self.queue, unmerged, is_majority_full)?;
-        if let Some(slot) = slot.as_mut().filter(|_| is_planted(Bug::RefusalUnlogged)) {
-            let list = slot
-                .list
-                .extract_if(.., |outcome| {
-                    outcome.requester == cx.me() && outcome.verdict.version().is_none()
-                })
-                .collect();
-            self.on_decided(
-                0,
-                &Outcomes {
-                    list,
-                    ..Outcomes::default()
-                },
-                uuid::Uuid::nil(),
-            );
+        if is_planted(Bug::RefusalUnlogged) {
+            self.answer_refusals_unlogged(cx.me(), &mut slot);
         }
-        Ok(slot.map(|slot| Outcomes {
-            floor: self.floor.take(cx),
-            ..slot
-        }))
+        slot.floor = self.floor.take(cx);
+        Ok(Some(slot))
     }
 
-    /// A slot of outcomes is decided, and goes to the disk with the next persist.
+    /// Returns how long the open slot should wait for writes of this node whose pins are about to
+    /// be confirmed, or `None` if the slot should be proposed now.
+    fn linger_for_pins(&self, cx: &Context<'_, impl Store>) -> Option<Linger> {
+        if cx.log.is_only_voter() {
+            return None;
+        }
+        let now = cx.now.instant;
+        let since = self.lingering.map_or(now, |linger| linger.since);
+        let until = self.requester.delay_slot_until(since, now)?;
+        Some(Linger { since, until })
+    }
+
+    /// Returns whether there are several voters, and the disks of a majority are at their reserve.
+    fn is_majority_full(&self, cx: &Context<'_, impl Store>) -> bool {
+        let epoch = cx.log.voters();
+        if epoch.voters.len() <= 1 {
+            return false;
+        }
+        let mut full_voters = self.full_voters.clone();
+        if !cx.records.has_room_on_disk(0) {
+            full_voters.insert(cx.me());
+        }
+        epoch.is_majority(&full_voters)
+    }
+
+    /// Implements a planted bug for the simulator: takes the refusals of this node's own requests
+    /// out of `slot`, and treats them as decided although the log never gets them.
+    fn answer_refusals_unlogged(&mut self, me: NodeId, slot: &mut Outcomes) {
+        let refusals = slot.list.extract_if(.., |outcome| {
+            outcome.requester == me && outcome.verdict.version().is_none()
+        });
+        let outcomes = Outcomes {
+            list: refusals.collect(),
+            ..Outcomes::default()
+        };
+        self.on_decided(0, &outcomes, uuid::Uuid::nil());
+    }
+
+    /// Handles a decided slot of outcomes, which goes to the disk with the next persist.
     pub(crate) fn on_decided(&mut self, slot: u64, outcomes: &Outcomes, log: uuid::Uuid) {
         self.queue.on_decided(outcomes);
         self.pins.on_decided(outcomes, log);
         self.requester.on_decided(slot, outcomes);
     }
 
-    /// A call has ended; `answer` is `None` if it failed.
+    /// Handles the result of a call to `peer`. `answer` is `None` if the call failed.
     pub(crate) fn on_answer(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -319,50 +353,43 @@ impl Writes {
         purpose: WritePurpose,
         answer: Option<Answer>,
     ) {
+        let now = cx.now.instant;
         match purpose {
-            WritePurpose::Pin(clients, asked) => {
-                let states = if let Some(Answer::Pin(answer)) = answer {
-                    answer.states
-                } else {
-                    vec![]
+            WritePurpose::Pin(clients, asked_at) => {
+                let states = match answer {
+                    Some(Answer::Pin(answer)) => answer.states,
+                    Some(_) | None => vec![],
                 };
                 self.requester
-                    .on_pinned(cx, &mut self.queue, (peer, asked), &clients, &states);
+                    .on_pinned(cx, &mut self.queue, peer, asked_at, &clients, &states);
             }
             WritePurpose::Submit => {
-                self.queue.on_submitted(
-                    peer,
-                    if let Some(Answer::Submitted(answer)) = answer {
-                        Some(answer)
-                    } else {
-                        None
-                    },
-                    cx.now.instant,
-                );
+                let submitted = match answer {
+                    Some(Answer::Submitted(submitted)) => Some(submitted),
+                    Some(_) | None => None,
+                };
+                self.queue.on_submitted(peer, submitted, now);
             }
             WritePurpose::Garbage => {
-                self.gc.on_answer(
-                    cx,
-                    if let Some(Answer::Garbage(garbage)) = answer {
-                        Some(garbage)
-                    } else {
-                        None
-                    },
-                );
+                let garbage = match answer {
+                    Some(Answer::Garbage(garbage)) => Some(garbage),
+                    Some(_) | None => None,
+                };
+                self.gc.on_answer(cx, garbage);
             }
-            WritePurpose::Barrier(round, asked) => {
-                let vote = if let Some(Answer::Barrier(answer)) = answer {
-                    answer.slot
-                } else {
-                    None
+            WritePurpose::Barrier(round, asked_at) => {
+                let last_vote = match answer {
+                    Some(Answer::Barrier(answer)) => answer.slot,
+                    Some(_) | None => None,
                 };
                 self.barriers
-                    .on_answer(round, (peer, asked), vote, cx.now.instant);
+                    .on_answer(round, peer, asked_at, last_vote, now);
             }
         }
     }
 
-    /// This node belongs to another log now. The results of earlier calls will not be reported.
+    /// Resets the state after this node has joined another log. The results of earlier calls will
+    /// not be reported.
     pub(crate) fn on_joined(&mut self, now: Instant) {
         self.queue = Queue::default();
         self.requester.on_joined(now);
@@ -370,7 +397,8 @@ impl Writes {
         self.gc.on_joined(&self.barriers);
     }
 
-    /// Answers everybody who waits. A client whose write cannot have taken effect gets that error.
+    /// Answers all waiting clients and peers, because the node stops. A client whose write cannot
+    /// have taken effect gets `error`.
     pub(crate) fn stop(&mut self, error: &WriteError, out: &mut Outbox) {
         self.queue = Queue::default();
         self.requester.stop(error, out);
@@ -382,18 +410,20 @@ impl Writes {
 
 /// Clients.
 impl Writes {
-    /// Takes a client's write. The second id names the settings that must be live. The inner error
-    /// is for the client.
+    /// Accepts a client's ordered write of `blob`. `bucket` is the GUID of the bucket's settings,
+    /// if they must be live. The inner error is for the client.
     pub(crate) fn on_write(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         call: ClientCall,
-        ids: (BlobId, Option<BlobId>),
+        blob: BlobId,
+        bucket: Option<BlobId>,
         write: Write,
     ) -> Result<Result<(), WriteError>, StoreError> {
-        self.requester.on_write(cx, call, ids, write)
+        self.requester.on_write(cx, call, blob, bucket, write)
     }
 
+    /// Makes a client wait at a read barrier.
     pub(crate) fn on_read(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -426,6 +456,7 @@ impl Writes {
 
 /// Requests on their way to the leader.
 impl Writes {
+    /// Queues the requests that another node submits. The caller has checked that it may.
     pub(crate) fn on_submission(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -443,18 +474,19 @@ impl Writes {
         self.queue.send(cx);
     }
 
-    /// A voter has voted, and said whether its disk is at its reserve.
+    /// Records whether a voter's disk is at its reserve, as its latest vote has reported.
     pub(crate) fn on_vote(&mut self, voter: NodeId, is_full: bool) {
-        _ = if is_full {
-            self.full_voters.insert(voter)
+        if is_full {
+            self.full_voters.insert(voter);
         } else {
-            self.full_voters.remove(&voter)
-        };
+            self.full_voters.remove(&voter);
+        }
     }
 }
 
 /// Pins.
 impl Writes {
+    /// Handles a peer's request to fetch and pin blocks.
     pub(crate) fn on_pin_request(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -469,6 +501,7 @@ impl Writes {
         self.pins.is_running(transfer)
     }
 
+    /// Handles the end of a transfer. Returns false if the transfer was not one for pins.
     pub(crate) fn on_fetched(
         &mut self,
         transfer: TransferId,
@@ -501,48 +534,55 @@ impl Writes {
 
 /// The garbage collection of blocks.
 impl Writes {
-    /// A record changes by gossip or by a plain write. Call this before
-    /// [`Self::on_record_changed`].
+    /// Notes that gossip or a plain write changes the record of `blob` from `old` to `new`, which
+    /// may unsettle this node (see [`gc`]). Call this before [`Self::on_record_changed`].
     pub(crate) fn on_change_outside_log(
         &mut self,
         records: &Records<impl Store>,
-        transition: Transition<'_>,
+        blob: BlobId,
+        old: &Record,
+        new: &Record,
     ) {
         self.gc
-            .on_change_outside_log(records, &self.barriers, transition);
+            .on_change_outside_log(records, &self.barriers, blob, old, new);
     }
 
-    /// A record changes in that persist, which gets the deferrals that follow from it.
+    /// Notes that `persist` changes the record of `blob` from `old` to `new`. While this node is
+    /// unsettled (see [`gc`]), the garbage collection of the removed versions' blocks is deferred.
     pub(crate) fn on_record_changed(
         &mut self,
         log: &Replica,
-        transition: Transition<'_>,
+        blob: BlobId,
+        old: &Record,
+        new: &Record,
         persist: &mut Persist,
     ) {
         if !self.gc.is_settled(log, &self.barriers) {
-            self.gc.defer_removed(transition, persist);
+            self.gc.defer_removed(blob, old, new, persist);
         }
     }
 
-    /// The same for the end of a pin of a request for that blob.
+    /// Notes that `persist` ends the pin of the block `hash` for a write of `blob`. While this node
+    /// is unsettled (see [`gc`]), the garbage collection of that block is deferred.
     pub(crate) fn on_unpinned(
         &mut self,
         log: &Replica,
         records: &Records<impl Store>,
-        pin: (BlobId, ContentHash),
+        blob: BlobId,
+        hash: ContentHash,
         persist: &mut Persist,
     ) -> Result<(), StoreError> {
         if self.gc.is_settled(log, &self.barriers) {
-            Ok(())
-        } else {
-            self.gc.defer_unpinned(records, pin, persist)
+            return Ok(());
         }
+        self.gc.defer_unpinned(records, blob, hash, persist)
     }
 
     pub(crate) fn on_collecting(&mut self, persist: PersistId) {
         self.gc.on_saving(persist);
     }
 
+    /// Handles a peer's question about which of its deferred blocks are garbage.
     pub(crate) fn on_garbage(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -550,6 +590,6 @@ impl Writes {
         call: PeerCall,
         asked: Garbage,
     ) {
-        self.gc.on_question(cx, &self.barriers, (from, call), asked);
+        self.gc.on_question(cx, &self.barriers, from, call, asked);
     }
 }

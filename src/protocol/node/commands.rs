@@ -144,7 +144,7 @@ impl<S: Store> Node<S> {
                 Ok(Err(Rejection::SourceGone.into()))
             }
             WritePath::Ordered { settings } => self.with_writes(now, out, |writes, cx| {
-                writes.on_write(cx, call, (blob, settings), write)
+                writes.on_write(cx, call, blob, settings, write)
             }),
         }
     }

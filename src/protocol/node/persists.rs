@@ -155,9 +155,9 @@ impl<S: Store> Node<S> {
 
         for RecordUpdate { key, old, new } in updates {
             self.writes
-                .on_change_outside_log(&self.records, (key.blob, &old, &new));
+                .on_change_outside_log(&self.records, key.blob, &old, &new);
             self.writes
-                .on_record_changed(&self.log, (key.blob, &old, &new), &mut persist);
+                .on_record_changed(&self.log, key.blob, &old, &new, &mut persist);
             self.placement.on_record_changed(persist_id, key, &old);
             let state = self
                 .records

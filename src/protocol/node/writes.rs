@@ -362,7 +362,7 @@ impl<S: Store> Node<S> {
         {
             let key = change.key;
             self.writes
-                .on_record_changed(&self.log, (key.blob, &old, &change.record), persist);
+                .on_record_changed(&self.log, key.blob, &old, &change.record, persist);
             self.placement.on_record_changed(persist.id, key, &old);
             if requester != self.id() {
                 let new = change.record.clone();
@@ -381,7 +381,7 @@ impl<S: Store> Node<S> {
             if let PinChange::Remove(hash, request) = change {
                 self.placement.reconsider(hash, now.instant);
                 self.writes
-                    .on_unpinned(&self.log, &self.records, (request.blob, hash), persist)?;
+                    .on_unpinned(&self.log, &self.records, request.blob, hash, persist)?;
             }
         }
 

@@ -13,9 +13,9 @@
 //! 4. Rounds overlap, so that a reader does not wait for the round trip of an earlier one too. A
 //!    round that has its answers also serves the readers of the earlier rounds, because they came
 //!    before it began.
-//! 5. Only the newest round repeats its questions, and none overlaps it then. So slow voters get no
-//!    further load.
-//! 6. The node itself is a reader too, if it has to collect blocks ([`super::gc`]).
+//! 5. Only the newest round repeats its questions, and no further round begins while it does. So
+//!    slow voters get no further load.
+//! 6. The node itself is a reader too, if it has to delete blocks ([`super::gc`]).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
@@ -50,13 +50,20 @@ const REPEAT: Duration = Duration::from_millis(250);
 /// How long a round waits for its slot before it fetches it.
 const SLOT_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// The index of the lane whose readers need answers from half of the voters, rounded up.
+const HALF: usize = 0;
+/// The index of the lane whose readers need answers from a majority of the voters.
+const MAJORITY: usize = 1;
+
 #[derive(Debug)]
 struct Reader {
     /// `None` for the node itself.
     call: Option<ClientCall>,
+    /// When the reader times out.
     until: Instant,
 }
 
+/// One quorum read, which several readers share.
 #[derive(Debug)]
 struct Round {
     number: u64,
@@ -64,11 +71,15 @@ struct Round {
     readers: VecDeque<Reader>,
     /// The epoch whose voters are asked.
     epoch: u64,
+    /// [`crate::io::Counters::early_versions`] when the round began. The readers get it as their
+    /// reply.
     early_versions: u64,
-    /// The greatest slot so far, and the voter that named it.
-    slot: (u64, Option<NodeId>),
+    /// The greatest slot so far. The readers pass when it is applied.
+    slot: u64,
+    /// The voter that has reported `slot`, if any has.
+    slot_voter: Option<NodeId>,
     answered: BTreeSet<NodeId>,
-    /// How often it has asked.
+    /// How often the round has sent its questions.
     tries: u32,
     /// When to ask further voters or, once enough have answered, for the slot.
     ask_at: Instant,
@@ -77,36 +88,38 @@ struct Round {
 /// The readers that need answers from the same number of voters.
 #[derive(Debug, Default)]
 struct Lane {
+    /// The readers that wait for the next round to begin.
     waiting: VecDeque<Reader>,
     /// Rounds that wait for answers, the oldest first.
     asking: VecDeque<Round>,
-    /// When a further one may begin.
+    /// When a further round may begin while others are still asking.
     overlap_at: Instant,
     /// Rounds that wait for their slot, the oldest first.
     applying: VecDeque<Round>,
     /// The number of the last round whose readers have passed.
-    passed: u64,
+    last_passed: u64,
     /// When the node itself may be a reader again.
-    own_at: Instant,
+    next_own_read: Instant,
 }
 
 /// The readers that wait at a barrier.
 #[derive(Debug, Default)]
 pub(super) struct Barriers {
-    /// For half of the voters, and for a majority.
+    /// The lanes [`HALF`] and [`MAJORITY`].
     lanes: [Lane; 2],
     /// How many of the readers are clients.
-    readers: usize,
-    rounds: u64,
+    clients: usize,
+    /// The number of the last round that has begun, in either lane.
+    last_round: u64,
     round_trips: RoundTrips,
-    /// Until then a list or a garbage collection may be under way.
+    /// Until then a listing or a garbage collection may be under way.
     ordered_until: Instant,
 }
 
-/// How many voters a lane needs.
-fn needed(lane: usize, cx: &Context<'_, impl Store>) -> usize {
+/// Returns from how many voters the readers of a lane need answers.
+fn needed_answers(lane: usize, cx: &Context<'_, impl Store>) -> usize {
     let voters = cx.log.voters().voters.len();
-    if lane == 0 {
+    if lane == HALF {
         voters.div_ceil(2)
     } else {
         voters / 2 + 1
@@ -119,85 +132,76 @@ fn reply(call: ClientCall, result: Result<u64, Unavailable>) -> Output {
 
 impl Barriers {
     pub(super) fn has_readers(&self) -> bool {
-        self.readers > 0
+        self.clients > 0
     }
 
-    /// Whether a list or a garbage collection may be under way. Ordered versions should then come
-    /// from the log alone.
+    /// Whether a listing or a garbage collection may be under way. Ordered versions should then
+    /// come from the log alone.
     pub(super) fn needs_order(&self, now: Instant) -> bool {
         now < self.ordered_until
     }
 
     /// The number of the last round that has begun.
-    pub(super) fn begun(&self) -> u64 {
-        self.rounds
+    pub(super) fn last_round(&self) -> u64 {
+        self.last_round
     }
 
-    /// Whether this node has applied every slot that was decided before the round after `round`
-    /// began.
+    /// Returns whether this node has passed a barrier whose round began later than `round`. It has
+    /// then applied every slot that was decided before that later round.
     pub(super) fn has_passed_after(&self, round: u64, log: &Replica) -> bool {
-        log.needs_no_barrier()
-            || log.is_complete() && self.lanes.iter().any(|lane| lane.passed > round)
+        if log.needs_no_barrier() {
+            return true;
+        }
+        log.is_complete() && self.lanes.iter().any(|lane| lane.last_passed > round)
     }
 
-    /// The node itself wants to pass a barrier. After one that has failed it pauses, so that gossip
-    /// can bring it the versions that the log does not.
+    /// Adds the node itself as a reader, unless it was one recently or the barrier could not
+    /// succeed.
     pub(super) fn on_own_read(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let now = cx.now.instant;
-        let lane = &mut self.lanes[0];
-        if lane.own_at <= now && cx.log.is_complete() && cx.obstacle(needed(0, cx)).is_none() {
-            (self.ordered_until, lane.own_at) = (now + TIMEOUT, now + 2 * TIMEOUT);
-            lane.waiting.push_back(Reader {
-                call: None,
-                until: now + TIMEOUT,
-            });
-            self.advance(cx, queue);
+        let lane = &mut self.lanes[HALF];
+        if now < lane.next_own_read || !cx.log.is_complete() {
+            return;
         }
+        if cx.obstacle(needed_answers(HALF, cx)).is_some() {
+            return;
+        }
+
+        let until = now + TIMEOUT;
+        self.ordered_until = until;
+        // If this barrier fails, the node pauses, so that gossip can bring it the versions that the
+        // log does not. Passing the barrier shortens the pause.
+        lane.next_own_read = now + 2 * TIMEOUT;
+        lane.waiting.push_back(Reader { call: None, until });
+        self.advance(cx, queue);
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let of_lane = |lane: &Lane| {
-            let of_rounds = lane
-                .asking
-                .back()
-                .into_iter()
-                .chain(lane.applying.front())
-                .map(|round| Some(round.ask_at));
-            let readers = lane
-                .asking
-                .front()
-                .into_iter()
-                .chain(lane.applying.front())
-                .map(|round| &round.readers)
-                .chain([&lane.waiting]);
-            let next_round =
-                (lane.may_overlap() && !lane.waiting.is_empty()).then_some(lane.overlap_at);
-            of_rounds
-                .chain(readers.map(|readers| Some(readers.front()?.until)))
-                .chain([next_round])
-                .flatten()
-                .min()
-        };
-        self.lanes.iter().filter_map(of_lane).min()
+        self.lanes.iter().filter_map(Lane::deadline).min()
     }
 
+    /// Makes a client wait for the next round, or refuses it at once if it would wait in vain.
     pub(super) fn on_read(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         call: ClientCall,
         barrier: Barrier,
     ) {
-        let lane = usize::from(barrier == Barrier::Quorum);
-        if let Some(why) = cx
-            .obstacle(needed(lane, cx))
-            .or((self.readers >= MAX_READERS).then_some(Unavailable::Busy))
-        {
+        let index = match barrier {
+            Barrier::Read | Barrier::List => HALF,
+            Barrier::Quorum => MAJORITY,
+        };
+        let obstacle = cx.obstacle(needed_answers(index, cx));
+        if obstacle.is_some() || self.clients >= MAX_READERS {
             cx.counters.barriers_failed += 1;
-            return cx.output(reply(call, Err(why)));
+            cx.output(reply(call, Err(obstacle.unwrap_or(Unavailable::Busy))));
+            return;
         }
         if is_planted(Bug::NoBarrier) {
-            return cx.output(reply(call, Ok(cx.counters.early_versions)));
+            cx.output(reply(call, Ok(cx.counters.early_versions)));
+            return;
         }
+
         let reader = Reader {
             call: Some(call),
             until: cx.now.instant + TIMEOUT,
@@ -205,73 +209,83 @@ impl Barriers {
         if barrier == Barrier::List {
             self.ordered_until = reader.until;
         }
-        self.readers += 1;
-        let Lane {
-            waiting, asking, ..
-        } = &mut self.lanes[lane];
-        asking
-            .back_mut()
-            .filter(|_| is_planted(Bug::BarrierJoined))
-            .map_or(waiting, |round| &mut round.readers)
-            .push_back(reader);
+        self.clients += 1;
+        let lane = &mut self.lanes[index];
+        if is_planted(Bug::BarrierJoined)
+            && let Some(round) = lane.asking.back_mut()
+        {
+            round.readers.push_back(reader);
+        } else {
+            lane.waiting.push_back(reader);
+        }
     }
 
+    /// Handles a voter's answer to the round with that number. `last_vote` is the greatest slot
+    /// that the voter has accepted or decided, or `None` if the call failed or the voter does not
+    /// know.
     pub(super) fn on_answer(
         &mut self,
         number: u64,
-        (voter, asked): (NodeId, Instant),
-        vote: Option<u64>,
+        voter: NodeId,
+        asked_at: Instant,
+        last_vote: Option<u64>,
         now: Instant,
     ) {
-        self.round_trips.note(voter, asked, vote.is_some(), now);
-        let Some(round) = self
-            .lanes
-            .iter_mut()
-            .flat_map(|lane| &mut lane.asking)
-            .find(|round| round.number == number)
-        else {
+        self.round_trips
+            .record(voter, asked_at, last_vote.is_some(), now);
+        let mut rounds = self.lanes.iter_mut().flat_map(|lane| &mut lane.asking);
+        let Some(round) = rounds.find(|round| round.number == number) else {
             return;
         };
-        match vote {
-            Some(vote) => round.count(voter, vote),
+        match last_vote {
+            Some(slot) => round.add_answer(voter, slot),
+            // Only the nearest voters were asked so far. Ask the others at once.
             None if round.tries == 1 => round.ask_at = now,
             None => {}
         }
     }
 
+    /// Lets readers pass or time out, and sends the questions that are due.
     pub(super) fn advance(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         if self.lanes.iter().all(Lane::is_idle) {
             return;
         }
-        let before = cx.effects.len();
+        let first_new_effect = cx.effects.len();
         for (index, lane) in self.lanes.iter_mut().enumerate() {
-            lane.finish(cx, queue);
-            lane.time_out(cx, needed(index, cx));
-            while lane.ask(cx, needed(index, cx), &mut self.rounds, &self.round_trips) {
-                lane.finish(cx, queue);
+            let needed = needed_answers(index, cx);
+            lane.pass_readers(cx, queue);
+            lane.time_out(cx, needed);
+            while lane.ask(cx, needed, &mut self.last_round, &self.round_trips) {
+                lane.pass_readers(cx, queue);
             }
         }
-        self.readers -= cx.effects[before..]
+
+        // The only outputs of the lanes are their replies to clients.
+        let replies = cx.effects[first_new_effect..]
             .iter()
-            .filter(|effect| matches!(effect, Effect::Output(_)))
-            .count();
+            .filter(|effect| matches!(effect, Effect::Output(_)));
+        self.clients -= replies.count();
     }
 
-    /// The answers so far are void.
+    /// Discards all rounds and their answers. Their readers wait for a new round.
     pub(super) fn begin_again(&mut self) {
-        self.lanes.iter_mut().for_each(Lane::begin_again);
+        for lane in &mut self.lanes {
+            lane.begin_again();
+        }
     }
 
+    /// Refuses all readers, because the node stops.
     pub(super) fn stop(&mut self, out: &mut Outbox) {
+        // This moves the readers of all rounds back to `waiting`.
         self.begin_again();
-        let readers = self
-            .lanes
-            .iter_mut()
-            .flat_map(|lane| take(&mut lane.waiting));
-        out.extend(
-            readers.filter_map(|reader| Some(reply(reader.call?, Err(Unavailable::Stopping)))),
-        );
-        self.readers = 0;
+        for lane in &mut self.lanes {
+            for reader in take(&mut lane.waiting) {
+                if let Some(call) = reader.call {
+                    out.push(reply(call, Err(Unavailable::Stopping)));
+                }
+            }
+        }
+        self.clients = 0;
     }
 }
 
@@ -280,229 +294,284 @@ impl Lane {
         self.waiting.is_empty() && self.asking.is_empty() && self.applying.is_empty()
     }
 
+    /// Returns whether a further round may overlap those that are asking: there are not too many,
+    /// and the newest has not had to repeat its questions.
     fn may_overlap(&self) -> bool {
         self.asking.len() < MAX_ASKING as usize
             && self.asking.back().is_some_and(|newest| newest.tries == 1)
     }
 
-    fn begin_again(&mut self) {
-        let earlier = self
-            .applying
-            .drain(..)
-            .chain(self.asking.drain(..))
-            .flat_map(|round| round.readers);
-        self.waiting = earlier.chain(take(&mut self.waiting)).collect();
+    /// Returns when a round has to ask again, a reader times out, or a further round may begin.
+    fn deadline(&self) -> Option<Instant> {
+        let first_timeout = |readers: &VecDeque<Reader>| readers.front().map(|reader| reader.until);
+        let oldest_asking = self.asking.front();
+        let oldest_applying = self.applying.front();
+        let wants_overlap = self.may_overlap() && !self.waiting.is_empty();
+        let deadlines = [
+            self.asking.back().map(|newest| newest.ask_at),
+            oldest_applying.map(|round| round.ask_at),
+            oldest_asking.and_then(|round| first_timeout(&round.readers)),
+            oldest_applying.and_then(|round| first_timeout(&round.readers)),
+            first_timeout(&self.waiting),
+            wants_overlap.then_some(self.overlap_at),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
-    /// Lets the readers pass whose slot is applied.
-    fn finish(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let epoch = cx.log.voters().number;
-        if self
-            .applying
-            .front()
-            .or(self.asking.front())
-            .is_some_and(|round| round.epoch != epoch)
+    /// Discards all rounds, and puts their readers back in front of the waiting ones.
+    fn begin_again(&mut self) {
+        let mut readers = VecDeque::new();
+        for round in self.applying.drain(..).chain(self.asking.drain(..)) {
+            readers.extend(round.readers);
+        }
+        readers.append(&mut self.waiting);
+        self.waiting = readers;
+    }
+
+    /// Lets the readers pass whose slot this node has applied, and requests the slot for which the
+    /// next readers wait.
+    fn pass_readers(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
+        // If the voters have changed, later writes were decided by voters that were not asked.
+        let oldest_round = self.applying.front().or(self.asking.front());
+        if let Some(round) = oldest_round
+            && round.epoch != cx.log.voters().number
             && !is_planted(Bug::BarrierOldEpoch)
         {
-            return self.begin_again();
+            self.begin_again();
+            return;
         }
-        let is_current = cx.log.is_complete() && !cx.log.is_superseded();
-        while let Some(round) = self
-            .applying
-            .pop_front_if(|round| is_current && round.slot.0 <= cx.log.applied())
+
+        let is_log_usable = cx.log.is_complete() && !cx.log.is_superseded();
+        let applied = cx.log.applied();
+        while is_log_usable
+            && let Some(round) = self.applying.pop_front_if(|round| round.slot <= applied)
         {
-            self.passed = round.number;
+            self.last_passed = round.number;
             for reader in round.readers {
                 match reader.call {
                     Some(call) => cx.output(reply(call, Ok(round.early_versions))),
-                    None => self.own_at = cx.now.instant + REPEAT,
+                    None => self.next_own_read = cx.now.instant + REPEAT,
                 }
             }
         }
-        let Some(round) = self
-            .applying
-            .front_mut()
-            .filter(|round| round.ask_at <= cx.now.instant)
-        else {
-            return;
-        };
-        round.ask_at = cx.now.instant + REPEAT;
-        if round.slot.0 > cx.log.decided() {
-            cx.effects.extend(
-                round
-                    .slot
-                    .1
-                    .filter(|voter| *voter != cx.me())
-                    .map(Effect::FetchSlots),
-            );
-            queue.want_slot(cx, round.slot.0, true);
+
+        if let Some(round) = self.applying.front_mut()
+            && round.ask_at <= cx.now.instant
+        {
+            round.request_slot(cx, queue);
         }
     }
 
     /// Refuses the readers that have waited too long, or would wait in vain.
     fn time_out(&mut self, cx: &mut Context<'_, impl Store>, needed: usize) {
         let obstacle = cx.obstacle(needed);
-        let refuse = |cx: &mut Context<'_, _>, readers: &mut VecDeque<Reader>, why| {
-            while let Some(reader) =
-                readers.pop_front_if(|reader| obstacle.is_some() || reader.until <= cx.now.instant)
-            {
-                let Some(call) = reader.call else { continue };
-                cx.counters.barriers_failed += 1;
-                cx.output(reply(call, Err(obstacle.unwrap_or(why))));
-            }
-            readers.is_empty()
-        };
-        let why = if cx.log.is_complete() {
+        let why_not_applied = if cx.log.is_complete() {
             Unavailable::NoMajority
         } else {
             Unavailable::CatchingUp
         };
-        while self
-            .applying
-            .pop_front_if(|round| refuse(cx, &mut round.readers, why))
-            .is_some()
-        {}
-        while self
-            .asking
-            .pop_front_if(|round| refuse(cx, &mut round.readers, Unavailable::NoMajority))
-            .is_some()
-        {}
-        refuse(
-            cx,
-            &mut self.waiting,
-            if cx.log_id().is_some() {
-                Unavailable::NoMajority
-            } else {
-                Unavailable::NoLog
-            },
-        );
+        let why_not_begun = if cx.log_id().is_some() {
+            Unavailable::NoMajority
+        } else {
+            Unavailable::NoLog
+        };
+
+        refuse_in_rounds(cx, &mut self.applying, obstacle, why_not_applied);
+        refuse_in_rounds(cx, &mut self.asking, obstacle, Unavailable::NoMajority);
+        refuse_readers(cx, &mut self.waiting, obstacle, why_not_begun);
     }
 
-    /// Begins a round if one is due, and asks the voters that are due. Returns true when a round
-    /// has all its answers.
+    /// Begins a round if one is due, and sends the questions that are due. If a round has `needed`
+    /// answers, it goes on to wait for its slot instead, and the result is true.
     fn ask(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         needed: usize,
-        rounds: &mut u64,
+        last_round: &mut u64,
         round_trips: &RoundTrips,
     ) -> bool {
         let Some(log) = cx.log_id() else {
             self.begin_again();
             return false;
         };
-        if !self.waiting.is_empty()
-            && (self.asking.is_empty() || self.may_overlap() && self.overlap_at <= cx.now.instant)
-        {
-            *rounds += 1;
+        let now = cx.now.instant;
+
+        let may_begin_round =
+            self.asking.is_empty() || (self.may_overlap() && self.overlap_at <= now);
+        if may_begin_round && !self.waiting.is_empty() {
+            *last_round += 1;
             cx.counters.barriers += 1;
-            self.asking
-                .push_back(Round::new(*rounds, take(&mut self.waiting), cx));
+            let round = Round::new(*last_round, take(&mut self.waiting), cx);
+            self.asking.push_back(round);
         }
-        let counts_itself =
-            cx.log.voters().voters.contains(&cx.me()) || is_planted(Bug::LearnerCountsItself);
-        if let Some(slot) = cx.log.last_vote().filter(|_| counts_itself) {
-            let me = cx.me();
-            self.asking
-                .iter_mut()
-                .filter(|round| !round.answered.contains(&me))
-                .for_each(|round| round.count(me, slot));
-        }
-        if let Some(answered) = self
-            .asking
-            .iter()
-            .position(|round| round.answered.len() >= needed)
-        {
-            let ended = self
-                .asking
-                .drain(..=answered)
-                .reduce(|earlier, later| later.serving(earlier));
-            self.applying.extend(ended.map(|round| Round {
-                ask_at: cx.now.instant + SLOT_TIMEOUT,
-                ..round
-            }));
+
+        self.add_own_answer(cx);
+        if self.end_answered_round(needed, now) {
             return true;
         }
-        let now = cx.now.instant;
-        if let Some(newest) = self.asking.back_mut().filter(|newest| newest.ask_at <= now) {
-            self.overlap_at = now
-                + (newest.ask(cx, log, needed, round_trips) / MAX_ASKING).clamp(MIN_GAP, REPEAT);
+
+        if let Some(newest) = self.asking.back_mut()
+            && newest.ask_at <= now
+        {
+            let usual_time = newest.ask_voters(cx, log, needed, round_trips);
+            self.overlap_at = now + (usual_time / MAX_ASKING).clamp(MIN_GAP, REPEAT);
         }
         false
+    }
+
+    /// Adds this node's last vote to the rounds that lack it, if this node is a voter.
+    fn add_own_answer(&mut self, cx: &Context<'_, impl Store>) {
+        let me = cx.me();
+        let is_voter = cx.log.voters().voters.contains(&me) || is_planted(Bug::LearnerCountsItself);
+        if is_voter && let Some(slot) = cx.log.last_vote() {
+            for round in &mut self.asking {
+                if !round.answered.contains(&me) {
+                    round.add_answer(me, slot);
+                }
+            }
+        }
+    }
+
+    /// Makes the oldest round that has `needed` answers wait for its slot. Returns false if no
+    /// round has that many.
+    ///
+    /// The round takes over the readers of all earlier rounds, because they came before it began.
+    fn end_answered_round(&mut self, needed: usize, now: Instant) -> bool {
+        let is_answered = |round: &Round| round.answered.len() >= needed;
+        let Some(index) = self.asking.iter().position(is_answered) else {
+            return false;
+        };
+        let ended_rounds = self.asking.drain(..=index);
+        if let Some(mut round) = ended_rounds.reduce(Round::merge_into) {
+            round.ask_at = now + SLOT_TIMEOUT;
+            self.applying.push_back(round);
+        }
+        true
+    }
+}
+
+/// Refuses readers of the oldest `rounds` as [`refuse_readers`] does, and drops the rounds that
+/// have no reader left.
+fn refuse_in_rounds(
+    cx: &mut Context<'_, impl Store>,
+    rounds: &mut VecDeque<Round>,
+    obstacle: Option<Unavailable>,
+    timeout_error: Unavailable,
+) {
+    while let Some(round) = rounds.front_mut() {
+        refuse_readers(cx, &mut round.readers, obstacle, timeout_error);
+        if !round.readers.is_empty() {
+            break;
+        }
+        rounds.pop_front();
+    }
+}
+
+/// Refuses all `readers` if there is an `obstacle`. Otherwise refuses those that have timed out,
+/// with `timeout_error`.
+fn refuse_readers(
+    cx: &mut Context<'_, impl Store>,
+    readers: &mut VecDeque<Reader>,
+    obstacle: Option<Unavailable>,
+    timeout_error: Unavailable,
+) {
+    let now = cx.now.instant;
+    let error = obstacle.unwrap_or(timeout_error);
+    while let Some(reader) =
+        readers.pop_front_if(|reader| obstacle.is_some() || reader.until <= now)
+    {
+        if let Some(call) = reader.call {
+            cx.counters.barriers_failed += 1;
+            cx.output(reply(call, Err(error)));
+        }
     }
 }
 
 impl Round {
     fn new(number: u64, readers: VecDeque<Reader>, cx: &Context<'_, impl Store>) -> Self {
-        // This node's own slots include those of all earlier epochs.
-        let epoch = cx.log.voters().number;
-        let slot = (cx.log.decided(), None);
-        let early_versions = cx.counters.early_versions;
         Self {
             number,
             readers,
-            epoch,
-            early_versions,
-            slot,
+            epoch: cx.log.voters().number,
+            early_versions: cx.counters.early_versions,
+            // This node's own slots include those of all earlier epochs.
+            slot: cx.log.decided(),
+            slot_voter: None,
             answered: BTreeSet::new(),
             tries: 0,
             ask_at: cx.now.instant,
         }
     }
 
-    /// Takes over the readers of an earlier round.
-    fn serving(mut self, mut earlier: Self) -> Self {
-        earlier.readers.append(&mut self.readers);
-        Self {
-            readers: earlier.readers,
-            ..self
+    /// Puts this round's readers in front of those of a `later` round, and returns that round.
+    fn merge_into(mut self, mut later: Self) -> Self {
+        self.readers.append(&mut later.readers);
+        later.readers = self.readers;
+        later
+    }
+
+    /// Counts a voter's answer. The round keeps the greatest slot; among the voters that report it,
+    /// it remembers the one with the greatest id.
+    fn add_answer(&mut self, voter: NodeId, slot: u64) {
+        self.answered.insert(voter);
+        let wins_tie = self.slot_voter.is_none_or(|other| other < voter);
+        if slot > self.slot || (slot == self.slot && wins_tie) {
+            self.slot = slot;
+            self.slot_voter = Some(voter);
         }
     }
 
-    fn count(&mut self, voter: NodeId, slot: u64) {
-        self.answered.insert(voter);
-        self.slot = self.slot.max((slot, Some(voter)));
+    /// Tries to get the round's slot, unless this node knows its decision: fetches it from the
+    /// voter that has reported it, and asks the leader to decide it in case it was only accepted.
+    fn request_slot(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
+        self.ask_at = cx.now.instant + REPEAT;
+        if self.slot <= cx.log.decided() {
+            return;
+        }
+        if let Some(voter) = self.slot_voter
+            && voter != cx.me()
+        {
+            cx.effects.push(Effect::FetchSlots(voter));
+        }
+        queue.request_next_slot(cx);
     }
 
-    /// Asks the nearest voters the first time, and then all that have not answered. Returns how
-    /// long the slowest of them usually takes.
-    fn ask(
+    /// Asks voters for their last votes: the first time only as many of the nearest ones as are
+    /// needed, and later all that have not answered. Returns how long the slowest of them usually
+    /// takes.
+    fn ask_voters(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         log: uuid::Uuid,
         needed: usize,
         round_trips: &RoundTrips,
     ) -> Duration {
+        let is_first_try = self.tries == 0;
         let mut voters = cx.log.voters().others(cx.me());
         voters.retain(|voter| !self.answered.contains(voter) && cx.members.trusts(*voter));
-        if self.tries == 0 {
-            voters.sort_by_key(|id| {
-                (
-                    !cx.members.is_probed(*id),
-                    round_trips.has_failed(*id),
-                    round_trips.of(*id),
-                )
+        if is_first_try {
+            voters.sort_by_key(|&voter| {
+                let is_suspected = !cx.members.is_probed(voter);
+                let has_failed = round_trips.has_failed(voter);
+                (is_suspected, has_failed, round_trips.average(voter))
             });
             voters.truncate(needed - self.answered.len());
         }
-        let usual = voters
-            .iter()
-            .map(|voter| round_trips.of(*voter))
-            .max()
-            .unwrap_or_default();
-        let timeout = if self.tries == 0 {
-            REPEAT.min(usual * 2 + LATE)
+
+        let mut usual_time = Duration::ZERO;
+        for voter in voters {
+            usual_time = usual_time.max(round_trips.average(voter));
+            let purpose = WritePurpose::Barrier(self.number, cx.now.instant);
+            cx.call(voter, Request::Barrier(LastVoteRequest { log }), purpose);
+        }
+
+        let timeout = if is_first_try {
+            REPEAT.min(usual_time * 2 + LATE)
         } else {
             REPEAT
         };
-        for voter in voters {
-            cx.call(
-                voter,
-                Request::Barrier(LastVoteRequest { log }),
-                WritePurpose::Barrier(self.number, cx.now.instant),
-            );
-        }
-        (self.tries, self.ask_at) = (self.tries + 1, cx.now.instant + timeout);
-        usual
+        self.tries += 1;
+        self.ask_at = cx.now.instant + timeout;
+        usual_time
     }
 }

@@ -14,10 +14,12 @@ use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::planted::{Bug, is_planted};
 
-/// Whether a record of a bucket's settings makes it eventual.
+/// Returns whether the record of a bucket's settings makes the bucket eventual.
 pub fn is_eventual(settings: &Record) -> bool {
+    if is_planted(Bug::UnknownBucketEventual) && settings.winner().is_none() {
+        return true;
+    }
     BucketSettings::is_eventual(settings)
-        || settings.winner().is_none() && is_planted(Bug::UnknownBucketEventual)
 }
 
 /// Whether `blob` is a key of a strong bucket.
@@ -30,19 +32,23 @@ pub fn is_strong(
     bucket: Option<&str>,
     record: impl Fn(BlobId) -> Result<Record, StoreError>,
 ) -> Result<bool, StoreError> {
-    if owner != OwnerId::FOUNDER || blob.owner() != Some(owner) || !blob.is_of_key() {
+    let is_founders_key = blob.owner() == Some(OwnerId::FOUNDER) && blob.is_of_key();
+    if owner != OwnerId::FOUNDER || !is_founders_key {
         return Ok(false);
     }
-    let settings = match bucket {
-        Some(bucket) => Some(BlobId::of_key(owner, bucket, "")),
+
+    let settings_id = match bucket {
+        Some(bucket) => BlobId::of_key(owner, bucket, ""),
         None if is_planted(Bug::GuidBypassesMode) => return Ok(false),
-        None => record(blob)?
-            .place()
-            .map(|(bucket, _)| BlobId::of_key(owner, bucket, "")),
+        None => match record(blob)?.place() {
+            Some((bucket, _)) => BlobId::of_key(owner, bucket, ""),
+            // An unknown bucket is strong.
+            None => return Ok(true),
+        },
     };
     // The settings themselves are strong in every bucket.
-    match settings.filter(|settings| *settings != blob) {
-        Some(settings) => Ok(!is_eventual(&record(settings)?)),
-        None => Ok(true),
+    if blob == settings_id {
+        return Ok(true);
     }
+    Ok(!is_eventual(&record(settings_id)?))
 }

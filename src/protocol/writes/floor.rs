@@ -1,4 +1,5 @@
-//! Decides when the leader raises the floor of its log, and how far (proposal 0070).
+//! Decides when the leader raises the floor of its log, and how far (proposal 0070). The floor is a
+//! stamp below which all nodes delete the log's tombstones.
 //!
 //! 1. A new floor is the stamp of a decided tombstone that is old enough by the network's time. So
 //!    one wrong clock cannot move it, and an idle log without tombstones gets no slots.
@@ -26,12 +27,14 @@ const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// The next floor. It needs no timer of its own, because a node has an exchange every second.
 #[derive(Debug, Default)]
 pub(super) struct NextFloor {
-    due: Option<Floor>,
+    /// The floor to propose with the next slot.
+    proposal: Option<Floor>,
     check_at: Instant,
 }
 
 impl NextFloor {
-    /// Asks for a slot if the floor should rise.
+    /// Periodically looks for tombstones that are old enough to delete. If there are any, asks for
+    /// a slot that raises the floor over them.
     pub(super) fn advance(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -40,43 +43,47 @@ impl NextFloor {
         if cx.now.instant < self.check_at {
             return Ok(());
         }
-        let age = cx.log.tail().retention().tombstones;
-        (self.due, self.check_at) = (None, cx.now.instant + age.clamp(MIN_INTERVAL, INTERVAL));
-        let Some((log, now)) = cx
-            .log_writer_id()
-            .zip(cx.time.reached(cx.now))
-            .filter(|_| cx.log.may_judge())
-        else {
+        let retention = cx.log.tail().retention().tombstones;
+        self.proposal = None;
+        self.check_at = cx.now.instant + retention.clamp(MIN_INTERVAL, INTERVAL);
+
+        if !cx.log.may_judge() {
+            return Ok(());
+        }
+        let Some(log) = cx.log_writer_id() else {
             return Ok(());
         };
-        let stamp = Stamp::at(WallTime(
-            now.0
-                .saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-        ));
-        let old = cx
-            .records
-            .store()
-            .collectable(Floor { log, stamp }, MAX_STEP)?;
-        if old.len() == MAX_STEP {
+        let Some(network_time) = cx.time.reached(cx.now) else {
+            return Ok(());
+        };
+
+        let retention_millis = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
+        let cutoff = WallTime(network_time.0.saturating_sub(retention_millis));
+        let highest_floor = Floor {
+            log,
+            stamp: Stamp::at(cutoff),
+        };
+        let tombstones = cx.records.store().collectable(highest_floor, MAX_STEP)?;
+        if tombstones.len() == MAX_STEP {
             self.check_at = cx.now.instant + MIN_INTERVAL;
         }
-        if old
-            .first()
-            .is_some_and(|(oldest, _)| *oldest > cx.records.floors().of(log))
+
+        // The next step waits until the tombstones below the present floor are gone.
+        if let Some(&(oldest, _)) = tombstones.first()
+            && let Some(&(newest, _)) = tombstones.last()
+            && oldest > cx.records.floors().of(log)
         {
-            self.due = old.last().map(|(stamp, _)| Floor { log, stamp: *stamp });
-            queue.want_slot(cx, cx.log.decided() + 1, true);
+            self.proposal = Some(Floor { log, stamp: newest });
+            queue.request_next_slot(cx);
         }
         Ok(())
     }
 
-    /// The floor for the slot that this node is about to propose.
+    /// Takes the floor for the slot that this node is about to propose, unless it is out of date.
     pub(super) fn take(&mut self, cx: &Context<'_, impl Store>) -> Option<Floor> {
-        let is_new = |floor: &Floor| {
-            Some(floor.log) == cx.log_writer_id() && floor.stamp > cx.records.floors().of(floor.log)
-        };
-        self.due
-            .take()
-            .filter(|floor| is_new(floor) && cx.log.may_judge())
+        let floor = self.proposal.take()?;
+        let is_of_this_log = cx.log_writer_id() == Some(floor.log);
+        let is_higher = floor.stamp > cx.records.floors().of(floor.log);
+        (is_of_this_log && is_higher && cx.log.may_judge()).then_some(floor)
     }
 }

@@ -1,15 +1,16 @@
-//! Decides when a node may collect a block that an ordered write has released (proposal 0061).
+//! Decides when a node may delete a block that an ordered write has released (proposal 0061).
 //!
 //! A copy, a completion or a restore takes over the blocks of a live version without a pin. Gossip
 //! may bring a node the removal of that version before the version that has taken over, and the
 //! node must not delete the bytes then.
 //!
 //! A node is **settled** while its ordered versions are exactly those of one slot. A later version
-//! can then name a block only with a pin, or by taking it over from a version that is live here.
+//! can then reference a block only with a pin, or by taking it over from a version that is live
+//! here.
 //!
 //! 1. A node is unsettled after its start, while it is incomplete, and when it learns of a slot
 //!    outside the log. It settles by passing a barrier that began afterwards.
-//! 2. If a block loses a claim or a pin at an unsettled node, its garbage collection is
+//! 2. If a block loses a reference or a pin at an unsettled node, its garbage collection is
 //!    **deferred**, also across a restart.
 //! 3. A settled node ends all deferrals.
 //! 4. A node may be unable to settle, for example because its disk is too full to apply the log. So
@@ -30,6 +31,7 @@ use crate::log::replica::Replica;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::layout::retention::{self, KeepingChange};
+use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::time::Instant;
 use crate::model::version::Version;
@@ -40,7 +42,7 @@ use crate::sync::records::Records;
 use crate::wire::{Answer, Garbage, MAX_COUNTED, Request};
 
 /// Most deferrals that end in one commit.
-const MAX_COLLECTED: usize = 1024;
+const MAX_ENDED: usize = 1024;
 
 /// How often a node that waits looks at its state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,9 +57,6 @@ const LONGEST_CALL: Duration = Duration::from_secs(2);
 
 /// Most questions that wait. A node, or all nodes of a guest, may have one of them.
 const MAX_QUESTIONS: usize = 16;
-
-/// A GUID, and its record before and after a change.
-pub(crate) type Transition<'a> = (BlobId, &'a Record, &'a Record);
 
 /// A peer's question that waits until this node is settled.
 #[derive(Debug)]
@@ -94,6 +93,26 @@ fn is_ordered(version: &Version) -> bool {
     version.writer.is_log()
 }
 
+/// Returns whether `record` has an ordered version that `other` lacks.
+fn has_extra_ordered_version(record: &Record, other: &Record) -> bool {
+    record
+        .versions()
+        .iter()
+        .any(|version| is_ordered(version) && other.version(version.id()).is_none())
+}
+
+/// Returns whether `record` belongs to a bucket that is strong at this node. A bucket whose
+/// settings cannot be read counts as strong.
+fn is_in_strong_bucket(records: &Records<impl Store>, owner: OwnerId, record: &Record) -> bool {
+    let Some((bucket, _)) = record.place() else {
+        return false;
+    };
+    match records.record(records.key(BlobId::of_key(owner, bucket, ""))) {
+        Ok(settings) => !is_eventual(&settings),
+        Err(_) => true,
+    }
+}
+
 impl GarbageCollector {
     pub(super) fn deadline(&self) -> Option<Instant> {
         (!self.is_done || !self.questions.is_empty()).then_some(self.check_at)
@@ -103,95 +122,105 @@ impl GarbageCollector {
         barriers.has_passed_after(self.unsettled_round, log)
     }
 
-    /// A record changes by gossip or by a plain write.
+    /// Unsettles this node if a change by gossip or by a plain write, from `old` to `new`, reveals
+    /// a slot that the node has not applied.
     pub(super) fn on_change_outside_log(
         &mut self,
         records: &Records<impl Store>,
         barriers: &Barriers,
-        (blob, old, new): Transition<'_>,
+        blob: BlobId,
+        old: &Record,
+        new: &Record,
     ) {
-        let Some(owner) = blob
-            .owner()
-            .filter(|_| blob.is_of_key() && !is_planted(Bug::StaysSettled))
-        else {
+        if !blob.is_of_key() || is_planted(Bug::StaysSettled) {
+            return;
+        }
+        let Some(owner) = blob.owner() else {
             return;
         };
-        let has_further = |one: &Record, other: &Record| {
-            one.versions()
-                .iter()
-                .any(|held| is_ordered(held) && other.version(held.id()).is_none())
-        };
+
+        let gains_ordered_version = has_extra_ordered_version(new, old);
+        let loses_ordered_version = has_extra_ordered_version(old, new);
         // A plain write in a bucket that is strong here shows that this node lacks the slot which
-        // has made it eventual.
-        let is_strong = |(bucket, _)| {
-            !records
-                .record(records.key(BlobId::of_key(owner, bucket, "")))
-                .is_ok_and(|its| is_eventual(&its))
-        };
-        if has_further(new, old) || has_further(old, new) && old.place().is_some_and(is_strong) {
-            self.unsettled_round = barriers.begun();
+        // has made the bucket eventual.
+        if gains_ordered_version
+            || (loses_ordered_version && is_in_strong_bucket(records, owner, old))
+        {
+            self.unsettled_round = barriers.last_round();
         }
     }
 
-    /// A record changes in that persist, while this node is unsettled.
+    /// Defers the garbage collection of the blocks whose versions a change from `old` to `new`
+    /// removes. Only keys that have an ordered version need this. Call it only while this node is
+    /// unsettled.
     pub(super) fn defer_removed(
         &mut self,
-        (blob, old, new): Transition<'_>,
+        blob: BlobId,
+        old: &Record,
+        new: &Record,
         persist: &mut Persist,
     ) {
-        if blob.is_of_key()
-            && old.versions().iter().chain(new.versions()).any(is_ordered)
-            && !is_planted(Bug::CollectedUnsettled)
-        {
-            retention::removed_versions(old, new)
-                .flat_map(|version| version.content.blocks())
-                .for_each(|block| self.defer(block.hash, persist));
+        let has_ordered_version = old.versions().iter().chain(new.versions()).any(is_ordered);
+        if !blob.is_of_key() || !has_ordered_version || is_planted(Bug::CollectedUnsettled) {
+            return;
+        }
+        for version in retention::removed_versions(old, new) {
+            for block in version.content.blocks() {
+                self.defer(block.hash, persist);
+            }
         }
     }
 
-    /// The pin of a request for that blob ends in that persist, while this node is unsettled.
+    /// Defers the garbage collection of a block that loses its pin for a write of the key `blob`,
+    /// unless the key's record references the block. Call it only while this node is unsettled.
     pub(super) fn defer_unpinned(
         &mut self,
         records: &Records<impl Store>,
-        (blob, hash): (BlobId, ContentHash),
+        blob: BlobId,
+        hash: ContentHash,
         persist: &mut Persist,
     ) -> Result<(), StoreError> {
-        let is_claimed = records
-            .record(records.key(blob))?
-            .blocks()
-            .any(|block| block.hash == hash);
-        if blob.is_of_key() && !is_claimed && !is_planted(Bug::UnpinnedUnsettled) {
+        let record = records.record(records.key(blob))?;
+        let is_referenced = record.blocks().any(|block| block.hash == hash);
+        if blob.is_of_key() && !is_referenced && !is_planted(Bug::UnpinnedUnsettled) {
             self.defer(hash, persist);
         }
         Ok(())
     }
 
+    /// Defers the garbage collection of a block as part of `persist`.
     fn defer(&mut self, hash: ContentHash, persist: &mut Persist) {
         persist.keeping.push((hash, KeepingChange::Defer));
-        self.asked
-            .iter_mut()
-            .for_each(|asked| _ = asked.remove(&hash));
+        // The answer to a question that was asked earlier must not end this deferral.
+        if let Some(asked) = &mut self.asked {
+            asked.remove(&hash);
+        }
         self.on_saving(persist.id);
     }
 
-    /// That persist begins or ends deferrals.
+    /// Notes that `persist` begins or ends deferrals.
     pub(super) fn on_saving(&mut self, persist: PersistId) {
-        (self.saving, self.is_done) = (Some(persist), false);
+        self.saving = Some(persist);
+        self.is_done = false;
     }
 
+    /// Schedules a check at once when the last persist that changes deferrals is durable.
     pub(super) fn on_persisted(&mut self, persist: PersistId) {
-        if self.saving.take_if(|last| *last <= persist).is_some() {
+        if self.saving.is_some_and(|last| last <= persist) {
+            self.saving = None;
             self.check_at = Instant(0);
         }
     }
 
-    /// This node belongs to another log now. The result of an earlier call will not be reported.
+    /// Unsettles this node, which has joined another log. The result of an earlier call will not be
+    /// reported.
     pub(super) fn on_joined(&mut self, barriers: &Barriers) {
-        (self.unsettled_round, self.asked) = (barriers.begun(), None);
+        self.unsettled_round = barriers.last_round();
+        self.asked = None;
     }
 
-    /// Answers the peers and ends the deferrals if this node is settled. Returns whether it needs a
-    /// barrier.
+    /// Answers the peers' questions, and ends deferrals if this node is settled. If it stays
+    /// unsettled, asks a peer about them. Returns whether this node needs to pass a barrier.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -200,28 +229,35 @@ impl GarbageCollector {
         let now = cx.now.instant;
         let is_settled = self.is_settled(cx.log, barriers);
         self.answer_questions(cx, barriers)?;
-        let is_due = self.check_at <= now;
-        if is_due {
+
+        let is_check_due = self.check_at <= now;
+        if is_check_due {
             self.check_at = now + CHECK_INTERVAL;
         }
-        if !self.is_done && self.saving.is_none() && (is_due || is_settled) {
-            let page = cx
-                .records
-                .store()
-                .deferred(None, if is_settled { MAX_COLLECTED } else { 1 })?;
-            self.is_done = page.is_empty();
-            cx.effects
-                .extend((is_settled && !self.is_done).then_some(Effect::Collect(page)));
+        if !self.is_done && self.saving.is_none() {
+            if is_settled {
+                let hashes = cx.records.store().deferred(None, MAX_ENDED)?;
+                self.is_done = hashes.is_empty();
+                if !hashes.is_empty() {
+                    cx.effects.push(Effect::Collect(hashes));
+                }
+            } else if is_check_due {
+                self.is_done = cx.records.store().deferred(None, 1)?.is_empty();
+            }
         }
-        let is_blocked = !self.is_done && !is_settled;
-        self.ask_at = is_blocked.then(|| self.ask_at.unwrap_or(now + ASK_INTERVAL));
-        if self.asked.is_none() && self.ask_at.is_some_and(|at| at <= now) {
+
+        if self.is_done || is_settled {
+            self.ask_at = None;
+            return Ok(!self.questions.is_empty());
+        }
+        let ask_at = *self.ask_at.get_or_insert(now + ASK_INTERVAL);
+        if self.asked.is_none() && ask_at <= now {
             self.ask_peer(cx)?;
         }
-        Ok(is_blocked || !self.questions.is_empty())
+        Ok(true)
     }
 
-    /// Asks a trusted peer about the next deferred blocks.
+    /// Asks a random trusted peer which of the next deferred blocks are garbage.
     fn ask_peer(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         self.ask_at = Some(cx.now.instant + ASK_INTERVAL);
         let members = cx.members;
@@ -229,101 +265,115 @@ impl GarbageCollector {
             .others()
             .map(|(member, _)| member.id)
             .filter(|id| members.is_live(*id) && members.trusts(*id));
-        let Some((log, peer)) = cx.log_id().zip(peers.choose(cx.rng)) else {
+        let Some(peer) = peers.choose(cx.rng) else {
             return Ok(());
         };
+        let Some(log) = cx.log_id() else {
+            return Ok(());
+        };
+
         let hashes = BTreeSet::from_iter(cx.records.store().deferred(self.cursor, MAX_COUNTED)?);
-        self.cursor = hashes
-            .last()
-            .copied()
-            .filter(|_| hashes.len() == MAX_COUNTED);
-        if !hashes.is_empty()
-            && cx.call(
-                peer,
-                Request::Garbage(Garbage {
-                    log,
-                    hashes: hashes.clone(),
-                }),
-                WritePurpose::Garbage,
-            )
-        {
+        let is_full_page = hashes.len() == MAX_COUNTED;
+        self.cursor = if is_full_page {
+            hashes.last().copied()
+        } else {
+            None
+        };
+        if hashes.is_empty() {
+            return Ok(());
+        }
+
+        let question = Garbage {
+            log,
+            hashes: hashes.clone(),
+        };
+        if cx.call(peer, Request::Garbage(question), WritePurpose::Garbage) {
             self.asked = Some(hashes);
         }
         Ok(())
     }
 
-    /// The call to a peer has ended; `garbage` is `None` if it failed.
+    /// Ends the deferrals of the blocks that a peer has found to be garbage. `garbage` is `None` if
+    /// the call failed.
     pub(super) fn on_answer(&mut self, cx: &mut Context<'_, impl Store>, garbage: Option<Garbage>) {
-        let Some((asked, garbage)) = self.asked.take().zip(garbage) else {
+        let Some(asked) = self.asked.take() else {
             return;
         };
-        let hashes = Vec::from_iter(asked.intersection(&garbage.hashes).copied());
-        cx.effects
-            .extend((!hashes.is_empty()).then_some(Effect::Collect(hashes)));
+        let Some(garbage) = garbage else {
+            return;
+        };
+        let hashes: Vec<ContentHash> = asked.intersection(&garbage.hashes).copied().collect();
+        if !hashes.is_empty() {
+            cx.effects.push(Effect::Collect(hashes));
+        }
+        // If there are more deferred blocks, the next question follows at once.
         if self.cursor.is_some() {
             self.ask_at = Some(cx.now.instant);
         }
     }
 
-    /// A peer asks which of its deferred blocks are garbage.
+    /// Queues a peer's question about which of its deferred blocks are garbage, or refuses it as
+    /// busy.
     pub(super) fn on_question(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         barriers: &Barriers,
-        (from, call): (NodeId, PeerCall),
+        from: NodeId,
+        call: PeerCall,
         garbage: Garbage,
     ) {
         let account = cx.members.account(from);
-        if self.questions.len() >= MAX_QUESTIONS
-            || self
-                .questions
-                .iter()
-                .any(|question| question.account == account)
-        {
-            return cx.output(Output::Answer(call, Err(BUSY)));
+        let has_asked_already = self.questions.iter().any(|other| other.account == account);
+        if has_asked_already || self.questions.len() >= MAX_QUESTIONS {
+            cx.output(Output::Answer(call, Err(BUSY)));
+            return;
         }
         self.questions.push(Question {
             call,
             account,
             garbage,
-            round: barriers.begun(),
+            round: barriers.last_round(),
             until: cx.now.instant + LONGEST_CALL,
         });
     }
 
+    /// Answers each peer's question once this node is settled by a barrier that began after it.
+    /// Refuses the questions that have timed out or concern another log.
     fn answer_questions(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         barriers: &Barriers,
     ) -> Result<(), StoreError> {
-        for mut question in std::mem::take(&mut self.questions) {
-            if cx.log_id() != Some(question.garbage.log) || question.until <= cx.now.instant {
+        for question in std::mem::take(&mut self.questions) {
+            let log = question.garbage.log;
+            if cx.log_id() != Some(log) || question.until <= cx.now.instant {
                 cx.output(Output::Answer(question.call, Err(BUSY)));
-            } else if barriers.has_passed_after(question.round.max(self.unsettled_round), cx.log)
-                || is_planted(Bug::GarbageWithoutBarrier)
-            {
-                for hash in std::mem::take(&mut question.garbage.hashes) {
-                    question
-                        .garbage
-                        .hashes
-                        .extend((!cx.records.is_named(hash)?).then_some(hash));
-                }
-                cx.effects.push(Effect::Answer(
-                    question.call,
-                    Answer::Garbage(question.garbage),
-                ));
-            } else {
-                self.questions.push(question);
+                continue;
             }
+            let round = question.round.max(self.unsettled_round);
+            let may_answer =
+                barriers.has_passed_after(round, cx.log) || is_planted(Bug::GarbageWithoutBarrier);
+            if !may_answer {
+                self.questions.push(question);
+                continue;
+            }
+
+            let mut hashes = BTreeSet::new();
+            for hash in question.garbage.hashes {
+                if !cx.records.is_named(hash)? {
+                    hashes.insert(hash);
+                }
+            }
+            let answer = Answer::Garbage(Garbage { log, hashes });
+            cx.effects.push(Effect::Answer(question.call, answer));
         }
         Ok(())
     }
 
+    /// Refuses all questions, because the node stops.
     pub(super) fn stop(&mut self, out: &mut Outbox) {
-        out.extend(
-            self.questions
-                .drain(..)
-                .map(|question| Output::Answer(question.call, Err(BUSY))),
-        );
+        for question in self.questions.drain(..) {
+            out.push(Output::Answer(question.call, Err(BUSY)));
+        }
     }
 }

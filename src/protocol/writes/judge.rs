@@ -14,7 +14,7 @@
 //! 5. A request that meets a conflict in a bucket with versioning gives its turn to the resolution,
 //!    and stays queued.
 //! 6. A write that takes blocks over has no pin, so it succeeds only while live versions of its
-//!    sources name them all.
+//!    sources reference them all.
 //! 7. A rejection waits while a plain write of its key is not durable here. A crash could undo the
 //!    reason otherwise.
 //! 8. The slot that completes a multipart upload also closes it, so no crash can come in between.
@@ -29,7 +29,7 @@ use rand::RngExt;
 use uuid::Uuid;
 
 use self::outbox::EventOutbox;
-use self::versioning::{Stop, Versions};
+use self::versioning::{NoVersion, Versions};
 use super::Context;
 use super::queue::{Queue, Queued};
 use crate::log::ordered::{BATCH_BUDGET, MAX_BATCH};
@@ -39,6 +39,7 @@ use crate::model::condition::Rejection;
 use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, NodeId};
+use crate::model::object::archive::ObjectVersionId;
 use crate::model::object::edit::Action;
 use crate::model::object::{archive, check_place};
 use crate::model::owner::OwnerId;
@@ -54,17 +55,17 @@ use crate::sync::merge::Belief;
 use crate::sync::write::new_version;
 use crate::wire::WriteRequest;
 
-/// An only voter decides at once. It lets this many slots wait for the disk, and later requests
-/// share the next one.
+/// An only voter decides at once. It lets at most this many slots wait for the disk; later requests
+/// share the next slot.
 const MAX_UNAPPLIED: u64 = 2;
 
-/// A guest's request may hold up the others in one of this many slots.
+/// A guest's request may hold up the requests behind it only in one of this many slots.
 const GUESTS_TURN: u64 = 8;
 /// Most outcomes of one request's turn: for its key, for the version that it replaces, for three
 /// other archived objects, and for the multipart upload that it completes.
 const MAX_OUTCOMES: usize = 6;
 
-/// The state of the blobs as of the next outcome.
+/// Judges the requests of one slot. It sees the records as they will be after all earlier outcomes.
 struct Judge {
     /// The writer of this log's versions.
     log: NodeId,
@@ -72,225 +73,310 @@ struct Judge {
     unmerged: BTreeMap<BlobId, Version>,
     /// The settings that were read last from the records. The requests of a slot usually go to one
     /// bucket.
-    settings: Option<(BlobId, Record)>,
-    /// The floors, with those of the same slots.
+    cached_settings: Option<(BlobId, Record)>,
+    /// The floors, including those of the slots that are not in the records yet.
     floors: Floors,
+    /// Whether the disks of a majority of the voters are at their reserve.
     is_majority_full: bool,
     events: EventOutbox,
 }
 
+/// The name of an object.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    owner: OwnerId,
+    bucket: &'a str,
+    key: &'a str,
+}
+
+impl<'a> Place<'a> {
+    /// Returns the name of the object that a request changes, or `None` if its blob is no object.
+    /// `before` is the record of that blob.
+    fn of(request: &'a WriteRequest, before: &'a Record) -> Option<Self> {
+        let (bucket, key) = match &request.edit {
+            Some(edit) => (edit.bucket.as_str(), edit.key.as_str()),
+            // A delete by GUID names no bucket, but the versions that it replaces do.
+            None => request.content.place().or_else(|| before.place())?,
+        };
+        // The empty key belongs to the bucket's settings.
+        if key.is_empty() {
+            return None;
+        }
+        let owner = request.id.blob.owner()?;
+        Some(Self { owner, bucket, key })
+    }
+
+    /// Returns whether the name is valid, and `blob` is the GUID that follows from it.
+    fn is_name_of(self, blob: BlobId) -> bool {
+        BlobId::of_key(self.owner, self.bucket, self.key) == blob
+            && check_place(self.bucket, self.key).is_ok()
+    }
+
+    /// Returns the GUID of the record that archives the object's version `id`.
+    fn archived_guid(self, id: ObjectVersionId) -> BlobId {
+        BlobId::of_archived(self.owner, self.bucket, self.key, id)
+    }
+}
+
 /// The versions that a request's turn has made, unsigned, by their blobs.
-struct Made {
+struct NewVersions {
     versions: BTreeMap<BlobId, Version>,
     /// Whether they only resolve a conflict, so that the request itself is still to be judged.
     is_resolution: bool,
 }
 
-impl Made {
-    /// Lets the floor remove its tombstones, if that is allowed.
-    fn collectable_if(mut self, is_allowed: bool) -> Self {
-        self.versions
-            .values_mut()
-            .filter(|_| is_allowed)
-            .for_each(Version::allow_gc);
-        self
+impl NewVersions {
+    /// Allows the floor to delete the tombstones among these versions.
+    fn allow_gc(&mut self) {
+        for version in self.versions.values_mut() {
+            version.allow_gc();
+        }
     }
 }
 
-/// The outcomes of the next slot; `None` if there is nothing to propose now.
+/// Judges the queued requests, and returns the outcomes for the next slot. Returns `None` if there
+/// is nothing to propose now.
+///
+/// `unmerged` are the decided slots whose versions the records do not have yet.
 pub(super) fn next_slot(
     cx: &mut Context<'_, impl Store>,
     queue: &mut Queue,
     unmerged: &[&Outcomes],
     is_majority_full: bool,
 ) -> Result<Option<Outcomes>, StoreError> {
-    unmerged
-        .iter()
-        .for_each(|outcomes| queue.on_decided(outcomes));
-    let unapplied = cx.log.decided() - cx.log.applied();
-    let is_held_back = cx.log.is_only_voter() && unapplied >= MAX_UNAPPLIED
-        || matches!(cx.time, NetworkTime::Measuring(_));
-    let Some(log) = cx.log_writer_id().filter(|_| !is_held_back) else {
+    for outcomes in unmerged {
+        queue.on_decided(outcomes);
+    }
+    let waits_for_disk = cx.log.is_only_voter() && unapplied_slots(cx) >= MAX_UNAPPLIED;
+    if waits_for_disk || matches!(cx.time, NetworkTime::Measuring(_)) {
+        return Ok(None);
+    }
+    let Some(log) = cx.log_writer_id() else {
         return Ok(None);
     };
-    let mut floors = cx.records.floors().clone();
-    unmerged
-        .iter()
-        .filter_map(|outcomes| outcomes.floor)
-        .for_each(|floor| floors.raise(0, floor));
-    let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
-    let unmerged = versions
-        .map(|(outcome, version)| (outcome.request.blob, version.clone()))
-        .collect();
-    let mut judge = Judge {
-        log,
-        unmerged,
-        floors,
-        settings: None,
-        is_majority_full,
-        events: EventOutbox::default(),
-    };
+
+    let mut judge = Judge::new(cx, log, unmerged, is_majority_full);
     let mut slot = Outcomes {
         period: cx.log.tail().next_period(cx.now.instant),
         list: vec![],
         floor: None,
     };
-    let mut bytes = 0;
-    let mut void = Vec::new();
-    for queued in queue.iter() {
-        let request = &queued.request;
-        // Only the store's index tells whether a bucket is empty, so it must have all earlier
-        // outcomes.
-        let must_wait =
-            request.condition.empty_bucket().is_some() && (unapplied > 0 || !slot.list.is_empty());
-        if must_wait
-            && !cx.members.trusts(queued.account)
-            && !cx.log.decided().is_multiple_of(GUESTS_TURN)
-            || judge.must_wait(cx, request)
-        {
-            continue;
-        }
-        if must_wait
-            || slot.list.len() + MAX_OUTCOMES + judge.events.most_outcomes() > MAX_BATCH
-            || bytes + judge.events.weight() >= BATCH_BUDGET
-        {
-            break;
-        }
-        let outcomes = judge.outcomes(cx, queued, slot.period)?;
-        if outcomes.iter().any(|outcome| is_premature(cx, outcome)) {
-            continue;
-        }
-        void.extend(outcomes.is_empty().then_some(request.id));
-        for outcome in outcomes {
-            bytes += outcome.weight();
-            slot.list.push(outcome);
-        }
-    }
+    let dropped_requests = judge.fill_slot(cx, queue, &mut slot)?;
     // A write must not be decided without its events.
     let Some(batches) = judge.event_batches(cx) else {
         return Ok(None);
     };
     slot.list.extend(batches);
-    // A requester learns from the new period that its request has expired.
-    let is_needed = queue.wants_slot(cx.log.decided())
-        || !void.is_empty() && slot.period > cx.log.tail().period();
-    void.into_iter().for_each(|id| queue.remove(id));
-    Ok((is_needed || !slot.list.is_empty()).then_some(slot))
+
+    // Even an empty slot is useful if it begins a new period, from which a requester learns that
+    // its request has expired.
+    let announces_expiry = !dropped_requests.is_empty() && slot.period > cx.log.tail().period();
+    let is_needed = !slot.list.is_empty() || announces_expiry || queue.wants_slot(cx.log.decided());
+    for id in dropped_requests {
+        queue.remove(id);
+    }
+    Ok(is_needed.then_some(slot))
 }
 
-/// Whether an outcome is a rejection that may rest on a version which is not durable. An only
-/// voter's slot reaches the disk after that version.
+/// Returns how many decided slots still wait for the disk.
+fn unapplied_slots(cx: &Context<'_, impl Store>) -> u64 {
+    cx.log.decided() - cx.log.applied()
+}
+
+/// Returns whether an outcome is a rejection that may rest on a version which is not durable yet. A
+/// crash could then undo the reason for the rejection.
 fn is_premature(cx: &Context<'_, impl Store>, outcome: &Outcome) -> bool {
-    matches!(outcome.verdict, Verdict::Rejected(_))
-        && !cx.log.is_only_voter()
-        && cx
-            .records
-            .own_change(cx.records.key(outcome.request.blob))
-            .is_some()
-        && !is_planted(Bug::RejectedEarly)
+    let is_rejection = matches!(outcome.verdict, Verdict::Rejected(_));
+    // An only voter's slot reaches the disk after that version.
+    if !is_rejection || cx.log.is_only_voter() || is_planted(Bug::RejectedEarly) {
+        return false;
+    }
+    let key = cx.records.key(outcome.request.blob);
+    cx.records.own_change(key).is_some()
 }
 
 impl Judge {
-    /// Whether the request needs the store's index of a key's archived versions, and that may lack
-    /// one. A version is only ever archived by a write of its key's record.
-    fn must_wait(&self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> bool {
-        let blob = request.id.blob;
-        let destroys = request
-            .edit
-            .as_ref()
-            .is_some_and(|edit| matches!(edit.action, Action::Destroy(_)));
-        (destroys || imports::insertion_of(request).is_some())
-            && (self.unmerged.contains_key(&blob) || cx.records.is_pending(cx.records.key(blob)))
+    /// Creates a judge that also sees the versions and floors of the `unmerged` slots.
+    fn new(
+        cx: &Context<'_, impl Store>,
+        log: NodeId,
+        unmerged: &[&Outcomes],
+        is_majority_full: bool,
+    ) -> Self {
+        let mut floors = cx.records.floors().clone();
+        let mut versions = BTreeMap::new();
+        for outcomes in unmerged {
+            if let Some(floor) = outcomes.floor {
+                floors.raise(0, floor);
+            }
+            for (outcome, version) in outcomes.versions() {
+                versions.insert(outcome.request.blob, version.clone());
+            }
+        }
+        Self {
+            log,
+            unmerged: versions,
+            cached_settings: None,
+            floors,
+            is_majority_full,
+            events: EventOutbox::default(),
+        }
     }
 
-    /// The outcomes of a request's turn in a slot of that period; none if this node must not judge
-    /// it.
-    fn outcomes(
+    /// Judges the queued requests in their order, and adds their outcomes to `slot` until it is
+    /// full. Returns the requests that get no outcome and should be dropped from the queue.
+    fn fill_slot(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        queue: &Queue,
+        slot: &mut Outcomes,
+    ) -> Result<Vec<RequestId>, StoreError> {
+        let mut bytes = 0;
+        let mut dropped_requests = Vec::new();
+        for queued in queue.iter() {
+            let request = &queued.request;
+            if self.must_wait_for_archive(cx, request) {
+                continue;
+            }
+
+            // Only the store's index tells whether a bucket is empty, so the index must have all
+            // earlier outcomes. The slot ends here to let it catch up, but rarely for a guest.
+            let is_index_behind = unapplied_slots(cx) > 0 || !slot.list.is_empty();
+            if is_index_behind && request.condition.empty_bucket().is_some() {
+                let is_guests_turn = cx.log.decided().is_multiple_of(GUESTS_TURN);
+                if is_guests_turn || cx.members.trusts(queued.account) {
+                    break;
+                }
+                continue;
+            }
+
+            let most_outcomes = slot.list.len() + MAX_OUTCOMES + self.events.most_outcomes();
+            if most_outcomes > MAX_BATCH || bytes + self.events.weight() >= BATCH_BUDGET {
+                break;
+            }
+
+            let outcomes = self.judge_request(cx, queued, slot.period)?;
+            if outcomes.iter().any(|outcome| is_premature(cx, outcome)) {
+                continue;
+            }
+            if outcomes.is_empty() {
+                dropped_requests.push(request.id);
+            }
+            for outcome in outcomes {
+                bytes += outcome.weight();
+                slot.list.push(outcome);
+            }
+        }
+        Ok(dropped_requests)
+    }
+
+    /// Returns whether a request needs the store's index of its key's archived versions, while that
+    /// index may still lack a version.
+    fn must_wait_for_archive(&self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> bool {
+        let is_destroy = matches!(action_of(request), Some(Action::Destroy(_)));
+        let needs_index = is_destroy || imports::insertion_of(request).is_some();
+        if !needs_index {
+            return false;
+        }
+        // A version is only ever archived by a write of its key's record. So the index is complete
+        // if all such writes are on disk.
+        let blob = request.id.blob;
+        self.unmerged.contains_key(&blob) || cx.records.is_pending(cx.records.key(blob))
+    }
+
+    /// Judges one request for a slot of that period, and returns its outcomes. Returns none if this
+    /// node must not judge the request.
+    fn judge_request(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         queued: &Queued,
         period: u64,
     ) -> Result<Vec<Outcome>, StoreError> {
         let request = &queued.request;
-        let only = |verdict| {
-            vec![Outcome {
-                request: request.id,
-                requester: request.requester,
-                verdict,
-            }]
-        };
-        let is_timely = (period.saturating_sub(1)..=period).contains(&request.period)
-            || is_planted(Bug::NoExpiry);
-        if !is_timely || queued.is_bare && !cx.log.is_only_voter() {
+        let valid_periods = period.saturating_sub(1)..=period;
+        if !valid_periods.contains(&request.period) && !is_planted(Bug::NoExpiry) {
             return Ok(vec![]);
         }
-        if let Some(decided) = cx.log.tail().answer_to(request.id, request.period) {
-            return Ok(only(decided.verdict.clone()));
+        if queued.is_local && !cx.log.is_only_voter() {
+            return Ok(vec![]);
         }
-        let before = self.latest(
-            request,
-            request.id.blob,
-            cx.records.record(cx.records.key(request.id.blob))?,
-        );
+        // A repeated request gets its earlier verdict, so that it does not take effect twice.
+        if let Some(decided) = cx.log.tail().answer_to(request.id, request.period) {
+            return Ok(vec![outcome_of(
+                request,
+                request.id,
+                decided.verdict.clone(),
+            )]);
+        }
+
+        let before = self.latest_record(cx, request, request.id.blob)?;
         match self.take_turn(cx, request, &before) {
             Ok(outcomes) => Ok(outcomes),
-            Err(Stop::Rejected(rejection)) => Ok(only(Verdict::Rejected(rejection))),
-            Err(Stop::NoTime | Stop::Conflict(_) | Stop::LaterTimeline) => Ok(vec![]),
-            Err(Stop::Store(error)) => Err(error),
+            Err(NoVersion::Rejected(rejection)) => {
+                let verdict = Verdict::Rejected(rejection);
+                Ok(vec![outcome_of(request, request.id, verdict)])
+            }
+            Err(NoVersion::NoTime | NoVersion::Conflict(_) | NoVersion::LaterTimeline) => {
+                Ok(vec![])
+            }
+            Err(NoVersion::Store(error)) => Err(error),
         }
     }
 
-    /// The outcomes of a request that changes something. `before` is the record of its blob.
+    /// Checks a new request, makes and signs its versions, and returns their outcomes. `before` is
+    /// the record of the request's blob.
     fn take_turn(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         request: &WriteRequest,
         before: &Record,
-    ) -> Result<Vec<Outcome>, Stop> {
+    ) -> Result<Vec<Outcome>, NoVersion> {
         self.check_timeline(before)?;
-        self.check_bucket(cx, request)??;
-        self.check_sources(cx, request)??;
+        self.check_bucket(cx, request)?;
+        self.check_sources(cx, request)?;
+
         // This comes first, because nothing may fail once the request has its events.
-        let closing = self.close_upload(cx, request)?;
-        let made = self.versions(cx, request, before)?;
-        let is_resolution = made.is_resolution;
-        let mut outcomes = self.sign_all(cx, request, made, before.is_live());
-        if let Some((blob, mut tombstone)) = closing
+        let upload_tombstone = self.close_upload(cx, request)?;
+        let new_versions = self.make_versions(cx, request, before)?;
+        let is_resolution = new_versions.is_resolution;
+        let mut outcomes = self.sign_all(cx, request, new_versions, before.is_live());
+
+        // After a resolution the request itself is still to be judged, so its upload stays open.
+        if let Some((blob, mut tombstone)) = upload_tombstone
             && !is_resolution
             && !is_planted(Bug::UploadLeftOpen)
         {
             self.sign(cx, blob, &mut tombstone);
-            outcomes.push(Outcome {
-                request: RequestId { blob, ..request.id },
-                requester: request.requester,
-                verdict: Verdict::Written {
-                    version: Box::new(tombstone),
-                    replaced: true,
-                },
-            });
+            let id = RequestId { blob, ..request.id };
+            let verdict = Verdict::Written {
+                version: Box::new(tombstone),
+                replaced: true,
+            };
+            outcomes.push(outcome_of(request, id, verdict));
         }
         Ok(outcomes)
     }
 
-    /// Checks that this log may still overwrite a record.
-    fn check_timeline(&self, record: &Record) -> Result<(), Stop> {
+    /// Checks that this log may still overwrite a record, because no later timeline has written it.
+    fn check_timeline(&self, record: &Record) -> Result<(), NoVersion> {
         let is_later = |version: &Version| version.writer.succeeds(self.log);
         if record.versions().iter().any(is_later) && !is_planted(Bug::TimelineUnfenced) {
-            return Err(Stop::LaterTimeline);
+            return Err(NoVersion::LaterTimeline);
         }
         Ok(())
     }
 
-    /// The GUID and the unsigned tombstone of the multipart upload that a request completes.
+    /// If a request completes a multipart upload, returns the upload's GUID and an unsigned
+    /// tombstone that closes it.
     fn close_upload(
         &self,
         cx: &mut Context<'_, impl Store>,
         request: &WriteRequest,
-    ) -> Result<Option<(BlobId, Version)>, Stop> {
+    ) -> Result<Option<(BlobId, Version)>, NoVersion> {
         let Some(blob) = request.completed_upload() else {
             return Ok(None);
         };
-        let upload = self.latest(request, blob, cx.records.record(cx.records.key(blob))?);
+        let upload = self.latest_record(cx, request, blob)?;
         self.check_timeline(&upload)?;
         let mut tombstone = self.new_version(cx, Content::Tombstone, &upload)?;
         tombstone.allow_gc();
@@ -307,286 +393,297 @@ impl Judge {
         }
     }
 
-    /// Signs new versions, and returns their outcomes. The one that answers the request is the
-    /// last.
+    /// Signs new versions, and returns their outcomes. The outcome for the request's own blob is
+    /// the last. `replaced` says whether that blob was live before.
     fn sign_all(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         request: &WriteRequest,
-        made: Made,
+        new_versions: NewVersions,
         replaced: bool,
     ) -> Vec<Outcome> {
-        let Made {
-            mut versions,
-            is_resolution,
-        } = made;
+        let mut versions = new_versions.versions;
         for (blob, version) in &mut versions {
             self.sign(cx, *blob, version);
         }
-        let name = if is_resolution {
+        // A resolution gets a name of its own, so that it does not count as the request's answer.
+        let name = if new_versions.is_resolution {
             Uuid::from_bytes(cx.rng.random())
         } else {
             request.id.name
         };
-        let outcome = |blob, verdict| Outcome {
-            request: RequestId { blob, name },
-            requester: request.requester,
-            verdict,
-        };
+
         let written = |version| Verdict::Written {
             version: Box::new(version),
             replaced,
         };
-        let own = versions.remove(&request.id.blob).map(written);
-        let own = own.or_else(|| {
-            Some(Verdict::Repeated {
-                version: versions.values().next()?.id(),
+        let own_verdict = match versions.remove(&request.id.blob) {
+            Some(version) => Some(written(version)),
+            // Only archived records have changed. The answer then points to the first of them.
+            None => versions.values().next().map(|archived| Verdict::Repeated {
+                version: archived.id(),
                 replaced,
-            })
-        });
-        let archived = versions
-            .into_iter()
-            .map(|(blob, version)| outcome(blob, written(version)));
-        archived
-            .chain(own.map(|verdict| outcome(request.id.blob, verdict)))
-            .collect()
+            }),
+        };
+
+        let mut outcomes = Vec::new();
+        for (blob, archived) in versions {
+            let id = RequestId { blob, name };
+            outcomes.push(outcome_of(request, id, written(archived)));
+        }
+        if let Some(verdict) = own_verdict {
+            let id = RequestId { name, ..request.id };
+            outcomes.push(outcome_of(request, id, verdict));
+        }
+        outcomes
     }
 
-    /// The versions that a request's turn makes of its blob and of archived objects.
-    fn versions(
+    /// Makes the versions that a request writes to its own blob and to archived records. `before`
+    /// is the record of its blob.
+    fn make_versions(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         request: &WriteRequest,
         before: &Record,
-    ) -> Result<Made, Stop> {
-        let blob = request.id.blob;
+    ) -> Result<NewVersions, NoVersion> {
         if archive::key_of(before).is_some() || request.content.is_archived() {
             return Err(Rejection::Archived.into());
         }
-        // A delete by GUID names no bucket, but the versions that it replaces do.
-        let named = request.content.place().or_else(|| before.place());
-        let named = request
-            .edit
-            .as_ref()
-            .map(|edit| (edit.bucket.as_str(), edit.key.as_str()))
-            .or(named)
-            .filter(|(_, key)| !key.is_empty());
-        let Some(((bucket, key), owner)) = named.zip(blob.owner()) else {
-            return if request.edit.is_some() {
-                Err(Rejection::Unknown.into())
-            } else {
-                self.replace(cx, request, before)
-                    .map(|made| made.collectable_if(blob.is_hidden()))
-            };
-        };
-        let settings = self.settings(
-            cx,
-            request,
-            request
-                .bucket
-                .unwrap_or_else(|| BlobId::of_key(owner, bucket, "")),
-        )?;
-        self.check_import(cx, request, (owner, bucket, key), settings.as_ref(), before)?;
-        let config = settings.map(|settings| settings.config).unwrap_or_default();
-        let has_versions = request.edit.is_some() || config.versioning.is_some();
-        if has_versions
-            && (BlobId::of_key(owner, bucket, key) != blob || check_place(bucket, key).is_err())
-        {
+        if let Some(place) = Place::of(request, before) {
+            return self.make_object_versions(cx, request, place, before);
+        }
+
+        // Only objects can be edited.
+        if request.edit.is_some() {
             return Err(Rejection::Unknown.into());
         }
-        let place = (owner, bucket, key);
-        let mut made = if has_versions {
+        let mut new_versions = self.replace(cx, request, before)?;
+        if request.id.blob.is_hidden() {
+            new_versions.allow_gc();
+        }
+        Ok(new_versions)
+    }
+
+    /// Makes the versions and the events of a request for an object, by the settings of its bucket.
+    fn make_object_versions(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        request: &WriteRequest,
+        place: Place<'_>,
+        before: &Record,
+    ) -> Result<NewVersions, NoVersion> {
+        let settings_id = request
+            .bucket
+            .unwrap_or_else(|| BlobId::of_key(place.owner, place.bucket, ""));
+        let settings = self.settings(cx, request, settings_id)?;
+        self.check_import(cx, request, place, settings.as_ref(), before)?;
+        let config = settings.map(|settings| settings.config).unwrap_or_default();
+
+        let mut new_versions = if request.edit.is_some() || config.versioning.is_some() {
+            if !place.is_name_of(request.id.blob) {
+                return Err(Rejection::Unknown.into());
+            }
             self.judge_key(cx, request, place, &config, before)?
         } else {
             self.replace(cx, request, before)?
         };
-        if !made.is_resolution || is_planted(Bug::ResolutionAnnounced) {
-            imports::mark(request, &mut made.versions);
+        if !new_versions.is_resolution || is_planted(Bug::ResolutionAnnounced) {
+            let versions = &mut new_versions.versions;
+            imports::mark(request, versions);
             self.events
-                .add(place, &config, request, &made.versions, cx.now.wall);
+                .add(place, &config, request, versions, cx.now.wall);
         }
-        // An import must see what clients have deleted, and the writes into an eventual bucket are
-        // rarely ordered.
+
+        // Tombstones stay if an import must see what clients have deleted. They also stay in an
+        // eventual bucket, whose writes are rarely ordered.
         let concerns_import =
             config.is_importing() || before.versions().iter().any(Version::is_by_import);
-        Ok(made.collectable_if(!concerns_import && !config.is_eventual))
+        if !concerns_import && !config.is_eventual {
+            new_versions.allow_gc();
+        }
+        Ok(new_versions)
     }
 
-    /// Judges a request that only replaces the content of its own record.
+    /// Judges a request that only replaces the content of its own record, which is `before`.
     fn replace(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         request: &WriteRequest,
         before: &Record,
-    ) -> Result<Made, Stop> {
+    ) -> Result<NewVersions, NoVersion> {
         let blob = request.id.blob;
         if self.is_early_delete(cx, request, before)? {
+            // This delete succeeds although there is nothing to delete yet.
             request.condition.check(before, &request.content)?;
         } else {
             request.condition.judge(blob, before, &request.content)?;
         }
         versioning::check_replaceable(request, before)?;
+
         let mut version = self.new_version(cx, request.content.clone(), before)?;
-        // A store that has missed a delete must still wait for the version that it has archived.
-        version.archive = before
-            .winner()
-            .filter(|_| !before.is_live() && request.content.is_tombstone())
-            .and_then(|held| held.archive);
-        Ok(Made {
+        // A repeated delete keeps the link to the archive. A store that has missed the first delete
+        // must still wait for the version that this delete has archived.
+        let is_repeated_delete = request.content.is_tombstone() && !before.is_live();
+        version.archive = match before.winner() {
+            Some(tombstone) if is_repeated_delete => tombstone.archive,
+            Some(_) | None => None,
+        };
+        Ok(NewVersions {
             versions: [(blob, version)].into(),
             is_resolution: false,
         })
     }
 
-    /// Judges a request for the versions of a key, or resolves the conflict that is in its way.
+    /// Judges a request for the versions of a key. If a conflict is in its way, resolves that
+    /// conflict instead.
     fn judge_key(
         &self,
         cx: &mut Context<'_, impl Store>,
         request: &WriteRequest,
-        (owner, bucket, key): (OwnerId, &str, &str),
+        place: Place<'_>,
         config: &BucketConfig,
         before: &Record,
-    ) -> Result<Made, Stop> {
+    ) -> Result<NewVersions, NoVersion> {
         let mut conflicts = Vec::new();
         loop {
-            let before = before.clone();
-            let versions = Versions {
+            let attempt = Versions {
                 judge: self,
                 cx,
                 request,
-                owner,
-                bucket,
-                key,
+                place,
                 config,
-                before,
+                before: before.clone(),
                 resolving: None,
                 made: BTreeMap::new(),
             };
-            let made = match conflicts.last() {
-                Some(blob) => versions.resolve(*blob),
-                None => versions.judge(),
+            let result = match conflicts.last() {
+                Some(blob) => attempt.resolve(*blob),
+                None => attempt.judge(),
             };
-            match made {
-                // A resolution writes an archived record, which may have a conflict of its own.
-                Err(Stop::Conflict(blob)) if !conflicts.contains(&blob) => conflicts.push(blob),
-                made => {
-                    return Ok(Made {
-                        versions: made?,
+            match result {
+                Ok(versions) => {
+                    return Ok(NewVersions {
+                        versions,
                         is_resolution: !conflicts.is_empty(),
                     });
                 }
+                // A resolution writes an archived record, which may have a conflict of its own.
+                Err(NoVersion::Conflict(blob)) if !conflicts.contains(&blob) => {
+                    conflicts.push(blob)
+                }
+                Err(error) => return Err(error),
             }
         }
     }
 
-    /// Adds to the record of a blob the versions that the request brings and those of earlier
-    /// outcomes.
-    fn latest(&self, request: &WriteRequest, blob: BlobId, mut record: Record) -> Record {
+    /// Reads the record of `blob` as a request must see it: see [`Self::with_unmerged`].
+    fn latest_record(
+        &self,
+        cx: &Context<'_, impl Store>,
+        request: &WriteRequest,
+        blob: BlobId,
+    ) -> Result<Record, StoreError> {
+        Ok(self.with_unmerged(request, blob, cx.record_of(blob)?))
+    }
+
+    /// Adds to the stored `record` of `blob` the versions that the requester has seen, and the
+    /// version of an earlier outcome that the records do not have yet.
+    fn with_unmerged(&self, request: &WriteRequest, blob: BlobId, mut record: Record) -> Record {
         for entry in request.seen.iter().filter(|entry| entry.id == blob) {
-            record.merge(&Belief::None.filter(&self.floors, &record, entry.versions.clone()));
+            let seen = Belief::None.filter(&self.floors, &record, entry.versions.clone());
+            record.merge(&seen);
         }
-        self.unmerged
-            .get(&blob)
-            .into_iter()
-            .for_each(|version| _ = record.insert(version.clone()));
+        if let Some(version) = self.unmerged.get(&blob) {
+            record.insert(version.clone());
+        }
         record
     }
 
-    /// The latest settings of a bucket; `None` if it has none.
+    /// Returns the latest settings of a bucket, or `None` if it has none. `blob` is their GUID.
     fn settings(
         &mut self,
         cx: &Context<'_, impl Store>,
         request: &WriteRequest,
         blob: BlobId,
     ) -> Result<Option<BucketSettings>, StoreError> {
-        let stored = match self.settings.take() {
-            Some((last, record)) if last == blob => record,
-            Some(_) | None => cx.records.record(cx.records.key(blob))?,
+        let stored = match self.cached_settings.take() {
+            Some((cached_blob, record)) if cached_blob == blob => record,
+            Some(_) | None => cx.record_of(blob)?,
         };
-        self.settings = Some((blob, stored.clone()));
-        Ok(BucketSettings::of(&self.latest(request, blob, stored)))
+        self.cached_settings = Some((blob, stored.clone()));
+        let latest = self.with_unmerged(request, blob, stored);
+        Ok(BucketSettings::of(&latest))
     }
 
-    /// Checks what does not depend on the blob's own record.
+    /// Checks what does not depend on the blob's own record: that the bucket exists, that it is
+    /// empty if the request demands that, and that the voters have room.
     fn check_bucket(
         &mut self,
         cx: &Context<'_, impl Store>,
         request: &WriteRequest,
-    ) -> Result<Result<(), Rejection>, StoreError> {
-        if let Some(settings) = request
-            .bucket
-            .filter(|_| !is_planted(Bug::PutIntoRemovedBucket))
-            && !self
-                .settings(cx, request, settings)?
-                .is_some_and(|settings| request.condition.fits_bucket(settings.incarnation))
+    ) -> Result<(), NoVersion> {
+        if let Some(settings_id) = request.bucket
+            && !is_planted(Bug::PutIntoRemovedBucket)
         {
-            return Ok(Err(Rejection::NoBucket));
+            let Some(settings) = self.settings(cx, request, settings_id)? else {
+                return Err(Rejection::NoBucket.into());
+            };
+            if !request.condition.fits_bucket(settings.incarnation) {
+                return Err(Rejection::NoBucket.into());
+            }
         }
-        if let Some((owner, bucket)) = request
-            .id
-            .blob
-            .owner()
-            .zip(request.condition.empty_bucket())
+        if let Some(bucket) = request.condition.empty_bucket()
+            && let Some(owner) = request.id.blob.owner()
             && cx.records.store().has_objects(owner, bucket)?
         {
-            return Ok(Err(Rejection::BucketNotEmpty));
+            return Err(Rejection::BucketNotEmpty.into());
         }
-        // The rest of the disks is left to deletes and to settings.
-        let adds = request.content.payload().is_some();
-        Ok(if adds && self.is_majority_full {
-            Err(Rejection::NoRoom)
-        } else {
-            Ok(())
-        })
+        // The reserve of full disks is only for deletes and for changes of settings.
+        if self.is_majority_full && request.content.payload().is_some() {
+            return Err(Rejection::NoRoom.into());
+        }
+        Ok(())
     }
 
-    /// Checks that all sources are live, and that they keep every block of the request until this
-    /// log releases it.
+    /// Checks that the sources from which a request takes over its blocks are all live, and that
+    /// they keep every one of these blocks until this log releases it.
     fn check_sources(
         &mut self,
         cx: &Context<'_, impl Store>,
         request: &WriteRequest,
-    ) -> Result<Result<(), Rejection>, StoreError> {
+    ) -> Result<(), NoVersion> {
         if request.sources.is_empty() || is_planted(Bug::SourceUnchecked) {
-            return Ok(Ok(()));
+            return Ok(());
         }
-        let mut kept = BTreeSet::new();
+        let mut kept_blocks = BTreeSet::new();
         for source in BTreeSet::from_iter(request.sources.iter().copied()) {
-            let record = self.latest(request, source, cx.records.record(cx.records.key(source))?);
+            let record = self.latest_record(cx, request, source)?;
             if !record.is_live() && !is_planted(Bug::AbortedCompleted) {
-                return Ok(Err(Rejection::SourceGone));
+                return Err(Rejection::SourceGone.into());
             }
-            if self.is_only_ordered(cx, request, source, &record)? {
-                kept.extend(
-                    record
-                        .versions()
-                        .iter()
-                        .filter(|live| live.writer == self.log)
-                        .flat_map(|live| live.content.blocks()),
-                );
+            if !self.is_only_ordered(cx, request, source, &record)? {
+                continue;
+            }
+            for version in record.versions() {
+                if version.writer == self.log {
+                    kept_blocks.extend(version.content.blocks());
+                }
             }
         }
-        let checked = if is_planted(Bug::FirstBlockChecked) {
-            1
-        } else {
-            usize::MAX
-        };
-        Ok(
-            if request
-                .content
-                .blocks()
-                .take(checked)
-                .all(|block| kept.contains(&block))
-            {
-                Ok(())
-            } else {
-                Err(Rejection::SourceGone)
-            },
-        )
+
+        for block in request.content.blocks() {
+            if !kept_blocks.contains(&block) {
+                return Err(Rejection::SourceGone.into());
+            }
+            if is_planted(Bug::FirstBlockChecked) {
+                break;
+            }
+        }
+        Ok(())
     }
 
-    /// Whether no plain write changes a record: it belongs to an ordered upload, or to a strong
-    /// bucket.
+    /// Returns whether only ordered writes change the `record` of `blob`, because it belongs to an
+    /// ordered upload or to a strong bucket.
     fn is_only_ordered(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -594,14 +691,16 @@ impl Judge {
         blob: BlobId,
         record: &Record,
     ) -> Result<bool, StoreError> {
-        let Some(((bucket, _), owner)) = record.place().zip(blob.owner()) else {
-            return Ok(blob.is_hidden() && !blob.is_of_plain_upload());
-        };
-        Ok(self
-            .settings(cx, request, BlobId::of_key(owner, bucket, ""))?
-            .is_some_and(|settings| !settings.config.is_eventual))
+        if let Some((bucket, _)) = record.place()
+            && let Some(owner) = blob.owner()
+        {
+            let settings = self.settings(cx, request, BlobId::of_key(owner, bucket, ""))?;
+            return Ok(settings.is_some_and(|settings| !settings.config.is_eventual));
+        }
+        Ok(blob.is_hidden() && !blob.is_of_plain_upload())
     }
 
+    /// Makes an unsigned version that supersedes the versions in `before`.
     fn new_version(
         &self,
         cx: &mut Context<'_, impl Store>,
@@ -611,25 +710,47 @@ impl Judge {
         self.new_version_after(cx, content, before, Stamp::default())
     }
 
-    /// Makes a version whose stamp also exceeds `least`.
+    /// Makes an unsigned version that supersedes the versions in `before`, and whose stamp also
+    /// exceeds `lower_bound`.
     fn new_version_after(
         &self,
         cx: &mut Context<'_, impl Store>,
         content: Content,
         before: &Record,
-        least: Stamp,
+        lower_bound: Stamp,
     ) -> Result<Version, Rejection> {
-        // The stamp exceeds all floors, but the clock names no further log, so a tombstone stays
-        // collectable.
-        let collected =
-            VectorClock::from_iter([(self.log, self.floors.clock().greatest().max(least))]);
+        // The stamp exceeds the floors of all logs. The vector clock gets an entry only for this
+        // log, though, so that this log's floor can still delete the version if it is a tombstone.
+        let greatest_floor = self.floors.clock().greatest();
+        let floor_clock = VectorClock::from_iter([(self.log, greatest_floor.max(lower_bound))]);
         let version = new_version(
-            cx.clock, cx.now, cx.time, content, before, &collected, self.log,
+            cx.clock,
+            cx.now,
+            cx.time,
+            content,
+            before,
+            &floor_clock,
+            self.log,
         )?;
-        // Other nodes would refuse every call that carries this slot.
+
+        // Other nodes would refuse every call that carries a stamp beyond the horizon.
         if !Horizon::at(cx.now.wall).reaches(version.stamp) {
             return Err(Rejection::StampsExhausted);
         }
         Ok(version)
+    }
+}
+
+/// Returns the action of a request, if the request is an edit.
+fn action_of(request: &WriteRequest) -> Option<&Action> {
+    request.edit.as_ref().map(|edit| &edit.action)
+}
+
+/// Returns an outcome of a request's turn, which stands in the log under `id`.
+fn outcome_of(request: &WriteRequest, id: RequestId, verdict: Verdict) -> Outcome {
+    Outcome {
+        request: id,
+        requester: request.requester,
+        verdict,
     }
 }

@@ -26,21 +26,53 @@ const TTL: Duration = Duration::from_secs(3);
 const DETOUR: Duration = Duration::from_secs(2);
 /// How often to look for requests to repeat or to forget.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Most requests that wait before those of other nodes are refused, and most bytes of them.
-const MAX_WAITING: (usize, usize) = (16_384, 64 << 20);
-/// The same for the nodes of one guest.
-const MAX_OF_GUEST: (usize, usize) = (256, 4 << 20);
+/// The limit on all waiting requests, beyond which those of other nodes are refused.
+const MAX_WAITING: Room = Room {
+    requests: 16_384,
+    bytes: 64 << 20,
+};
+/// The limit on the waiting requests from the nodes of one guest.
+const MAX_OF_GUEST: Room = Room {
+    requests: 256,
+    bytes: 4 << 20,
+};
 /// Most calls under way. Requests that come meanwhile share the next call.
 const MAX_CALLS: usize = 4;
+
+/// Room in the queue.
+#[derive(Debug, Clone, Copy)]
+struct Room {
+    requests: usize,
+    bytes: usize,
+}
+
+impl Room {
+    /// Returns what is left after that many requests with that many bytes in total.
+    fn minus(self, requests: usize, bytes: usize) -> Self {
+        Self {
+            requests: self.requests.saturating_sub(requests),
+            bytes: self.bytes.saturating_sub(bytes),
+        }
+    }
+}
+
+/// A slot that some node waits for, even if it is empty.
+#[derive(Debug, Clone, Copy)]
+struct WantedSlot {
+    slot: u64,
+    expires: Instant,
+}
 
 /// A request that waits.
 #[derive(Debug)]
 pub(super) struct Queued {
     pub(super) request: WriteRequest,
-    /// Whether no second disk has its bytes, so that only an only voter may judge it.
-    pub(super) is_bare: bool,
+    /// Whether the request must not leave this node, because no second disk has its bytes. It may
+    /// be judged only while this node is the only voter.
+    pub(super) is_local: bool,
     /// The node or guest that brought it.
     pub(super) account: NodeId,
+    /// Its approximate size in bytes.
     weight: usize,
     expires: Instant,
     sent: Instant,
@@ -54,10 +86,11 @@ pub(super) struct Queue {
     numbers: BTreeMap<RequestId, u64>,
     arrivals: u64,
     bytes: usize,
+    /// The numbers of the requests that are to be sent, or sent again.
     unsent: BTreeSet<u64>,
-    /// A slot that some node waits for, and when that is forgotten.
-    wanted: Option<(u64, Instant)>,
+    wanted_slot: Option<WantedSlot>,
     is_slot_request_unsent: bool,
+    /// How many calls are under way.
     calls: usize,
     /// The leader that this node followed when it last sent something.
     followed: Option<NodeId>,
@@ -77,11 +110,11 @@ impl Queue {
     }
 
     pub(super) fn wants_slot(&self, decided: u64) -> bool {
-        self.wanted.is_some_and(|(slot, _)| slot > decided)
+        self.wanted_slot.is_some_and(|wanted| wanted.slot > decided)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        (!self.waiting.is_empty() || self.wanted.is_some()).then_some(self.check_at)
+        (!self.waiting.is_empty() || self.wanted_slot.is_some()).then_some(self.check_at)
     }
 
     /// The requests, in the order in which they came.
@@ -89,35 +122,36 @@ impl Queue {
         self.waiting.values()
     }
 
-    /// A client of this node waits for a request until then.
+    /// Queues the request of a client of this node, in place of any earlier attempt. For
+    /// `is_local`, see [`Queued::is_local`].
     pub(super) fn add_own(
         &mut self,
         cx: &Context<'_, impl Store>,
         request: WriteRequest,
-        is_bare: bool,
+        is_local: bool,
         expires: Instant,
     ) {
-        self.remove(request.id);
-        let weight = request.weight();
-        self.insert(
-            Queued {
-                request,
-                is_bare,
-                account: cx.me(),
-                weight,
-                expires,
-                sent: cx.now.instant,
-            },
-            !is_bare,
-        );
+        let number = self.insert(Queued {
+            weight: request.weight(),
+            request,
+            is_local,
+            account: cx.me(),
+            expires,
+            sent: cx.now.instant,
+        });
+        if !is_local {
+            self.unsent.insert(number);
+        }
     }
 
-    fn insert(&mut self, queued: Queued, is_to_send: bool) {
+    /// Appends a request, and removes any earlier one with the same id. Returns its number.
+    fn insert(&mut self, queued: Queued) -> u64 {
+        self.remove(queued.request.id);
         self.arrivals += 1;
         self.bytes += queued.weight;
         self.numbers.insert(queued.request.id, self.arrivals);
-        self.unsent.extend(is_to_send.then_some(self.arrivals));
         self.waiting.insert(self.arrivals, queued);
+        self.arrivals
     }
 
     pub(super) fn remove(&mut self, id: RequestId) {
@@ -125,23 +159,28 @@ impl Queue {
             return;
         };
         self.unsent.remove(&number);
-        self.bytes -= self
-            .waiting
-            .remove(&number)
-            .map_or(0, |queued| queued.weight);
-    }
-
-    /// Asks that a slot be decided, even if it is empty. `is_own` says whether this node waits for
-    /// it itself.
-    pub(super) fn want_slot(&mut self, cx: &Context<'_, impl Store>, slot: u64, is_own: bool) {
-        // A node that still waits after the next slot asks again.
-        if slot > cx.log.decided() {
-            self.wanted = Some((cx.log.decided() + 1, cx.now.instant + TTL));
-            self.is_slot_request_unsent |= is_own;
+        if let Some(queued) = self.waiting.remove(&number) {
+            self.bytes -= queued.weight;
         }
     }
 
-    /// Another node submits requests. The caller has checked that it may.
+    /// Asks the leader to decide the next slot, even if it is empty.
+    pub(super) fn request_next_slot(&mut self, cx: &Context<'_, impl Store>) {
+        self.want_next_slot(cx);
+        self.is_slot_request_unsent = true;
+    }
+
+    /// Notes that some node waits for the next slot. If that node needs a later slot too, it will
+    /// ask again.
+    fn want_next_slot(&mut self, cx: &Context<'_, impl Store>) {
+        self.wanted_slot = Some(WantedSlot {
+            slot: cx.log.decided() + 1,
+            expires: cx.now.instant + TTL,
+        });
+    }
+
+    /// Queues the requests that another node submits, if this node can judge them. The caller has
+    /// checked that the other node may make these requests.
     pub(super) fn on_submission(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -154,158 +193,197 @@ impl Queue {
                 leader: None,
             };
         }
-        let now = cx.now.instant;
-        let account = cx.members.account(from);
-        let mut room = (
-            MAX_WAITING.0.saturating_sub(self.waiting.len()),
-            MAX_WAITING.1.saturating_sub(self.bytes),
-        );
-        if !cx.members.trusts(from) {
-            let (count, bytes) = self
-                .iter()
-                .filter(|queued| queued.account == account)
-                .fold((0, 0), |(n, sum), its| (n + 1, sum + its.weight));
-            room = (
-                room.0.min(MAX_OF_GUEST.0.saturating_sub(count)),
-                room.1.min(MAX_OF_GUEST.1.saturating_sub(bytes)),
-            );
-        }
+        let mut room = self.room_for(cx, from);
         for request in submission.requests {
-            let is_direct = request.requester == from;
-            let weight = request.weight();
-            // A requester sees every outcome of its request's period by itself.
-            let is_decided = cx
-                .log
-                .tail()
-                .outcome_of(request.id)
-                .is_some_and(|decided| decided.period >= request.period);
-            let known = self
-                .numbers
-                .get(&request.id)
-                .and_then(|number| Some((*number, self.waiting.get_mut(number)?)));
-            if let Some((number, queued)) = known
-                .filter(|(_, queued)| queued.request.period >= request.period && !queued.is_bare)
-            {
-                queued.expires = queued.expires.max(now + TTL);
-                self.unsent.extend(is_direct.then_some(number));
-            } else if !is_decided && room.0 > 0 && room.1 >= weight {
-                room = (room.0 - 1, room.1 - weight);
-                self.remove(request.id);
-                self.insert(
-                    Queued {
-                        request,
-                        is_bare: false,
-                        account,
-                        weight,
-                        expires: now + TTL,
-                        sent: now,
-                    },
-                    is_direct,
-                );
-            }
+            self.add_submitted(cx, from, request, &mut room);
         }
-        submission
-            .slot
-            .into_iter()
-            .for_each(|slot| self.want_slot(cx, slot, false));
+        if submission.slot.is_some_and(|slot| slot > cx.log.decided()) {
+            self.want_next_slot(cx);
+        }
         Submitted {
             taken: true,
             leader: cx.log.leader(),
         }
     }
 
-    pub(super) fn on_decided(&mut self, outcomes: &Outcomes) {
-        outcomes
-            .list
-            .iter()
-            .for_each(|outcome| self.remove(outcome.request));
+    /// Returns how much room is left for the requests of `peer`.
+    fn room_for(&self, cx: &Context<'_, impl Store>, peer: NodeId) -> Room {
+        let room = MAX_WAITING.minus(self.waiting.len(), self.bytes);
+        if cx.members.trusts(peer) {
+            return room;
+        }
+        let account = cx.members.account(peer);
+        let mut guest_room = MAX_OF_GUEST;
+        for queued in self.iter().filter(|queued| queued.account == account) {
+            guest_room = guest_room.minus(1, queued.weight);
+        }
+        Room {
+            requests: room.requests.min(guest_room.requests),
+            bytes: room.bytes.min(guest_room.bytes),
+        }
     }
 
-    /// Forgets what is no longer repeated, and marks this node's own requests that are due again.
+    /// Queues a request that `from` has submitted, and deducts it from `room`. A request that is
+    /// queued already only gets more time. One that is decided or does not fit is ignored.
+    fn add_submitted(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        from: NodeId,
+        request: WriteRequest,
+        room: &mut Room,
+    ) {
+        let now = cx.now.instant;
+        // Only what comes from the requester itself is passed on, so that no request circulates.
+        let is_from_requester = request.requester == from;
+
+        if let Some(&number) = self.numbers.get(&request.id)
+            && let Some(queued) = self.waiting.get_mut(&number)
+            && queued.request.period >= request.period
+            && !queued.is_local
+        {
+            queued.expires = queued.expires.max(now + TTL);
+            if is_from_requester {
+                self.unsent.insert(number);
+            }
+            return;
+        }
+
+        // A requester sees every outcome of its request's period by itself.
+        let outcome = cx.log.tail().outcome_of(request.id);
+        let is_decided = outcome.is_some_and(|outcome| outcome.period >= request.period);
+        let weight = request.weight();
+        if is_decided || room.requests == 0 || room.bytes < weight {
+            return;
+        }
+        *room = room.minus(1, weight);
+        let number = self.insert(Queued {
+            request,
+            is_local: false,
+            account: cx.members.account(from),
+            weight,
+            expires: now + TTL,
+            sent: now,
+        });
+        if is_from_requester {
+            self.unsent.insert(number);
+        }
+    }
+
+    /// Removes the requests that a slot decides.
+    pub(super) fn on_decided(&mut self, outcomes: &Outcomes) {
+        for outcome in &outcomes.list {
+            self.remove(outcome.request);
+        }
+    }
+
+    /// Periodically forgets the requests that are no longer repeated, and marks this node's own
+    /// requests that are due to be sent again.
     pub(super) fn expire(&mut self, cx: &Context<'_, impl Store>) {
         let now = cx.now.instant;
         if now < self.check_at {
             return;
         }
         self.check_at = now + CHECK_INTERVAL;
-        self.wanted
-            .take_if(|(slot, until)| *until <= now || *slot <= cx.log.decided());
+
+        if let Some(wanted) = self.wanted_slot
+            && (wanted.expires <= now || wanted.slot <= cx.log.decided())
+        {
+            self.wanted_slot = None;
+        }
         let expired: Vec<RequestId> = self
             .iter()
             .filter(|queued| queued.expires <= now)
             .map(|queued| queued.request.id)
             .collect();
-        expired.into_iter().for_each(|id| self.remove(id));
-        self.repeat(cx.me(), |sent| now.since(sent) >= ELECTION_TIMEOUT);
+        for id in expired {
+            self.remove(id);
+        }
+        self.resend_own(cx.me(), |sent| now.since(sent) >= ELECTION_TIMEOUT);
     }
 
-    fn repeat(&mut self, me: NodeId, is_due: impl Fn(Instant) -> bool) {
-        let own = self
-            .waiting
-            .iter()
-            .filter(|(_, queued)| queued.account == me && !queued.is_bare && is_due(queued.sent));
-        self.unsent.extend(own.map(|(number, _)| *number));
+    /// Marks this node's own requests to be sent again. `is_due` gets the time at which a request
+    /// was last sent.
+    fn resend_own(&mut self, me: NodeId, is_due: impl Fn(Instant) -> bool) {
+        for (number, queued) in &self.waiting {
+            if queued.account == me && !queued.is_local && is_due(queued.sent) {
+                self.unsent.insert(*number);
+            }
+        }
     }
 
-    /// Sends what is due to the leader. If this node knows none, it picks a voter, which knows
-    /// one or becomes one.
+    /// Sends the unsent requests to the leader, unless this node judges them itself.
     pub(super) fn send(&mut self, cx: &mut Context<'_, impl Store>) {
-        let followed = cx.log.leader();
-        if std::mem::replace(&mut self.followed, followed) != followed {
-            (self.target, self.paused_until, self.detour_until) =
-                (followed, Instant(0), Instant(0));
-            self.repeat(cx.me(), |_| true);
-            self.is_slot_request_unsent = true;
-        }
-        if followed.is_some() && self.detour_until <= cx.now.instant {
-            self.target = followed;
-        }
-        let Some(log) = cx.log_id().filter(|_| self.paused_until <= cx.now.instant) else {
+        let now = cx.now.instant;
+        self.follow_leader(cx);
+        let Some(log) = cx.log_id() else {
             return;
         };
-        if followed == Some(cx.me()) && cx.log.may_judge() {
+        let judges_itself = cx.log.leader() == Some(cx.me()) && cx.log.may_judge();
+        if judges_itself || now < self.paused_until {
             return;
         }
+
         self.is_slot_request_unsent &= self.wants_slot(cx.log.decided());
         while self.calls < MAX_CALLS && (!self.unsent.is_empty() || self.is_slot_request_unsent) {
-            let is_usable =
-                |voter: &NodeId| cx.members.is_live(*voter) && cx.members.trusts(*voter);
-            let any = || {
-                cx.log
-                    .voters()
-                    .voters
-                    .iter()
-                    .copied()
-                    .filter(is_usable)
-                    .choose(cx.rng)
-            };
-            let Some(target) = self.target.filter(is_usable).or_else(any) else {
+            let Some(target) = self.choose_target(cx) else {
                 return;
             };
-            let slot = self
-                .wanted
-                .map(|(slot, _)| slot)
-                .filter(|_| std::mem::take(&mut self.is_slot_request_unsent));
             let submission = Submission {
                 log,
-                requests: self.take_unsent(cx.now.instant),
-                slot,
+                requests: self.take_unsent(now),
+                slot: self.take_slot_request(),
             };
-            self.calls +=
-                usize::from(cx.call(target, Request::Submit(submission), WritePurpose::Submit));
+            if cx.call(target, Request::Submit(submission), WritePurpose::Submit) {
+                self.calls += 1;
+            }
         }
     }
 
-    /// As many requests as fit into one call.
+    /// Makes the leader the target, except during a detour. If the leader has changed, everything
+    /// is sent again at once.
+    fn follow_leader(&mut self, cx: &Context<'_, impl Store>) {
+        let leader = cx.log.leader();
+        if leader != self.followed {
+            self.followed = leader;
+            self.target = leader;
+            self.paused_until = Instant(0);
+            self.detour_until = Instant(0);
+            self.resend_own(cx.me(), |_| true);
+            self.is_slot_request_unsent = true;
+        }
+        if leader.is_some() && self.detour_until <= cx.now.instant {
+            self.target = leader;
+        }
+    }
+
+    /// Returns the node to send requests to. If there is no live and trusted target, picks a random
+    /// voter, which knows the leader or becomes the leader.
+    fn choose_target(&self, cx: &mut Context<'_, impl Store>) -> Option<NodeId> {
+        let is_usable = |node: &NodeId| cx.members.is_live(*node) && cx.members.trusts(*node);
+        if let Some(target) = self.target
+            && is_usable(&target)
+        {
+            return Some(target);
+        }
+        let voters = cx.log.voters().voters.iter().copied();
+        voters.filter(is_usable).choose(cx.rng)
+    }
+
+    /// Returns the wanted slot if the request for it is still to be sent, and marks that as sent.
+    fn take_slot_request(&mut self) -> Option<u64> {
+        let wanted = self.wanted_slot?;
+        let is_unsent = std::mem::take(&mut self.is_slot_request_unsent);
+        is_unsent.then_some(wanted.slot)
+    }
+
+    /// Returns as many unsent requests as fit into one call, and marks them as sent.
     fn take_unsent(&mut self, now: Instant) -> Vec<WriteRequest> {
         let mut requests = Vec::new();
         let mut bytes = 0;
         while requests.len() < MAX_BATCH
             && bytes < BATCH_BUDGET
-            && let Some(queued) = self
-                .unsent
-                .pop_first()
-                .and_then(|number| self.waiting.get_mut(&number))
+            && let Some(number) = self.unsent.pop_first()
+            && let Some(queued) = self.waiting.get_mut(&number)
         {
             queued.sent = now;
             bytes += queued.weight;
@@ -314,24 +392,28 @@ impl Queue {
         requests
     }
 
-    /// A call has ended; `answer` is `None` if it failed.
+    /// Handles the result of a submission to `peer`. `answer` is `None` if the call failed.
     pub(super) fn on_submitted(&mut self, peer: NodeId, answer: Option<Submitted>, now: Instant) {
         self.calls = self.calls.saturating_sub(1);
-        match answer {
-            // If this node follows a leader and asked another voter, it could not reach the
-            // leader.
-            Some(Submitted {
-                taken: true,
-                leader,
-            }) => self.target = leader.filter(|_| self.followed.is_none()).or(Some(peer)),
-            Some(Submitted { taken: false, .. }) | None => {
-                (self.target, self.paused_until, self.detour_until) =
-                    (None, now + CHECK_INTERVAL / 2, now + DETOUR);
-                self.waiting
-                    .values_mut()
-                    .for_each(|queued| queued.sent = Instant(0));
-                self.is_slot_request_unsent = true;
-            }
+        if let Some(answer) = answer
+            && answer.taken
+        {
+            // A node that knows no leader turns to the one that the peer names. A node that knows
+            // one stays with the peer: if the peer is not the leader, the leader was unreachable.
+            self.target = match answer.leader {
+                Some(leader) if self.followed.is_none() => Some(leader),
+                Some(_) | None => Some(peer),
+            };
+            return;
         }
+
+        // After a short pause, send everything again through any voter.
+        self.target = None;
+        self.paused_until = now + CHECK_INTERVAL / 2;
+        self.detour_until = now + DETOUR;
+        for queued in self.waiting.values_mut() {
+            queued.sent = Instant(0);
+        }
+        self.is_slot_request_unsent = true;
     }
 }

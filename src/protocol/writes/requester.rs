@@ -50,29 +50,46 @@ const MAX_CLIENTS: usize = 4096;
 /// A large block goes to its second node only while fewer bytes are on their way: half of what a
 /// node sends to its peers at once.
 const MAX_SENDING: u64 = 16 << 20;
-/// A block counts as at most so many of these bytes, because the node buffers no more of it.
+/// A block counts as at most this many of these bytes, because the node buffers no more of it.
 const MAX_BUFFERED: u64 = 1 << 20;
+/// How many bytes a request stays below [`MAX_REQUEST_BYTES`], the limit that other nodes enforce.
+const REQUEST_MARGIN: usize = 256;
 
+/// How far a client's write is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// For a log, a majority, or its turn.
+    /// It waits for a log, a majority, or its turn.
     Waiting,
-    /// For its own pin.
+    /// It waits until its pin on this node is durable.
     Saving,
-    /// For the pin of a second node.
+    /// It waits for the pin of a second node.
     Pinning,
-    /// For its outcome. Holds how often this node had passed over slots by then.
-    Submitted(u64),
-    /// For its outcome, without a second disk, at an only voter.
-    Bare,
+    /// It waits for its outcome. `skips` is how often this node had passed over slots when it
+    /// submitted the request.
+    Submitted { skips: u64 },
+    /// It waits for its outcome at an only voter, without a second disk.
+    SubmittedLocally,
 }
 
+/// Where a submitted request may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// To the leader, whichever node that is.
+    ToLeader,
+    /// Nowhere: this node is the only voter, and judges the request without a second disk.
+    Local,
+}
+
+/// A client that waits for an ordered write.
 #[derive(Debug)]
 struct Client {
     request: WriteRequest,
-    /// How many copies it waits for afterwards, and for how long.
-    copies: (usize, Duration),
+    /// How many copies the client waits for after the decision.
+    copies: usize,
+    /// How long it waits for those copies.
+    copies_timeout: Duration,
     stage: Stage,
+    /// When it times out.
     until: Instant,
     /// How much longer a large transfer may make it wait.
     extension: Duration,
@@ -82,62 +99,83 @@ struct Client {
     attempts: BTreeMap<NodeId, Attempt>,
 }
 
+/// A client whose write is decided. It gets its answer when `slot` is applied.
+#[derive(Debug)]
+struct DecidedWrite {
+    slot: u64,
+    call: ClientCall,
+    client: Client,
+    verdict: Verdict,
+}
+
+/// The clients whose pins on this node are on their way to the disk.
+#[derive(Debug, Default)]
+struct Saving {
+    /// The number of the flush that carries the pins.
+    flush: u64,
+    calls: Vec<ClientCall>,
+}
+
 /// The clients of this node's ordered writes.
 #[derive(Debug, Default)]
 pub(super) struct Requester {
+    /// The clients whose writes are not decided yet.
     clients: BTreeMap<ClientCall, Client>,
+    /// An index of `clients`. Several clients may repeat the same request.
     by_request: BTreeSet<(RequestId, ClientCall)>,
+    /// The clients in [`Stage::Waiting`].
     waiting: Vec<ClientCall>,
     /// Whether a waiting client may be able to begin.
     has_news: bool,
-    /// The clients whose own pins are on their way to the disk, and the flush that carries them.
     /// Clients that come meanwhile share the next flush, and so the next call to a second node.
-    saving: Option<(u64, Vec<ClientCall>)>,
+    saving: Option<Saving>,
     /// The clients that need a call to a second node.
     to_ask: Vec<ClientCall>,
     /// The clients whose large blocks are on their way, and the bytes that each counts as.
     large: BTreeMap<ClientCall, u64>,
-    /// The clients that wait until that slot is applied.
-    decided: VecDeque<(u64, ClientCall, Client, Verdict)>,
+    decided: VecDeque<DecidedWrite>,
     round_trips: RoundTrips,
     check_at: Instant,
     /// No client waits beyond this time, because the node is about to stop.
-    ends: Option<Instant>,
+    stop_at: Option<Instant>,
 }
 
 impl Client {
-    /// The block that needs a pin. The settings of a bucket have none, so they are writable when
-    /// the disks are full. A write with sources has none either, because those keep the bytes.
-    fn bytes(&self) -> Option<Block> {
-        self.request
-            .content
-            .payload()
-            .and_then(Payload::only_block)
-            .filter(|_| self.request.sources.is_empty())
+    /// Returns the block that needs a pin, if there is one.
+    ///
+    /// The settings of a bucket have none, so they are writable when the disks are full.
+    fn block_to_pin(&self) -> Option<Block> {
+        if !self.request.sources.is_empty() {
+            // The sources keep the bytes.
+            return None;
+        }
+        self.request.content.payload().and_then(Payload::only_block)
     }
 
     fn is_large(&self) -> bool {
-        self.bytes().is_some_and(|block| block.size > SMALL)
+        self.block_to_pin().is_some_and(|block| block.size > SMALL)
     }
 
-    /// What to tell the client, if nothing is known but that its write has failed so.
+    /// Returns the reply that reports `error`. If the request has left this node, the write may
+    /// still take effect, so the reply says that it is undecided instead.
     fn failure(&self, error: WriteError) -> Reply {
-        Reply::Write(Err(if self.has_left {
+        let error = if self.has_left {
             WriteError::Undecided
         } else {
             error
-        }))
+        };
+        Reply::Write(Err(error))
     }
 }
 
-/// The name of a client's request. It covers the change, so a name that comes again with other
-/// bytes is another request.
+/// Derives the name of a request from the client's idempotency key, `name`. The result covers the
+/// change, so a key that comes again with other bytes is another request.
 fn name_of(name: &str, change: &Change) -> Uuid {
     Uuid::from_bytes(ContentHash::of(format!("{change} {name}").as_bytes()).tag())
 }
 
 impl RequestId {
-    /// The id of a write that has a name.
+    /// Returns the id of a write of `blob`, or `None` if the write has no name (idempotency key).
     pub fn of(blob: BlobId, write: &Write) -> Option<Self> {
         Some(Self {
             blob,
@@ -155,105 +193,77 @@ impl Requester {
         self.has_clients().then_some(self.check_at)
     }
 
-    /// The request of a client that waits.
+    /// Returns the id of the request of a client that has no answer yet.
     pub(super) fn request_of(&self, call: ClientCall) -> Option<RequestId> {
-        let decided = || {
-            self.decided
-                .iter()
-                .find(|(_, waiting, ..)| *waiting == call)
-                .map(|(_, _, client, _)| client)
-        };
-        self.clients
-            .get(&call)
-            .or_else(decided)
-            .map(|client| client.request.id)
+        if let Some(client) = self.clients.get(&call) {
+            return Some(client.request.id);
+        }
+        let decided = self.decided.iter().find(|decided| decided.call == call)?;
+        Some(decided.client.request.id)
     }
 
-    /// Takes a client's write. `bucket` names the settings that must be live. The inner error is
-    /// for the client.
+    /// Accepts a client's write of `blob`. `bucket` is the GUID of the bucket's settings, if they
+    /// must be live. The inner error is for the client.
     pub(super) fn on_write(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         call: ClientCall,
-        (blob, bucket): (BlobId, Option<BlobId>),
+        blob: BlobId,
+        bucket: Option<BlobId>,
         write: Write,
     ) -> Result<Result<(), WriteError>, StoreError> {
-        if self.ends.is_some() {
+        if self.stop_at.is_some() {
             return Ok(Err(WriteError::Unavailable(Unavailable::Stopping)));
         }
         if self.clients.len() + self.decided.len() >= MAX_CLIENTS {
             return Ok(Err(WriteError::Busy));
         }
+
+        // A write without an idempotency key gets a random name.
         let id = RequestId::of(blob, &write).unwrap_or_else(|| RequestId {
             blob,
             name: Uuid::from_bytes(cx.rng.random()),
         });
-        let key = cx.records.key(blob);
-        let mut condition = write.condition.clone();
-        let mut before = Record::default();
-        if let Change::Restore(version) = write.change {
-            before = cx.records.record(key)?;
-            condition.0.insert(0, Precondition::HasVersion(version));
-        }
-        let edit = if let Change::Edit(edit) = &write.change {
-            Some(edit.clone())
-        } else {
-            None
+        let copies = write.copies;
+        let copies_timeout = write.timeout;
+        let request = match new_request(cx, id, bucket, write)? {
+            Ok(request) => request,
+            Err(error) => return Ok(Err(error)),
         };
-        let content = match (
-            new_content(cx.records, key, &write, &before)?,
-            cx.log.tail().outcome_of(id),
-        ) {
-            _ if edit.is_some() => Content::Tombstone,
-            (Ok(content), _) => content,
-            // An earlier attempt has restored the version, and so replaced it.
-            (Err(WriteError::Rejected(Rejection::NoSuchVersion)), Some(_)) => before
-                .winner()
-                .map_or(Content::Tombstone, |winner| winner.content.clone()),
-            (Err(error), _) => return Ok(Err(error)),
-        };
-        let requester = cx.me();
-        let sources = write.sources;
-        let request = WriteRequest {
-            id,
-            requester,
-            period: 0,
-            content,
-            sources,
-            condition,
-            bucket,
-            seen: vec![],
-            edit,
-            cause: write.cause,
-        };
-        let extension = second_node::extension(&request.content);
-        let copies = (write.copies, write.timeout);
-        let until = cx.now.instant + TIMEOUT;
-        let attempts = BTreeMap::new();
         let client = Client {
+            extension: second_node::extension(&request.content),
             request,
             copies,
+            copies_timeout,
             stage: Stage::Waiting,
-            until,
-            extension,
+            until: cx.now.instant + TIMEOUT,
             has_left: false,
-            attempts,
+            attempts: BTreeMap::new(),
         };
-        if let Some(decided) = cx.log.tail().answer_to(id, cx.log.tail().period()) {
-            self.decided
-                .push_back((cx.log.decided(), call, client, decided.verdict.clone()));
-            return Ok(Ok(()));
+
+        if let Some(earlier) = cx.log.tail().answer_to(id, cx.log.tail().period()) {
+            // The client repeats a request that is decided already.
+            self.decided.push_back(DecidedWrite {
+                slot: cx.log.decided(),
+                call,
+                client,
+                verdict: earlier.verdict.clone(),
+            });
+        } else {
+            self.by_request.insert((id, call));
+            self.clients.insert(call, client);
+            self.begin_again(call);
         }
-        self.by_request.insert((id, call));
-        self.clients.insert(call, client);
-        self.begin_again(call);
         Ok(Ok(()))
     }
 
+    /// Returns whether so many bytes are on their way to second nodes that large blocks must wait.
     fn is_crowded(&self) -> bool {
         self.large.values().sum::<u64>() >= MAX_SENDING
     }
 
+    /// Puts a client back into the first stage. It remembers only the second nodes that are still
+    /// fetching its block.
     fn begin_again(&mut self, call: ClientCall) {
         let Some(client) = self.clients.get_mut(&call) else {
             return;
@@ -269,10 +279,18 @@ impl Requester {
     fn remove(&mut self, call: ClientCall) -> Option<Client> {
         let client = self.clients.remove(&call)?;
         self.by_request.remove(&(client.request.id, call));
-        self.has_news |= self.large.remove(&call).is_some();
+        self.end_large_transfer(call);
         Some(client)
     }
 
+    /// Stops counting a client's large block as on its way, so that a waiting one may begin.
+    fn end_large_transfer(&mut self, call: ClientCall) {
+        if self.large.remove(&call).is_some() {
+            self.has_news = true;
+        }
+    }
+
+    /// Removes a client, and sends it an error.
     fn fail(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -283,272 +301,408 @@ impl Requester {
         let Some(client) = self.remove(call) else {
             return;
         };
-        if client.stage == Stage::Bare {
+        // A request that never left this node can still be withdrawn.
+        if client.stage == Stage::SubmittedLocally {
             queue.remove(client.request.id);
         }
         cx.output(Output::Reply(call, client.failure(error)));
     }
 
+    /// Gives the verdicts of a decided slot to the clients that wait for them.
     pub(super) fn on_decided(&mut self, slot: u64, outcomes: &Outcomes) {
         for outcome in &outcomes.list {
-            let of_request =
-                (outcome.request, ClientCall(0))..=(outcome.request, ClientCall(u64::MAX));
-            while let Some((_, call)) = self.by_request.range(of_request.clone()).next().copied() {
-                let Some(client) = self.remove(call) else {
-                    break;
-                };
-                self.decided
-                    .push_back((slot, call, client, outcome.verdict.clone()));
+            while let Some(call) = self.first_client_of(outcome.request)
+                && let Some(client) = self.remove(call)
+            {
+                self.decided.push_back(DecidedWrite {
+                    slot,
+                    call,
+                    client,
+                    verdict: outcome.verdict.clone(),
+                });
             }
         }
     }
 
+    /// Returns the first of the clients that wait for the outcome of `request`.
+    fn first_client_of(&self, request: RequestId) -> Option<ClientCall> {
+        let all_calls = (request, ClientCall(0))..=(request, ClientCall(u64::MAX));
+        let (_, call) = self.by_request.range(all_calls).next()?;
+        Some(*call)
+    }
+
+    /// Takes each client to its next stage, if it is ready for that.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         pins: &mut Pins,
         queue: &mut Queue,
     ) -> Result<(), StoreError> {
-        while let Some((_, call, client, verdict)) = self
-            .decided
-            .pop_front_if(|(slot, ..)| *slot <= cx.log.applied())
-        {
-            answer(cx, call, client, &verdict);
+        let applied = cx.log.applied();
+        while let Some(decided) = self.decided.pop_front_if(|write| write.slot <= applied) {
+            answer(cx, decided);
         }
+
         if self.has_clients() && self.check_at <= cx.now.instant {
             self.check_at = cx.now.instant + CHECK_INTERVAL;
             self.check_clients(cx, queue);
         }
-        if let Some((_, saved)) = self.saving.take_if(|(flush, _)| pins.is_durable(*flush)) {
-            for call in saved {
-                self.clients
-                    .get_mut(&call)
-                    .into_iter()
-                    .for_each(|client| client.stage = Stage::Pinning);
+
+        if let Some(saved) = self.saving.take_if(|saving| pins.is_durable(saving.flush)) {
+            for call in saved.calls {
+                if let Some(client) = self.clients.get_mut(&call) {
+                    client.stage = Stage::Pinning;
+                }
                 self.to_ask.push(call);
             }
         }
         self.ask_second_nodes(cx, queue);
-        if self.saving.is_none() && take(&mut self.has_news) {
-            self.begin(cx, pins, queue)?;
+
+        if self.saving.is_none() && self.has_news {
+            self.has_news = false;
+            self.begin_waiting(cx, pins, queue)?;
         }
         Ok(())
     }
 
-    /// Ends the waits that are over, and begins the requests again that can no longer be judged.
+    /// Fails the clients that have timed out, and retries for the others where that is due.
     fn check_clients(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let now = cx.now.instant;
-        let period = cx.log.tail().period();
         let is_crowded = self.is_crowded();
+        let must_stop = self.stop_at.is_some_and(|at| at <= now);
         self.has_news = true;
-        for call in self.clients.keys().copied().collect::<Vec<_>>() {
+
+        let calls: Vec<ClientCall> = self.clients.keys().copied().collect();
+        for call in calls {
             let Some(client) = self.clients.get_mut(&call) else {
                 continue;
             };
-            if client.stage == Stage::Waiting
+            // A large block does not time out while it waits for others to be sent.
+            let waits_for_turn = client.stage == Stage::Waiting
                 && client.is_large()
-                && is_crowded
-                && !self.large.contains_key(&call)
-            {
+                && !self.large.contains_key(&call);
+            if is_crowded && waits_for_turn {
                 client.until = now + TIMEOUT;
             }
-            let is_late = self.ends.is_some_and(|ends| ends <= now) || client.until <= now;
-            match client.stage {
-                Stage::Pinning if is_late => self.fail(cx, queue, call, WriteError::NoSecondCopy),
-                _ if is_late => self.fail(cx, queue, call, WriteError::Unavailable(why_late(cx))),
-                Stage::Pinning => {
-                    client
-                        .attempts
-                        .retain(|_, attempt| !attempt.is_forgiven(now));
-                    self.to_ask.push(call);
-                }
-                Stage::Submitted(_) | Stage::Bare if client.request.period + 2 <= period => {
-                    // The outcome may have been in a slot that this node has passed over.
-                    let may_have_missed =
-                        matches!(client.stage, Stage::Submitted(skips) if skips != cx.log.skips());
-                    if may_have_missed {
-                        self.fail(cx, queue, call, WriteError::Undecided)
-                    } else {
-                        self.begin_again(call)
-                    }
-                }
-                Stage::Bare if !cx.log.is_only_voter() => {
-                    queue.remove(client.request.id);
-                    self.begin_again(call);
-                }
-                Stage::Waiting | Stage::Saving | Stage::Submitted(_) | Stage::Bare => {}
+
+            if must_stop || client.until <= now {
+                let error = if client.stage == Stage::Pinning {
+                    WriteError::NoSecondCopy
+                } else {
+                    WriteError::Unavailable(why_late(cx))
+                };
+                self.fail(cx, queue, call, error);
+            } else {
+                self.retry_if_due(cx, queue, call);
             }
         }
     }
 
-    /// Lets the waiting clients pin their bytes here, or submit their requests if they need no pin.
-    fn begin(
+    /// Lets a client try further second nodes, or begins its request again if that can no longer be
+    /// judged.
+    fn retry_if_due(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        queue: &mut Queue,
+        call: ClientCall,
+    ) {
+        let Some(client) = self.clients.get_mut(&call) else {
+            return;
+        };
+        // A request is valid in its own period and the next one.
+        let has_expired = client.request.period + 2 <= cx.log.tail().period();
+        match client.stage {
+            Stage::Pinning => {
+                client
+                    .attempts
+                    .retain(|_, attempt| !attempt.may_be_repeated(cx.now.instant));
+                self.to_ask.push(call);
+            }
+            // The outcome may have been in a slot that this node has passed over.
+            Stage::Submitted { skips } if has_expired && skips != cx.log.skips() => {
+                self.fail(cx, queue, call, WriteError::Undecided);
+            }
+            Stage::Submitted { .. } | Stage::SubmittedLocally if has_expired => {
+                self.begin_again(call)
+            }
+            Stage::SubmittedLocally if !cx.log.is_only_voter() => {
+                queue.remove(client.request.id);
+                self.begin_again(call);
+            }
+            Stage::Waiting | Stage::Saving | Stage::Submitted { .. } | Stage::SubmittedLocally => {}
+        }
+    }
+
+    /// Begins the writes of the waiting clients if the log is ready, or fails them if they would
+    /// wait in vain.
+    fn begin_waiting(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         pins: &mut Pins,
         queue: &mut Queue,
     ) -> Result<(), StoreError> {
-        if let Some(why) = cx.obstacle(cx.log.voters().voters.len() / 2 + 1) {
-            take(&mut self.waiting)
-                .into_iter()
-                .for_each(|call| self.fail(cx, queue, call, WriteError::Unavailable(why)));
-        }
-        self.waiting.retain(|call| self.clients.contains_key(call));
-        let Some(log) = cx.log_id().filter(|_| is_ready(cx)) else {
-            return Ok(());
-        };
-        let mut flush = 0;
-        let mut saving = Vec::new();
-        for call in take(&mut self.waiting) {
-            let has_place = self.large.contains_key(&call) || !self.is_crowded();
-            let Some(client) = self.clients.get_mut(&call) else {
-                continue;
-            };
-            (client.request.period, client.request.seen) =
-                (cx.log.tail().period(), seen(cx, &client.request)?);
-            let bytes = client.bytes().map(|block| (block.hash, block.size));
-            let is_bare = cx.log.is_only_voter()
-                && bytes.is_none_or(|(_, size)| second_node::is_needless(cx, size));
-            if client.request.weight_without_lists() + 256 > MAX_REQUEST_BYTES {
-                self.fail(cx, queue, call, Rejection::ClockTooLong.into());
-            } else if let Some((hash, size)) = bytes.filter(|_| !is_bare) {
-                if client.is_large() && !has_place || pins.count() >= 2 * MAX_PINS {
-                    self.waiting.push(call);
-                    continue;
-                }
-                self.large.extend(
-                    client
-                        .is_large()
-                        .then(|| (call, size.clamp(MIN_IN_FLIGHT, MAX_BUFFERED))),
-                );
-                let pin = Pin {
-                    hash,
-                    request: client.request.id,
-                    log,
-                    period: client.request.period,
-                };
-                flush = flush.max(pins.add_own(pin, (cx.me(), size), cx.now.instant));
-                client.stage = Stage::Saving;
-                saving.push(call);
-            } else {
-                self.submit(cx, queue, call, is_bare);
+        let majority = cx.log.voters().voters.len() / 2 + 1;
+        if let Some(obstacle) = cx.obstacle(majority) {
+            for call in take(&mut self.waiting) {
+                self.fail(cx, queue, call, WriteError::Unavailable(obstacle));
             }
         }
-        self.saving = (!saving.is_empty()).then_some((flush, saving));
+        self.waiting.retain(|call| self.clients.contains_key(call));
+        let Some(log) = cx.log_id() else {
+            return Ok(());
+        };
+        if !is_ready(cx) {
+            return Ok(());
+        }
+
+        let mut saving = Saving::default();
+        for call in take(&mut self.waiting) {
+            if let Some(flush) = self.begin_write(cx, pins, queue, log, call)? {
+                saving.flush = saving.flush.max(flush);
+                saving.calls.push(call);
+            }
+        }
+        self.saving = (!saving.calls.is_empty()).then_some(saving);
         Ok(())
     }
 
+    /// Begins a waiting client's write: pins its block on this node, or submits its request if it
+    /// needs no pin. If there is no capacity for the pin, the client keeps waiting.
+    ///
+    /// Returns the number of the flush that makes the pin durable, or `None` if no pin was added.
+    fn begin_write(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        pins: &mut Pins,
+        queue: &mut Queue,
+        log: Uuid,
+        call: ClientCall,
+    ) -> Result<Option<u64>, StoreError> {
+        let may_send_large = self.large.contains_key(&call) || !self.is_crowded();
+        let Some(client) = self.clients.get_mut(&call) else {
+            return Ok(None);
+        };
+        client.request.seen = versions_from_outside_log(cx, &client.request)?;
+        client.request.period = cx.log.tail().period();
+        if client.request.weight_without_lists() + REQUEST_MARGIN > MAX_REQUEST_BYTES {
+            self.fail(cx, queue, call, Rejection::ClockTooLong.into());
+            return Ok(None);
+        }
+
+        let block = match client.block_to_pin() {
+            Some(block) if second_node::is_needed(cx, block.size) => block,
+            Some(_) | None => {
+                self.submit(cx, queue, call, Route::without_second_node(cx));
+                return Ok(None);
+            }
+        };
+        if pins.count() >= 2 * MAX_PINS || (client.is_large() && !may_send_large) {
+            self.waiting.push(call);
+            return Ok(None);
+        }
+
+        if client.is_large() {
+            let counted_bytes = block.size.clamp(MIN_IN_FLIGHT, MAX_BUFFERED);
+            self.large.insert(call, counted_bytes);
+        }
+        client.stage = Stage::Saving;
+        let pin = Pin {
+            hash: block.hash,
+            request: client.request.id,
+            log,
+            period: client.request.period,
+        };
+        Ok(Some(pins.add_own(pin, cx.me(), block.size, cx.now.instant)))
+    }
+
+    /// Puts a client's request into the queue, unless the log has decided it in the meantime.
     fn submit(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         queue: &mut Queue,
         call: ClientCall,
-        is_bare: bool,
+        route: Route,
     ) {
-        self.has_news |= self.large.remove(&call).is_some();
+        self.end_large_transfer(call);
         let Some(client) = self.clients.get_mut(&call) else {
             return;
         };
-        let WriteRequest { id, period, .. } = &client.request;
+
         // The outcome of another attempt may have ended the pins.
-        if let Some(verdict) = cx
-            .log
-            .tail()
-            .answer_to(*id, *period)
-            .map(|decided| decided.verdict.clone())
-        {
-            return self.remove(call).into_iter().for_each(|client| {
-                self.decided
-                    .push_back((cx.log.decided(), call, client, verdict.clone()))
-            });
+        let WriteRequest { id, period, .. } = client.request;
+        if let Some(earlier) = cx.log.tail().answer_to(id, period) {
+            if let Some(client) = self.remove(call) {
+                self.decided.push_back(DecidedWrite {
+                    slot: cx.log.decided(),
+                    call,
+                    client,
+                    verdict: earlier.verdict.clone(),
+                });
+            }
+            return;
         }
+
         if !client.has_left {
             client.until = cx.now.instant + TIMEOUT;
         }
-        client.stage = if is_bare {
-            Stage::Bare
+        let is_local = route == Route::Local;
+        if is_local {
+            client.stage = Stage::SubmittedLocally;
         } else {
-            Stage::Submitted(cx.log.skips())
-        };
-        client.has_left |= !is_bare;
-        queue.add_own(cx, client.request.clone(), is_bare, client.until);
+            client.stage = Stage::Submitted {
+                skips: cx.log.skips(),
+            };
+            client.has_left = true;
+        }
+        queue.add_own(cx, client.request.clone(), is_local, client.until);
     }
 
-    /// This node belongs to another log now, and will not see the outcomes of the old one.
+    /// Resets the clients after this node has joined another log. It will not see any more outcomes
+    /// of the old one.
     pub(super) fn on_joined(&mut self, now: Instant) {
-        self.decided.iter_mut().for_each(|(slot, ..)| *slot = 0);
-        (self.waiting, self.saving, self.to_ask) = Default::default();
-        for call in self.clients.keys().copied().collect::<Vec<_>>() {
-            match self.clients.get_mut(&call) {
-                Some(client) if client.has_left => {
-                    (client.stage, client.until) = (Stage::Waiting, Instant(0))
-                }
-                Some(_) | None => self.begin_again(call),
+        // The decided writes are answered at once, because their slots mean nothing in the new log.
+        for decided in &mut self.decided {
+            decided.slot = 0;
+        }
+        self.waiting.clear();
+        self.saving = None;
+        self.to_ask.clear();
+
+        let calls: Vec<ClientCall> = self.clients.keys().copied().collect();
+        for call in calls {
+            if let Some(client) = self.clients.get_mut(&call)
+                && client.has_left
+            {
+                // The old log may decide this request, so the next check fails it as undecided.
+                client.stage = Stage::Waiting;
+                client.until = Instant(0);
+            } else {
+                self.begin_again(call);
             }
         }
         self.check_at = now;
     }
 
-    /// The node is about to stop. It takes no further writes, and those under way get a moment to
-    /// finish.
+    /// Refuses further writes because the node is about to stop, and gives those under way a short
+    /// time to finish.
     pub(super) fn conclude(&mut self, now: Instant) {
-        self.ends.get_or_insert(now + LAST_CHANCE);
+        self.stop_at.get_or_insert(now + LAST_CHANCE);
     }
 
     /// Removes the clients whose writes an only voter has decided without a pin. The caller answers
     /// them.
     pub(super) fn take_unpinned(&mut self) -> impl Iterator<Item = ClientCall> {
-        let (unpinned, others): (VecDeque<_>, _) = take(&mut self.decided)
-            .into_iter()
-            .partition(|(_, _, client, _)| client.stage == Stage::Bare);
-        self.decided = others;
-        unpinned.into_iter().map(|(_, call, ..)| call)
+        let mut unpinned = Vec::new();
+        for decided in take(&mut self.decided) {
+            if decided.client.stage == Stage::SubmittedLocally {
+                unpinned.push(decided.call);
+            } else {
+                self.decided.push_back(decided);
+            }
+        }
+        unpinned.into_iter()
     }
 
+    /// Fails all clients and refuses further ones, because the node stops. A client gets `error`
+    /// only if its write cannot have taken effect.
     pub(super) fn stop(&mut self, error: &WriteError, out: &mut Outbox) {
         let Self {
             clients, decided, ..
-        } = std::mem::replace(
-            self,
-            Self {
-                ends: Some(Instant(0)),
-                ..Self::default()
-            },
-        );
-        out.extend(
-            clients
-                .into_iter()
-                .map(|(call, client)| Output::Reply(call, client.failure(error.clone()))),
-        );
-        for (_, call, client, _) in decided {
-            // An only voter's decision is as good as its disk, like a plain write.
-            let is_lost = client.stage == Stage::Bare && matches!(error, WriteError::Store(_));
-            out.push(Output::Reply(
-                call,
-                Reply::Write(Err(if is_lost {
-                    error.clone()
-                } else {
-                    WriteError::Undecided
-                })),
-            ));
+        } = take(self);
+        self.stop_at = Some(Instant(0));
+
+        for (call, client) in clients {
+            out.push(Output::Reply(call, client.failure(error.clone())));
+        }
+        for DecidedWrite { call, client, .. } in decided {
+            // Like a plain write, an only voter's decision is lost if it does not reach the disk.
+            let is_lost =
+                client.stage == Stage::SubmittedLocally && matches!(error, WriteError::Store(_));
+            let error = if is_lost {
+                error.clone()
+            } else {
+                WriteError::Undecided
+            };
+            out.push(Output::Reply(call, Reply::Write(Err(error))));
         }
     }
 }
 
-/// Whether a request may leave: this node knows the present period, and a majority of the voters
-/// seems alive.
-fn is_ready(cx: &Context<'_, impl Store>) -> bool {
-    let is_alive = |voter: &NodeId| {
-        cx.members
-            .member(*voter)
-            .is_some_and(|member| member.state == MemberState::Alive)
-    };
-    let voters = cx.log.voters();
-    let is_informed = !cx.log.is_silent() && (cx.log.is_synchronised() || cx.log.is_only_voter());
-    is_informed && voters.is_majority(&voters.voters.iter().copied().filter(is_alive).collect())
+impl Route {
+    /// Returns the route of a request for which no second node holds a pin.
+    fn without_second_node(cx: &Context<'_, impl Store>) -> Self {
+        if cx.log.is_only_voter() {
+            Self::Local
+        } else {
+            Self::ToLeader
+        }
+    }
 }
 
-/// Why a write that has not left could not be ordered in time.
+/// Builds the request for a client's write. Its `period` and `seen` are filled in when it begins.
+/// The inner error is for the client.
+fn new_request(
+    cx: &Context<'_, impl Store>,
+    id: RequestId,
+    bucket: Option<BlobId>,
+    write: Write,
+) -> Result<Result<WriteRequest, WriteError>, StoreError> {
+    let key = cx.records.key(id.blob);
+    let mut condition = write.condition.clone();
+    let mut before = Record::default();
+    if let Change::Restore(version) = write.change {
+        // The content is copied here, so the leader must check that the version still exists.
+        before = cx.records.record(key)?;
+        condition.0.insert(0, Precondition::HasVersion(version));
+    }
+    let edit = if let Change::Edit(edit) = &write.change {
+        Some(edit.clone())
+    } else {
+        None
+    };
+
+    let is_repeat = cx.log.tail().outcome_of(id).is_some();
+    let content = match new_content(cx.records, key, &write, &before)? {
+        // The content of an edit has no meaning.
+        _ if edit.is_some() => Content::Tombstone,
+        Ok(content) => content,
+        // An earlier attempt has restored the version, and so replaced it.
+        Err(WriteError::Rejected(Rejection::NoSuchVersion)) if is_repeat => before
+            .winner()
+            .map_or(Content::Tombstone, |winner| winner.content.clone()),
+        Err(error) => return Ok(Err(error)),
+    };
+    Ok(Ok(WriteRequest {
+        id,
+        requester: cx.me(),
+        period: 0,
+        content,
+        sources: write.sources,
+        condition,
+        bucket,
+        seen: vec![],
+        edit,
+        cause: write.cause,
+    }))
+}
+
+/// Returns whether a request may leave: this node knows the present period, and a majority of the
+/// voters seems alive.
+fn is_ready(cx: &Context<'_, impl Store>) -> bool {
+    let knows_period = !cx.log.is_silent() && (cx.log.is_synchronised() || cx.log.is_only_voter());
+    if !knows_period {
+        return false;
+    }
+    let is_alive = |voter: &NodeId| {
+        let member = cx.members.member(*voter);
+        member.is_some_and(|member| member.state == MemberState::Alive)
+    };
+    let epoch = cx.log.voters();
+    let alive_voters = epoch.voters.iter().copied().filter(is_alive).collect();
+    epoch.is_majority(&alive_voters)
+}
+
+/// Returns why a write that has not left this node could not be ordered in time.
 fn why_late(cx: &Context<'_, impl Store>) -> Unavailable {
     match cx.log_id() {
         None => Unavailable::NoLog,
@@ -557,58 +711,68 @@ fn why_late(cx: &Context<'_, impl Store>) -> Unavailable {
     }
 }
 
-/// The durable versions of a request's blob and settings that this log did not write.
-fn seen(
+/// Returns the durable versions of a request's blob and of its bucket's settings that this log did
+/// not write. The request carries them, because gossip may not have brought them to the leader yet.
+fn versions_from_outside_log(
     cx: &Context<'_, impl Store>,
     request: &WriteRequest,
 ) -> Result<Vec<RecordEntry>, StoreError> {
-    let mut seen = Vec::new();
+    let mut entries = Vec::new();
+    if cx.log.is_only_voter() {
+        // This node is the leader itself.
+        return Ok(entries);
+    }
     let log = cx.log_writer_id();
-    for id in std::iter::once(request.id.blob)
-        .chain(request.bucket)
-        .filter(|_| !cx.log.is_only_voter())
-    {
-        let record = cx
-            .records
-            .store()
-            .record(cx.records.key(id))?
-            .unwrap_or_default();
+    for id in std::iter::once(request.id.blob).chain(request.bucket) {
+        let Some(record) = cx.records.store().record(cx.records.key(id))? else {
+            continue;
+        };
         let versions: Vec<_> = record
             .versions()
             .iter()
             .filter(|version| Some(version.writer) != log)
             .cloned()
             .collect();
-        seen.extend((!versions.is_empty()).then(|| RecordEntry {
-            id,
-            versions: versions.into(),
-        }));
+        if !versions.is_empty() {
+            let versions = Record::from(versions);
+            entries.push(RecordEntry { id, versions });
+        }
     }
-    Ok(seen)
+    Ok(entries)
 }
 
-/// Answers a client whose outcome is in the store.
-fn answer(cx: &mut Context<'_, impl Store>, call: ClientCall, client: Client, verdict: &Verdict) {
-    let (version, replaced) = match verdict {
+/// Answers a client whose outcome is in this node's store.
+fn answer(cx: &mut Context<'_, impl Store>, decided: DecidedWrite) {
+    let DecidedWrite {
+        call,
+        client,
+        verdict,
+        ..
+    } = decided;
+    let (version, replaced) = match &verdict {
         Verdict::Written { version, replaced } => (version.id(), *replaced),
         Verdict::Repeated { version, replaced } => (*version, *replaced),
         Verdict::Rejected(rejection) => {
-            return cx.output(Output::Reply(call, Reply::Write(Err((*rejection).into()))));
+            cx.output(Output::Reply(call, Reply::Write(Err((*rejection).into()))));
+            return;
         }
     };
-    // An only voter answers before any other node has the version.
-    let is_alone = client.stage == Stage::Bare || cx.log.is_only_voter();
-    let is_shared =
-        !is_alone && (client.request.content.payload().is_none() || !cx.placement.keeps_one_copy());
-    let blob = client.request.id.blob;
-    let copies = 1 + usize::from(is_shared);
     let payload = if let Content::Payload(payload) = client.request.content {
         Some(payload)
     } else {
         None
     };
+
+    // An only voter answers before any other node has the version.
+    let is_version_only_here = client.stage == Stage::SubmittedLocally || cx.log.is_only_voter();
+    let are_bytes_only_here = payload.is_some() && cx.placement.keeps_one_copy();
+    let copies = if is_version_only_here || are_bytes_only_here {
+        1
+    } else {
+        2
+    };
     let written = Written {
-        blob,
+        blob: client.request.id.blob,
         version,
         payload,
         replaced,
@@ -618,7 +782,7 @@ fn answer(cx: &mut Context<'_, impl Store>, call: ClientCall, client: Client, ve
     cx.effects.push(Effect::Written(
         call,
         written,
-        client.copies.0,
-        client.copies.1,
+        client.copies,
+        client.copies_timeout,
     ));
 }

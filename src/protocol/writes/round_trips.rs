@@ -19,39 +19,35 @@ pub(super) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// A call that was made at `asked` has ended.
-    pub(super) fn note(&mut self, peer: NodeId, asked: Instant, has_succeeded: bool, now: Instant) {
+    /// Records the duration of a call to `peer` that was made at `asked_at` and has just ended.
+    pub(super) fn record(
+        &mut self,
+        peer: NodeId,
+        asked_at: Instant,
+        has_succeeded: bool,
+        now: Instant,
+    ) {
         if now.since(self.since) >= MEMORY {
-            *self = Self {
-                times: BTreeMap::new(),
-                since: now,
-            };
+            self.times.clear();
+            self.since = now;
         }
-        let took = now.since(asked);
-        let average = |before: &Duration| {
-            if *before < UNANSWERED {
-                (*before * 3 + took) / 4
-            } else {
-                took
-            }
+        let elapsed = now.since(asked_at);
+        let average = match self.times.get(&peer) {
+            _ if !has_succeeded => UNANSWERED,
+            Some(&previous) if previous < UNANSWERED => (previous * 3 + elapsed) / 4,
+            // The average starts again after a failure.
+            Some(_) | None => elapsed,
         };
-        self.times.insert(
-            peer,
-            if has_succeeded {
-                self.times.get(&peer).map_or(took, average)
-            } else {
-                UNANSWERED
-            },
-        );
+        self.times.insert(peer, average);
     }
 
-    /// How long a peer takes. An unknown one counts as near, so that it is tried.
-    pub(super) fn of(&self, peer: NodeId) -> Duration {
+    /// Returns how long a peer usually takes. An unknown peer counts as near, so that it is tried.
+    pub(super) fn average(&self, peer: NodeId) -> Duration {
         self.times.get(&peer).copied().unwrap_or_default()
     }
 
     /// Whether the last call to a peer failed.
     pub(super) fn has_failed(&self, peer: NodeId) -> bool {
-        self.of(peer) >= UNANSWERED
+        self.average(peer) >= UNANSWERED
     }
 }

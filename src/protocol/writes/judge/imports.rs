@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Judge;
-use super::versioning::Stop;
+use super::versioning::NoVersion;
+use super::{Judge, Place, action_of};
 use crate::model::bucket::BucketSettings;
 use crate::model::condition::{Cause, Rejection};
 use crate::model::error::StoreError;
@@ -18,7 +18,6 @@ use crate::model::ids::BlobId;
 use crate::model::object::archive::ObjectVersionId;
 use crate::model::object::edit::Action;
 use crate::model::object::import::{Imported, Insertion};
-use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::version::Version;
 use crate::planted::{Bug, is_planted};
@@ -26,18 +25,18 @@ use crate::store::Store;
 use crate::wire::WriteRequest;
 use crate::writes::Context;
 
-/// The identity of the version or the marker that a request imports, if it does.
+/// Returns the identity of the version or delete marker that a request imports, if it imports one.
 pub(super) fn imported_by(request: &WriteRequest) -> Option<Imported> {
-    let action = request.edit.as_ref().map(|edit| &edit.action);
-    let imported = if let Some(Action::ImportMarker(marker)) = action {
-        Some(*marker)
-    } else {
-        request.content.imported()
-    };
-    imported.filter(|_| is_import(request))
+    if !is_import(request) {
+        return None;
+    }
+    if let Some(Action::ImportMarker(marker)) = action_of(request) {
+        return Some(*marker);
+    }
+    request.content.imported()
 }
 
-/// Where a request inserts an earlier version, if it does.
+/// Returns where a request inserts an earlier version of its key, if it does that.
 pub(super) fn insertion_of(request: &WriteRequest) -> Option<Insertion> {
     if let Some(Cause::Import(insertion)) = request.cause {
         insertion
@@ -46,11 +45,11 @@ pub(super) fn insertion_of(request: &WriteRequest) -> Option<Insertion> {
     }
 }
 
-pub(super) fn mark(request: &WriteRequest, made: &mut BTreeMap<BlobId, Version>) {
-    for version in made.values_mut() {
-        version.set_by_import(
-            is_import(request) || is_planted(Bug::ImportMarkKept) && version.is_by_import(),
-        );
+/// Marks new versions as written by an import if the request is one, and clears the mark otherwise.
+pub(super) fn mark(request: &WriteRequest, new_versions: &mut BTreeMap<BlobId, Version>) {
+    for version in new_versions.values_mut() {
+        let keeps_old_mark = is_planted(Bug::ImportMarkKept) && version.is_by_import();
+        version.set_by_import(is_import(request) || keeps_old_mark);
     }
 }
 
@@ -58,7 +57,7 @@ fn is_import(request: &WriteRequest) -> bool {
     matches!(request.cause, Some(Cause::Import(_)))
 }
 
-/// The existing version that a request changes or destroys.
+/// Returns the id of the existing version that a request changes or destroys, if it names one.
 fn edited_by(request: &WriteRequest) -> Option<ObjectVersionId> {
     match request.edit.as_ref()?.action {
         Action::Destroy(id) => Some(id),
@@ -67,73 +66,76 @@ fn edited_by(request: &WriteRequest) -> Option<ObjectVersionId> {
     }
 }
 
+/// Returns whether a version is a tombstone from an earlier bucket of the same name.
+fn is_of_earlier_bucket(version: &Version, settings: &BucketSettings) -> bool {
+    let predates_bucket = settings
+        .created
+        .is_some_and(|created| version.stamp.wall() < created);
+    version.content.is_tombstone() && predates_bucket
+}
+
 impl Judge {
-    /// Checks rules 2 and 4. `before` is the record of the key.
+    /// Checks that an import's write comes while the import runs, repeats no version id, and
+    /// replaces nothing that a client has written. Other requests always pass. `before` is the
+    /// record of the key.
     pub(super) fn check_import(
         &self,
         cx: &Context<'_, impl Store>,
         request: &WriteRequest,
-        (owner, bucket, key): (OwnerId, &str, &str),
+        place: Place<'_>,
         settings: Option<&BucketSettings>,
         before: &Record,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), NoVersion> {
         if !is_import(request) {
             return Ok(());
         }
         let rejection = Rejection::Unexpected(before.winning_hash());
-        let settings = settings
-            .filter(|settings| settings.config.is_importing())
-            .ok_or(rejection)?;
+        let Some(settings) = settings.filter(|settings| settings.config.is_importing()) else {
+            return Err(rejection.into());
+        };
+
         let new_id = imported_by(request)
             .map(|imported| imported.id)
             .filter(|id| *id != ObjectVersionId::Null);
-        if (new_id.is_some() || insertion_of(request).is_some())
-            && settings.config.versioning.is_none()
-        {
+        let needs_versioning = new_id.is_some() || insertion_of(request).is_some();
+        if needs_versioning && settings.config.versioning.is_none() {
             return Err(Rejection::NoSuchVersion.into());
         }
-        let blob = BlobId::of_archived(
-            owner,
-            bucket,
-            key,
-            new_id
-                .or(edited_by(request))
-                .unwrap_or(ObjectVersionId::Null),
-        );
-        let archived = self.latest(request, blob, cx.records.record(cx.records.key(blob))?);
-        for version in before.versions().iter().chain(
-            archived
-                .versions()
-                .iter()
-                .filter(|_| !is_planted(Bug::ImportRevives)),
-        ) {
-            let is_of_earlier_bucket =
-                version.content.is_tombstone() && Some(version.stamp.wall()) < settings.created;
+
+        // The write affects the key's record, and the archived record of the version that it names.
+        let version_id = new_id
+            .or(edited_by(request))
+            .unwrap_or(ObjectVersionId::Null);
+        let mut archived = self.latest_record(cx, request, place.archived_guid(version_id))?;
+        if is_planted(Bug::ImportRevives) {
+            archived = Record::default();
+        }
+        for version in before.versions().iter().chain(archived.versions()) {
             let is_duplicate = new_id.is_some() && version.content.version_id() == new_id;
-            if is_duplicate || !version.is_by_import() && !is_of_earlier_bucket {
+            let is_by_client = !version.is_by_import() && !is_of_earlier_bucket(version, settings);
+            if is_duplicate || is_by_client {
                 return Err(rejection.into());
             }
         }
         Ok(())
     }
 
-    /// Whether rule 3 applies.
+    /// Returns whether a client deletes a key that a running import has not brought yet. Such a
+    /// delete leaves a tombstone, so that the import cannot bring the key later.
     pub(super) fn is_early_delete(
         &mut self,
         cx: &Context<'_, impl Store>,
         request: &WriteRequest,
         before: &Record,
     ) -> Result<bool, StoreError> {
-        let finds_nothing =
-            request.content.is_tombstone() && !before.is_live() && !is_import(request);
-        let Some(bucket) = request
-            .bucket
-            .filter(|_| finds_nothing && !is_planted(Bug::EarlyDeleteForgotten))
-        else {
+        let is_clients_delete = request.content.is_tombstone() && !is_import(request);
+        if !is_clients_delete || before.is_live() || is_planted(Bug::EarlyDeleteForgotten) {
+            return Ok(false);
+        }
+        let Some(settings_id) = request.bucket else {
             return Ok(false);
         };
-        Ok(self
-            .settings(cx, request, bucket)?
-            .is_some_and(|settings| settings.config.is_importing()))
+        let settings = self.settings(cx, request, settings_id)?;
+        Ok(settings.is_some_and(|settings| settings.config.is_importing()))
     }
 }

@@ -9,18 +9,19 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 use uuid::Uuid;
 
-use super::Judge;
+use super::{Judge, Place, action_of};
 use crate::log::outcome::{Outcome, RequestId, Verdict};
 use crate::model::bucket::BucketConfig;
 use crate::model::bucket::events::{BucketEvent, EventKind, MAX_EVENT_RULES};
 use crate::model::condition::Cause;
 use crate::model::ids::BlobId;
+use crate::model::object::archive::ObjectVersionId;
 use crate::model::object::edit::{Action, Annotation};
 use crate::model::owner::OwnerId;
 use crate::model::owner::system::{EventBatch, SystemRecord};
 use crate::model::record::{Record, json};
 use crate::model::time::WallTime;
-use crate::model::version::{Content, Version};
+use crate::model::version::{Content, Payload, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::wire::WriteRequest;
@@ -35,98 +36,96 @@ pub(super) struct EventOutbox {
 }
 
 impl EventOutbox {
-    /// The most outcomes that they need after one more request.
+    /// Returns the most outcomes that the events can need after one more request.
     pub(super) fn most_outcomes(&self) -> usize {
         self.by_webhook.len() + MAX_EVENT_RULES
     }
 
-    /// What they count towards the budget of the slot. The factor keeps each batch far below the
-    /// limit of a record.
+    /// Returns how much the events count towards the budget of the slot. The factor keeps each
+    /// batch far below the limit of a record.
     pub(super) fn weight(&self) -> usize {
         2 * self.bytes
     }
 
-    /// Adds the events of a request that has made these versions.
+    /// Adds the events of a request that has made `new_versions` of the object at `place`.
     pub(super) fn add(
         &mut self,
-        (owner, bucket, key): (OwnerId, &str, &str),
+        place: Place<'_>,
         config: &BucketConfig,
         request: &WriteRequest,
-        made: &BTreeMap<BlobId, Version>,
+        new_versions: &BTreeMap<BlobId, Version>,
         time: WallTime,
     ) {
+        // An import makes no events. While it runs, clients' writes make events only if the bucket
+        // had events when the import began.
         let is_suspended = config
             .import
             .as_ref()
             .is_some_and(|import| import.is_running && !import.had_events);
-        let Some(kind) = kind_of(request, config)
-            .filter(|_| !is_suspended && !matches!(request.cause, Some(Cause::Import(_))))
-        else {
+        if is_suspended || matches!(request.cause, Some(Cause::Import(_))) {
+            return;
+        }
+        let Some(kind) = kind_of(request, config) else {
             return;
         };
-        let covering = config.events.iter().filter(|rule| rule.covers(kind, key));
-        for (webhook, rule) in
-            BTreeMap::from_iter(covering.rev().map(|rule| (rule.webhook_name(), rule)))
-        {
-            let (version, payload) =
-                if let Some(Action::Destroy(id)) = request.edit.as_ref().map(|edit| &edit.action) {
-                    (Some(*id), None)
-                } else {
-                    // The other versions are those that the write has replaced.
-                    let marker = made.values().find(|version| version.content.is_marker());
-                    let subject = marker
-                        .or(made.get(&request.id.blob))
-                        .or(made.values().next())
-                        .map(|version| &version.content);
-                    (
-                        subject.and_then(Content::version_id),
-                        subject.and_then(Content::payload),
-                    )
-                };
+
+        // Each webhook gets one event, for the first of its rules that covers the write.
+        let mut rules = BTreeMap::new();
+        for rule in &config.events {
+            if rule.covers(kind, place.key) {
+                rules.entry(rule.webhook_name()).or_insert(rule);
+            }
+        }
+
+        for (webhook, rule) in rules {
+            let (version_id, payload) = subject_of(request, new_versions);
+            let content = payload.map(|payload| {
+                let media_type = payload.media_type.clone();
+                (payload.size, payload.entity_tag(), media_type)
+            });
             let event = BucketEvent {
                 kind,
                 time,
                 rule: rule.id.clone(),
                 is_minio_style: rule.webhook.starts_with("arn:minio:"),
-                bucket: bucket.to_owned(),
-                key: key.to_owned(),
-                version: config.versioning.and(version),
-                content: payload.map(|payload| {
-                    (
-                        payload.size,
-                        payload.entity_tag(),
-                        payload.media_type.clone(),
-                    )
-                }),
+                bucket: place.bucket.to_owned(),
+                key: place.key.to_owned(),
+                version: version_id.filter(|_| config.versioning.is_some()),
+                content,
             };
-            self.bytes += json::size(&event);
-            let events = self
-                .by_webhook
-                .entry((owner, webhook.to_owned()))
-                .or_default();
-            if is_planted(Bug::EventOverwritten) {
-                events.clear();
-            }
-            events.push(event);
+            self.push(place.owner, webhook, event);
         }
+    }
+
+    /// Appends an event to the batch for one webhook.
+    fn push(&mut self, owner: OwnerId, webhook: &str, event: BucketEvent) {
+        self.bytes += json::size(&event);
+        let events = self
+            .by_webhook
+            .entry((owner, webhook.to_owned()))
+            .or_default();
+        if is_planted(Bug::EventOverwritten) {
+            events.clear();
+        }
+        events.push(event);
     }
 }
 
 impl Judge {
-    /// The outcomes that store the events of the slot; `None` if no version can be made.
+    /// Takes the events of the slot, and returns outcomes that store them in one record for each
+    /// webhook. Returns `None` if a version cannot be made.
     pub(super) fn event_batches(
         &mut self,
         cx: &mut Context<'_, impl Store>,
     ) -> Option<Vec<Outcome>> {
-        let position = (
-            self.log.timeline().unwrap_or_default(),
-            cx.log.decided() + 1,
-        );
+        let timeline = self.log.timeline().unwrap_or_default();
+        let slot = cx.log.decided() + 1;
+
         let mut outcomes = Vec::new();
         for ((owner, webhook), events) in std::mem::take(&mut self.events.by_webhook) {
             let batch = EventBatch {
                 webhook,
-                position,
+                position: (timeline, slot),
                 id: Uuid::from_bytes(cx.rng.random()),
                 events,
             };
@@ -134,13 +133,9 @@ impl Judge {
                 blob: batch.blob(owner),
                 name: batch.id,
             };
-            let mut version = self
-                .new_version(
-                    cx,
-                    Content::System(SystemRecord::Events(batch).into()),
-                    &Record::default(),
-                )
-                .ok()?;
+
+            let content = Content::System(SystemRecord::Events(batch).into());
+            let mut version = self.new_version(cx, content, &Record::default()).ok()?;
             if let Some(credentials) = cx.credentials {
                 credentials.sign_version(request.blob, &mut version);
             }
@@ -157,26 +152,48 @@ impl Judge {
     }
 }
 
-/// What happens if the request succeeds; `None` if S3 has no event for it.
+/// Returns the id and the content of the version that a request's event is about, as far as that
+/// version has them.
+fn subject_of<'a>(
+    request: &WriteRequest,
+    new_versions: &'a BTreeMap<BlobId, Version>,
+) -> (Option<ObjectVersionId>, Option<&'a Payload>) {
+    if let Some(Action::Destroy(id)) = action_of(request) {
+        return (Some(*id), None);
+    }
+    // The subject is a new delete marker, the new version of the key, or an edited archived
+    // version. Any other versions are those that the write has replaced.
+    let marker = new_versions
+        .values()
+        .find(|version| version.content.is_marker());
+    let of_key = new_versions.get(&request.id.blob);
+    let first = new_versions.values().next();
+    match marker.or(of_key).or(first) {
+        Some(subject) => (subject.content.version_id(), subject.content.payload()),
+        None => (None, None),
+    }
+}
+
+/// Returns the kind of event that a successful request causes, or `None` if S3 has no event for it.
 fn kind_of(request: &WriteRequest, config: &BucketConfig) -> Option<EventKind> {
-    let removal = |adds_marker| match (request.cause == Some(Cause::Lifecycle), adds_marker) {
-        (false, false) => EventKind::Delete,
-        (false, true) => EventKind::Marker,
-        (true, false) => EventKind::Expiry,
-        (true, true) => EventKind::ExpiryMarker,
+    let (deleted, marker_added) = if request.cause == Some(Cause::Lifecycle) {
+        (EventKind::Expiry, EventKind::ExpiryMarker)
+    } else {
+        (EventKind::Delete, EventKind::Marker)
     };
-    let Some(edit) = &request.edit else {
+    let Some(action) = action_of(request) else {
         return Some(match request.content.payload() {
-            None => removal(config.versioning.is_some()),
+            None if config.versioning.is_some() => marker_added,
+            None => deleted,
             Some(_) if request.cause == Some(Cause::Copy) => EventKind::Copy,
             Some(_) if request.cause == Some(Cause::Form) => EventKind::Post,
             Some(payload) if payload.upload().is_some() => EventKind::Completion,
             Some(_) => EventKind::Put,
         });
     };
-    match &edit.action {
-        Action::Mark | Action::ImportMarker(_) => Some(removal(true)),
-        Action::Destroy(_) => Some(removal(false)),
+    match action {
+        Action::Mark | Action::ImportMarker(_) => Some(marker_added),
+        Action::Destroy(_) => Some(deleted),
         Action::Revert(_) => Some(EventKind::Copy),
         Action::Annotate {
             annotation: Annotation::Tags(tags),

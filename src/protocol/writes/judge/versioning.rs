@@ -12,7 +12,7 @@ mod insertion;
 
 use std::collections::BTreeMap;
 
-use super::{Judge, imports};
+use super::{Judge, Place, imports};
 use crate::model::bucket::BucketConfig;
 use crate::model::condition::Rejection;
 use crate::model::error::StoreError;
@@ -20,8 +20,8 @@ use crate::model::ids::BlobId;
 use crate::model::object::Object;
 use crate::model::object::archive::{ArchiveLink, DeleteMarker, ObjectVersionId};
 use crate::model::object::edit::{Action, Edit};
+use crate::model::object::import::Imported;
 use crate::model::object::lock::Clearance;
-use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::stamp::Stamp;
 use crate::model::version::{Content, Payload, Version};
@@ -31,7 +31,7 @@ use crate::wire::WriteRequest;
 use crate::writes::Context;
 
 /// Why a request makes no version.
-pub(super) enum Stop {
+pub(super) enum NoVersion {
     Rejected(Rejection),
     /// A retention would begin, and the network's time is unknown. The requester tries again.
     NoTime,
@@ -43,13 +43,13 @@ pub(super) enum Stop {
     Store(StoreError),
 }
 
-impl From<Rejection> for Stop {
+impl From<Rejection> for NoVersion {
     fn from(rejection: Rejection) -> Self {
         Self::Rejected(rejection)
     }
 }
 
-impl From<StoreError> for Stop {
+impl From<StoreError> for NoVersion {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
     }
@@ -60,9 +60,7 @@ pub(super) struct Versions<'a, 'cx, S> {
     pub(super) judge: &'a Judge,
     pub(super) cx: &'a mut Context<'cx, S>,
     pub(super) request: &'a WriteRequest,
-    pub(super) owner: OwnerId,
-    pub(super) bucket: &'a str,
-    pub(super) key: &'a str,
+    pub(super) place: Place<'a>,
     /// The settings of the bucket.
     pub(super) config: &'a BucketConfig,
     /// The record of the key before the request.
@@ -75,33 +73,32 @@ pub(super) struct Versions<'a, 'cx, S> {
 }
 
 impl<S: Store> Versions<'_, '_, S> {
-    /// Makes the versions of the request. There is at least one.
-    pub(super) fn judge(mut self) -> Result<BTreeMap<BlobId, Version>, Stop> {
+    /// Judges the request, and returns its new versions by their blobs. There is at least one.
+    pub(super) fn judge(mut self) -> Result<BTreeMap<BlobId, Version>, NoVersion> {
         let request = self.request;
-        match request.edit.as_deref() {
-            None => {
-                request
-                    .condition
-                    .judge(request.id.blob, &self.before, &request.content)?;
-                self.add(request.content.payload().cloned())?;
-            }
-            Some(edit) => self.edit(edit)?,
+        if let Some(edit) = &request.edit {
+            self.edit(edit)?;
+        } else {
+            request
+                .condition
+                .judge(request.id.blob, &self.before, &request.content)?;
+            self.add(request.content.payload().cloned())?;
         }
         self.finish()
     }
 
-    /// Links the archived versions to their key.
-    fn finish(mut self) -> Result<BTreeMap<BlobId, Version>, Stop> {
+    /// Returns the new versions, after checking their size and linking the archived ones to the
+    /// latest write of their key.
+    fn finish(mut self) -> Result<BTreeMap<BlobId, Version>, NoVersion> {
         let key = self.request.id.blob;
-        let stamp = self
-            .made
-            .get(&key)
-            .map_or_else(|| self.before.join().greatest(), |version| version.stamp);
+        let stamp = match self.made.get(&key) {
+            Some(version) => version.stamp,
+            None => self.before.join().greatest(),
+        };
         for (blob, version) in &mut self.made {
-            version
-                .content
-                .fits(*blob)
-                .map_err(|_| Rejection::MetadataTooLarge)?;
+            if version.content.fits(*blob).is_err() {
+                return Err(Rejection::MetadataTooLarge.into());
+            }
             if *blob != key {
                 version.archive = Some(ArchiveLink::Of { key, stamp });
             }
@@ -109,68 +106,80 @@ impl<S: Store> Versions<'_, '_, S> {
         Ok(self.made)
     }
 
-    fn edit(&mut self, edit: &Edit) -> Result<(), Stop> {
-        let check = |record: &Record| self.request.condition.check(record, &Content::Tombstone);
+    /// Makes the versions of an edit, which is a write that brings no bytes.
+    fn edit(&mut self, edit: &Edit) -> Result<(), NoVersion> {
         match edit.action {
             Action::Mark | Action::ImportMarker(_) | Action::Revert(_)
                 if self.config.versioning.is_none() =>
             {
                 Err(Rejection::NoSuchVersion.into())
             }
-            Action::Mark | Action::ImportMarker(_) => check(&self.before)
-                .map_err(Stop::from)
-                .and_then(|()| self.add(None)),
+            Action::Mark | Action::ImportMarker(_) => {
+                self.check_condition(&self.before)?;
+                self.add(None)
+            }
             Action::Revert(id) => {
-                check(&self.before)?;
+                self.check_condition(&self.before)?;
                 let (_, source) = self.find(Some(id))?;
-                self.add(Some(
-                    source
-                        .content
-                        .payload()
-                        .ok_or(Rejection::NoSuchVersion)?
-                        .as_new_version(),
-                ))
+                let payload = source.content.payload().ok_or(Rejection::NoSuchVersion)?;
+                self.add(Some(payload.as_new_version()))
             }
             Action::Destroy(id) => {
                 let (blob, version) = self.find(Some(id))?;
-                check(&vec![version.clone()].into())?;
+                self.check_condition(&Record::from(vec![version.clone()]))?;
                 self.destroy(blob, &version, edit.clearance)
             }
-            Action::Annotate { version, .. } => {
-                let (blob, version) = self.find(version)?;
-                check(&vec![version.clone()].into())?;
-                let content = Content::Payload(edit.annotated(&version)?);
-                self.rewrite(blob, &version, content.clone())?;
-                if blob == self.request.id.blob && self.duplicate_of(&version)?.is_some() {
-                    self.archive(&Version { content, ..version })?;
-                }
-                Ok(())
-            }
+            Action::Annotate { version: id, .. } => self.annotate(edit, id),
             Action::Resolve(id) => {
-                let blob = id.map_or(self.request.id.blob, |id| self.id_of(id));
+                let blob = id.map_or(self.request.id.blob, |id| self.place.archived_guid(id));
+                // A conflict makes this check fail, and the caller then resolves it.
                 self.check_resolved(blob, &self.record(blob)?)?;
                 Err(Rejection::NoSuchVersion.into())
             }
         }
     }
 
-    /// Adds a version with that payload, or a delete marker.
-    fn add(&mut self, payload: Option<Payload>) -> Result<(), Stop> {
-        if let Some(insertion) =
-            imports::insertion_of(self.request).filter(|_| self.resolving.is_none())
-        {
+    /// Checks the preconditions of an edit against `record`.
+    fn check_condition(&self, record: &Record) -> Result<(), Rejection> {
+        self.request.condition.check(record, &Content::Tombstone)
+    }
+
+    /// Changes the metadata of the version `id`, or of the current version if `id` is `None`.
+    fn annotate(&mut self, edit: &Edit, id: Option<ObjectVersionId>) -> Result<(), NoVersion> {
+        let (blob, version) = self.find(id)?;
+        self.check_condition(&Record::from(vec![version.clone()]))?;
+        let content = Content::Payload(edit.annotated(&version)?);
+        self.rewrite(blob, &version, content.clone())?;
+
+        // A current version may be in the archive too. Both records must then change.
+        let is_current = blob == self.request.id.blob;
+        if is_current && self.archived_duplicate(&version)?.is_some() {
+            self.archive(&Version { content, ..version })?;
+        }
+        Ok(())
+    }
+
+    /// Adds a version with that payload as the newest of the key, or a delete marker if `payload`
+    /// is `None`. The current version goes into the archive.
+    fn add(&mut self, payload: Option<Payload>) -> Result<(), NoVersion> {
+        let is_resolution = self.resolving.is_some();
+        if !is_resolution && let Some(insertion) = imports::insertion_of(self.request) {
             return self.insert(payload, insertion);
         }
+        let imported = if is_resolution {
+            None
+        } else {
+            imports::imported_by(self.request)
+        };
+        let has_id = match imported {
+            Some(imported) => imported.id != ObjectVersionId::Null,
+            // A resolution must not replace the null version, because no client has asked for that.
+            None => is_resolution || self.config.keeps_versions(),
+        };
+
         let key = self.request.id.blob;
-        let imported = imports::imported_by(self.request).filter(|_| self.resolving.is_none());
-        // A resolution must not replace the null version, because no client has asked for that.
-        let has_id = imported.map_or(self.config.keeps_versions(), |imported| {
-            imported.id != ObjectVersionId::Null
-        }) || self.resolving.is_some();
-        let mut version = self.write(
-            key,
-            payload.clone().map_or(Content::Tombstone, Content::Payload),
-        )?;
+        let is_delete = payload.is_none();
+        let mut version = self.write(key, payload.map_or(Content::Tombstone, Content::Payload))?;
         let written = version.stamp;
         let date = version.date();
         if let Content::Payload(payload) = &mut version.content
@@ -179,137 +188,150 @@ impl<S: Store> Versions<'_, '_, S> {
             object.written = Some(written);
             object.has_id = has_id;
             object.imported = imported;
-            if let Some(default) = self
-                .config
-                .lock
-                .and_then(|lock| lock.retention(self.cx.now.wall))
-                .filter(|_| object.retention.is_none() && imported.is_none())
-            {
-                if !self.cx.time.may_begin_retention() && !is_planted(Bug::RetentionWithoutTime) {
-                    return Err(Stop::NoTime);
-                }
-                object.retention = Some(default);
+            if imported.is_none() {
+                self.apply_default_retention(object)?;
             }
         }
         self.made.insert(key, version);
 
-        if let Some(current) = self
-            .current()?
-            .filter(|_| !is_planted(Bug::VersionNotArchived))
+        if let Some(current) = self.current()?
+            && !is_planted(Bug::VersionNotArchived)
         {
             self.archive(&current)?;
         }
-        if !has_id && let Some(null) = self.archived(self.id_of(ObjectVersionId::Null))? {
-            check_unlocked(&null, Clearance::default())?;
-            self.write(self.id_of(ObjectVersionId::Null), Content::Tombstone)?;
+        if !has_id {
+            self.destroy_archived_null_version()?;
         }
-        if payload.is_none() {
-            let marker = DeleteMarker {
-                bucket: self.bucket.to_owned(),
-                key: self.key.to_owned(),
-                written,
-                has_id,
-                imported,
-            };
-            let marker = Content::DeleteMarker(marker.into());
-            let blob = self.archive_of(&marker);
-            let mut marker = self.write(blob, marker)?;
+        if is_delete {
+            let content = self.delete_marker(written, has_id, imported);
+            let blob = self.archived_guid_of(&content);
+            let mut marker = self.write(blob, content)?;
             marker.set_date(date);
             self.made.insert(blob, marker);
         }
         Ok(())
     }
 
-    fn archive(&mut self, version: &Version) -> Result<(), Stop> {
-        let archived = with_object(version, |object| {
+    /// Gives a new object the default retention of its bucket, unless it has its own retention.
+    fn apply_default_retention(&self, object: &mut Object) -> Result<(), NoVersion> {
+        if object.retention.is_none()
+            && let Some(lock) = self.config.lock
+            && let Some(retention) = lock.retention(self.cx.now.wall)
+        {
+            if !self.cx.time.may_begin_retention() && !is_planted(Bug::RetentionWithoutTime) {
+                return Err(NoVersion::NoTime);
+            }
+            object.retention = Some(retention);
+        }
+        Ok(())
+    }
+
+    /// Destroys the key's archived null version, if there is one, because a new null version
+    /// replaces it.
+    fn destroy_archived_null_version(&mut self) -> Result<(), NoVersion> {
+        let blob = self.place.archived_guid(ObjectVersionId::Null);
+        if let Some(null_version) = self.archived(blob)? {
+            check_unlocked(&null_version, Clearance::default())?;
+            self.write(blob, Content::Tombstone)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the content of a delete marker of this key.
+    fn delete_marker(&self, written: Stamp, has_id: bool, imported: Option<Imported>) -> Content {
+        let marker = DeleteMarker {
+            bucket: self.place.bucket.to_owned(),
+            key: self.place.key.to_owned(),
+            written,
+            has_id,
+            imported,
+        };
+        Content::DeleteMarker(marker.into())
+    }
+
+    /// Copies a version of the key into its archived record.
+    fn archive(&mut self, version: &Version) -> Result<(), NoVersion> {
+        let content = with_object(version, |object| {
             object.written = Some(version.written());
             object.is_archived = true;
         });
-        self.rewrite(self.archive_of(&archived), version, archived)
+        self.rewrite(self.archived_guid_of(&content), version, content)
     }
 
+    /// Permanently deletes a version or delete marker, which was found in the record of `blob`. If
+    /// it was the latest one, the next version becomes current.
     fn destroy(
         &mut self,
         blob: BlobId,
         version: &Version,
         clearance: Clearance,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), NoVersion> {
         check_unlocked(version, clearance)?;
-        let key = self.request.id.blob;
         if self.config.versioning.is_some() {
-            self.write(self.archive_of(&version.content), Content::Tombstone)?;
+            self.write(self.archived_guid_of(&version.content), Content::Tombstone)?;
         }
-        if blob != key && self.current()?.is_some() {
+
+        let key = self.request.id.blob;
+        let was_current = blob == key;
+        if !was_current && self.current()?.is_some() {
             return Ok(());
         }
-        if let Some(next) = self
-            .newest_archived()?
-            .filter(|next| !next.content.is_marker())
+        if let Some(next) = self.newest_archived()?
+            && !next.content.is_marker()
         {
-            self.rewrite(
-                key,
-                &next,
-                with_object(&next, |object| object.is_archived = false),
-            )?;
-        } else if blob == key {
+            let content = with_object(&next, |object| object.is_archived = false);
+            self.rewrite(key, &next, content)?;
+        } else if was_current {
             self.write(key, Content::Tombstone)?;
         }
         Ok(())
     }
 
+    /// Returns the key's current version before the request, or `None` if the key shows no object.
+    /// If that version is archived too, the result has the locks of both records.
     fn current(&self) -> Result<Option<Version>, StoreError> {
-        let Some(current) = self
-            .before
-            .winner()
-            .filter(|winner| winner.object().is_some())
-        else {
+        let Some(winner) = self.before.winner() else {
             return Ok(None);
         };
-        let content = self.duplicate_of(current)?.map_or_else(
-            || current.content.clone(),
-            |duplicate| with_locks_of(current, &duplicate),
-        );
-        Ok(Some(Version {
-            content,
-            ..current.clone()
-        }))
+        if winner.object().is_none() {
+            return Ok(None);
+        }
+        let mut current = winner.clone();
+        if let Some(duplicate) = self.archived_duplicate(winner)? {
+            current.content = with_locks_of(winner, &duplicate);
+        }
+        Ok(Some(current))
     }
 
-    /// The archived record of the same upload, for a version in the key's record.
-    fn duplicate_of(&self, version: &Version) -> Result<Option<Version>, StoreError> {
+    /// Returns the archived version of the same upload as `version`, which is in the key's record.
+    fn archived_duplicate(&self, version: &Version) -> Result<Option<Version>, StoreError> {
         if self.config.versioning.is_none() {
             return Ok(None);
         }
-        Ok(self
-            .archived(self.archive_of(&version.content))?
-            .filter(|archived| archived.written() == version.written()))
+        let archived = self.archived(self.archived_guid_of(&version.content))?;
+        Ok(archived.filter(|archived| archived.written() == version.written()))
     }
 
-    fn id_of(&self, id: ObjectVersionId) -> BlobId {
-        BlobId::of_archived(self.owner, self.bucket, self.key, id)
-    }
-
-    /// The version with that id, or the current one, and the GUID of its record.
-    fn find(&self, id: Option<ObjectVersionId>) -> Result<(BlobId, Version), Stop> {
-        if let Some(current) = self
-            .current()?
-            .filter(|current| id.is_none() || current.content.version_id() == id)
+    /// Finds the version `id`, or the current version if `id` is `None`. Returns the GUID of the
+    /// record that has it, and the version.
+    fn find(&self, id: Option<ObjectVersionId>) -> Result<(BlobId, Version), NoVersion> {
+        if let Some(current) = self.current()?
+            && (id.is_none() || current.content.version_id() == id)
         {
             return Ok((self.request.id.blob, current));
         }
-        let blob = self.id_of(id.ok_or(Rejection::Unknown)?);
-        Ok((blob, self.archived(blob)?.ok_or(Rejection::NoSuchVersion)?))
+        let id = id.ok_or(Rejection::Unknown)?;
+        let blob = self.place.archived_guid(id);
+        let version = self.archived(blob)?.ok_or(Rejection::NoSuchVersion)?;
+        Ok((blob, version))
     }
 
+    /// Reads the record of `blob` as it was before this request.
     fn record(&self, blob: BlobId) -> Result<Record, StoreError> {
-        Ok(self.judge.latest(
-            self.request,
-            blob,
-            self.cx.records.record(self.cx.records.key(blob))?,
-        ))
+        self.judge.latest_record(self.cx, self.request, blob)
     }
 
-    /// The live version of an archived record, as this request has left it so far.
+    /// Returns the live version of an archived record, including this request's changes so far.
     fn archived(&self, blob: BlobId) -> Result<Option<Version>, StoreError> {
         let version = match self.made.get(&blob) {
             Some(version) => Some(version.clone()),
@@ -322,83 +344,73 @@ impl<S: Store> Versions<'_, '_, S> {
         self.archived_before(Stamp::END)
     }
 
-    /// The newest archived version that was written before that stamp. The store's index may still
-    /// list destroyed versions, but it lacks none: see [`Judge::must_wait`].
+    /// Returns the newest archived version that was written before that stamp.
+    ///
+    /// The store's index lacks no version: see [`Judge::must_wait_for_archive`]. But it may still
+    /// list destroyed ones, so this reads more and more of it until a live version is found.
     fn archived_before(&self, before: Stamp) -> Result<Option<Version>, StoreError> {
+        let Place { owner, bucket, key } = self.place;
+        let store = self.cx.records.store();
         let mut limit = 2;
         loop {
-            let listed = self.cx.records.store().archived(
-                self.owner,
-                self.bucket,
-                self.key,
-                before,
-                limit,
-            )?;
-            let found = listed
-                .iter()
-                .find_map(|id| self.archived(self.id_of(*id)).transpose())
-                .transpose()?;
-            if found.is_some() || listed.len() < limit {
-                return Ok(found);
+            let ids = store.archived(owner, bucket, key, before, limit)?;
+            for id in &ids {
+                if let Some(version) = self.archived(self.place.archived_guid(*id))? {
+                    return Ok(Some(version));
+                }
+            }
+            if ids.len() < limit {
+                return Ok(None);
             }
             limit *= 4;
         }
     }
 
-    /// The GUID under which that content is archived.
-    fn archive_of(&self, content: &Content) -> BlobId {
-        self.id_of(content.version_id().unwrap_or(ObjectVersionId::Null))
+    /// Returns the GUID under which that content is archived.
+    fn archived_guid_of(&self, content: &Content) -> BlobId {
+        let id = content.version_id().unwrap_or(ObjectVersionId::Null);
+        self.place.archived_guid(id)
     }
 
-    /// Writes the changed content of `source`, which keeps the fields of later releases.
-    fn rewrite(&mut self, blob: BlobId, source: &Version, content: Content) -> Result<(), Stop> {
-        let version = self.write(blob, content)?;
-        self.made.insert(
-            blob,
-            Version {
-                more: source.more.clone(),
-                ..version
-            },
-        );
+    /// Writes `content`, which is the changed content of `source`, to the record of `blob`. The new
+    /// version keeps the unknown fields of `source`, which a later release may have written.
+    fn rewrite(
+        &mut self,
+        blob: BlobId,
+        source: &Version,
+        content: Content,
+    ) -> Result<(), NoVersion> {
+        let mut version = self.write(blob, content)?;
+        version.more = source.more.clone();
+        self.made.insert(blob, version);
         Ok(())
     }
 
-    /// Makes the next version of a record. It replaces one that this request has made before.
-    fn write(&mut self, blob: BlobId, content: Content) -> Result<Version, Stop> {
-        let is_key = blob == self.request.id.blob;
+    /// Makes the next version of the record of `blob`, and returns a copy of it. If this request
+    /// has already made a version of that record, the new one takes its place.
+    fn write(&mut self, blob: BlobId, content: Content) -> Result<Version, NoVersion> {
         let before = self.superseded(blob)?;
-        let mut version = self.judge.new_version_after(
-            self.cx,
-            content,
-            &before,
-            insertion::least_stamp(self.request, &before),
-        )?;
+        let lower_bound = insertion::least_stamp(self.request, &before);
+        let mut version = self
+            .judge
+            .new_version_after(self.cx, content, &before, lower_bound)?;
+
+        let is_key = blob == self.request.id.blob;
         if is_key && self.config.versioning.is_some() {
-            // An inserted version that has become current may be older than the first write of its
-            // key.
-            let since = before
-                .versions()
-                .iter()
-                .map(|held| {
-                    held.archived_since()
-                        .unwrap_or(Stamp::END)
-                        .min(held.written())
-                })
-                .min();
-            version.archive = Some(ArchiveLink::Since(since.unwrap_or(version.stamp)));
+            let since = earliest_archived_stamp(&before).unwrap_or(version.stamp);
+            version.archive = Some(ArchiveLink::Since(since));
         }
         self.made.insert(blob, version.clone());
         Ok(version)
     }
 
-    /// The versions that a write of `blob` supersedes.
-    fn superseded(&self, blob: BlobId) -> Result<Record, Stop> {
-        if let Some((_, pair)) = self
-            .resolving
-            .as_ref()
-            .filter(|(resolving, _)| *resolving == blob)
+    /// Returns the versions that a write of `blob` supersedes. Fails if they include a conflict
+    /// that this request does not resolve.
+    fn superseded(&self, blob: BlobId) -> Result<Record, NoVersion> {
+        if let Some((resolved_blob, winner_and_loser)) = &self.resolving
+            && *resolved_blob == blob
         {
-            return Ok(pair.clone());
+            return Ok(winner_and_loser.clone());
         }
         let record = if blob == self.request.id.blob {
             self.before.clone()
@@ -410,41 +422,51 @@ impl<S: Store> Versions<'_, '_, S> {
     }
 }
 
-/// Checks a write that keeps no version. It must not destroy a locked object, or take the
-/// protection of versioning or locks from a bucket that has objects. A request by GUID could
-/// otherwise do that.
+/// Returns the stamp for the [`ArchiveLink::Since`] of a write over a key's record, or `None` if
+/// the record is empty.
+fn earliest_archived_stamp(record: &Record) -> Option<Stamp> {
+    let stamps = record.versions().iter().map(|version| {
+        let since = version.archived_since().unwrap_or(Stamp::END);
+        // An inserted version that has become current may be older than the first write of its key.
+        since.min(version.written())
+    });
+    stamps.min()
+}
+
+/// Checks a write that archives nothing. It must not destroy a locked object, and must not remove
+/// versioning or object lock from a bucket that may have objects. A request by GUID could otherwise
+/// do that.
 pub(super) fn check_replaceable(request: &WriteRequest, before: &Record) -> Result<(), Rejection> {
-    before
-        .versions()
-        .iter()
-        .try_for_each(|version| check_unlocked(version, Clearance::default()))?;
-    let old = before.winner().and_then(|winner| winner.content.bucket());
-    let new = request.content.bucket();
-    let drops = |has: fn(&BucketConfig) -> bool| {
-        old.is_some_and(|old| has(&old.config)) && !new.is_some_and(|new| has(&new.config))
+    for version in before.versions() {
+        check_unlocked(version, Clearance::default())?;
+    }
+
+    let Some(old) = before.winner().and_then(|winner| winner.content.bucket()) else {
+        return Ok(());
     };
-    let drops_protection =
-        drops(|config| config.versioning.is_some()) || drops(|config| config.lock.is_some());
-    if drops_protection && request.condition.empty_bucket().is_none() {
-        Err(Rejection::BucketNotEmpty)
-    } else {
-        Ok(())
+    let new = request.content.bucket();
+    let keeps_versioning = new.is_some_and(|new| new.config.versioning.is_some());
+    let keeps_lock = new.is_some_and(|new| new.config.lock.is_some());
+    let drops_versioning = old.config.versioning.is_some() && !keeps_versioning;
+    let drops_lock = old.config.lock.is_some() && !keeps_lock;
+    if (drops_versioning || drops_lock) && request.condition.empty_bucket().is_none() {
+        return Err(Rejection::BucketNotEmpty);
     }
+    Ok(())
 }
 
+/// Checks that no lock forbids the destruction of a version.
 fn check_unlocked(version: &Version, clearance: Clearance) -> Result<(), Rejection> {
-    let is_locked = version
-        .object()
-        .is_some_and(|object| object.is_locked(clearance))
-        && !is_planted(Bug::LockIgnored);
-    if is_locked {
-        Err(Rejection::Locked)
-    } else {
-        Ok(())
+    if let Some(object) = version.object()
+        && object.is_locked(clearance)
+        && !is_planted(Bug::LockIgnored)
+    {
+        return Err(Rejection::Locked);
     }
+    Ok(())
 }
 
-/// The content of a version, with a change to its object.
+/// Returns a copy of a version's content, with `change` applied to its object if it has one.
 fn with_object(version: &Version, change: impl FnOnce(&mut Object)) -> Content {
     let mut content = version.content.clone();
     if let Content::Payload(payload) = &mut content
@@ -455,14 +477,14 @@ fn with_object(version: &Version, change: impl FnOnce(&mut Object)) -> Content {
     content
 }
 
-/// The content of `version`, with the locks that it or its sibling has.
+/// Returns the content of `version`, with the locks of its `sibling` added to its own.
 fn with_locks_of(version: &Version, sibling: &Version) -> Content {
     with_object(version, |object| {
         object.written = Some(version.written());
-        sibling
-            .object()
-            .filter(|_| !is_planted(Bug::LoserLockDropped))
-            .into_iter()
-            .for_each(|sibling| object.add_locks(sibling));
+        if let Some(sibling) = sibling.object()
+            && !is_planted(Bug::LoserLockDropped)
+        {
+            object.add_locks(sibling);
+        }
     })
 }

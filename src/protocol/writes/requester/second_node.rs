@@ -8,12 +8,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Requester, Stage, TIMEOUT};
+use uuid::Uuid;
+
+use super::{Client, Requester, Route, Stage, TIMEOUT};
 use crate::calls::ClientCall;
 use crate::io::WriteError;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::model::version::Content;
+use crate::placement::SecondNode;
 use crate::placement::transfer::SMALL;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -35,11 +38,11 @@ const SLOWEST: u64 = 64 << 10;
 /// A second node is distant if a pin takes longer than this.
 const DISTANT: Duration = Duration::from_millis(20);
 
-/// What became of the question to one node.
+/// The state of the request for a pin at one second node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempt {
     Asked(Instant),
-    /// It is fetching a large block.
+    /// The node is fetching a large block.
     Pending,
     Held,
     NoRoom,
@@ -47,7 +50,8 @@ pub(super) enum Attempt {
 }
 
 impl Attempt {
-    pub(super) fn is_forgiven(self, now: Instant) -> bool {
+    /// Returns whether the attempt failed long enough ago to ask the same node again.
+    pub(super) fn may_be_repeated(self, now: Instant) -> bool {
         matches!(self, Self::Failed(at) if now.since(at) >= PAUSE)
     }
 }
@@ -61,103 +65,108 @@ enum Choice {
     NoRoom,
 }
 
-/// For how long a running transfer of that content may extend its client's wait.
+/// Returns for how long a running transfer of that content may extend its client's wait.
 pub(super) fn extension(content: &Content) -> Duration {
-    TIMEOUT
-        + Duration::from_secs(
-            content
-                .payload()
-                .map_or(0, |payload| payload.size / SLOWEST),
-        )
+    let size = content.payload().map_or(0, |payload| payload.size);
+    TIMEOUT + Duration::from_secs(size / SLOWEST)
 }
 
-/// Whether an only voter can do without a second node: no live trusted one could take the bytes.
-pub(super) fn is_needless(cx: &Context<'_, impl Store>, size: u64) -> bool {
-    cx.placement.eligible_peers(cx.members, size).is_empty()
+/// Returns whether a write with a block of `size` bytes has to look for a second node. An only
+/// voter does without one if no peer could take the bytes.
+pub(super) fn is_needed(cx: &Context<'_, impl Store>, size: u64) -> bool {
+    !cx.log.is_only_voter() || !cx.placement.eligible_peers(cx.members, size).is_empty()
+}
+
+/// Asks `peer` for the pins of these clients, in as few calls as possible.
+fn request_pins(
+    cx: &mut Context<'_, impl Store>,
+    log: Uuid,
+    peer: NodeId,
+    batch: &[(ClientCall, WantedPin)],
+) {
+    for page in batch.chunks(MAX_PINS_ASKED) {
+        let request = Request::Pin(PinRequest {
+            log,
+            pins: page.iter().map(|(_, pin)| *pin).collect(),
+            enclosed: Vec::new(),
+        });
+        let clients = page.iter().map(|(call, pin)| (*call, pin.period)).collect();
+        cx.call(peer, request, WritePurpose::Pin(clients, cx.now.instant));
+    }
 }
 
 impl Requester {
-    /// Until when a slot that is open since then should wait for pins that a distant node is about
-    /// to answer. Their writes would otherwise wait for a whole further round trip. `None` if there
-    /// are no such pins.
-    pub(in crate::writes) fn awaits_pins(&self, since: Instant, now: Instant) -> Option<Instant> {
-        let small = self
+    /// Returns until when to delay a slot that has been open since `open_since`, because a distant
+    /// node is about to confirm a pin. That write would otherwise wait for a whole further round
+    /// trip. Returns `None` if there is no such pin.
+    pub(in crate::writes) fn delay_slot_until(
+        &self,
+        open_since: Instant,
+        now: Instant,
+    ) -> Option<Instant> {
+        let small_writes = self
             .clients
             .values()
             .filter(|client| client.stage == Stage::Pinning && !client.is_large());
-        small
-            .flat_map(|client| &client.attempts)
-            .find_map(|(peer, attempt)| {
-                let Attempt::Asked(at) = *attempt else {
-                    return None;
-                };
-                let usual = Some(self.round_trips.of(*peer))
-                    .filter(|usual| (DISTANT..LATE).contains(usual))?;
-                Some(since + usual / 3)
-                    .filter(|until| at + usual < *until && now < (at + usual * 4 / 3).min(*until))
-            })
+        for (peer, attempt) in small_writes.flat_map(|client| &client.attempts) {
+            let Attempt::Asked(asked_at) = *attempt else {
+                continue;
+            };
+            let round_trip = self.round_trips.average(*peer);
+            if !(DISTANT..LATE).contains(&round_trip) {
+                continue;
+            }
+
+            // The slot waits for at most a third of a round trip.
+            let until = open_since + round_trip / 3;
+            let is_expected_in_time = asked_at + round_trip < until;
+            let is_overdue = now >= asked_at + round_trip * 4 / 3;
+            if now < until && is_expected_in_time && !is_overdue {
+                return Some(until);
+            }
+        }
+        None
     }
 
-    /// Makes the calls that are due.
+    /// Chooses a second node for each client that needs one, and asks these nodes for the pins.
     pub(super) fn ask_second_nodes(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let Some(log) = cx.log_id() else {
-            return self.to_ask.clear();
+            self.to_ask.clear();
+            return;
         };
-        // Each large block is a batch of its own.
+
         let mut batches: BTreeMap<_, Vec<(ClientCall, WantedPin)>> = BTreeMap::new();
         for call in std::mem::take(&mut self.to_ask) {
-            let Some(client) = self
-                .clients
-                .get(&call)
-                .filter(|client| client.stage == Stage::Pinning)
-            else {
+            let Some(client) = self.clients.get(&call) else {
                 continue;
             };
-            let Some((hash, size)) = client.bytes().map(|block| (block.hash, block.size)) else {
+            let Some(pin) = client.wanted_pin() else {
                 continue;
             };
-            let pin = WantedPin {
-                request: client.request.id,
-                period: client.request.period,
-                hash,
-                size,
-            };
-            let alone = client.is_large();
+            // The small blocks for one peer share a batch. Each large block is a batch of its own.
+            let own_batch = client.is_large().then_some(call);
             match self.choose(cx, &client.attempts, pin) {
+                // The write gets the present period before it asks another node.
                 Choice::Ask(_) if pin.period < cx.log.tail().period() => self.begin_again(call),
                 Choice::Ask(peer) => {
-                    self.clients.get_mut(&call).into_iter().for_each(|client| {
-                        _ = client.attempts.insert(peer, Attempt::Asked(cx.now.instant))
-                    });
-                    batches
-                        .entry((peer, alone.then_some(call)))
-                        .or_default()
-                        .push((call, pin));
+                    if let Some(client) = self.clients.get_mut(&call) {
+                        client.attempts.insert(peer, Attempt::Asked(cx.now.instant));
+                    }
+                    let batch = batches.entry((peer, own_batch)).or_default();
+                    batch.push((call, pin));
                 }
                 Choice::Wait => {}
-                Choice::Alone => self.submit(cx, queue, call, cx.log.is_only_voter()),
+                Choice::Alone => self.submit(cx, queue, call, Route::without_second_node(cx)),
                 Choice::NoRoom => self.fail(cx, queue, call, WriteError::NoRoom),
             }
         }
+
         for ((peer, _), batch) in batches {
-            for page in batch.chunks(MAX_PINS_ASKED) {
-                let request = Request::Pin(PinRequest {
-                    log,
-                    pins: page.iter().map(|(_, pin)| *pin).collect(),
-                    enclosed: Vec::new(),
-                });
-                cx.call(
-                    peer,
-                    request,
-                    WritePurpose::Pin(
-                        page.iter().map(|(call, pin)| (*call, pin.period)).collect(),
-                        cx.now.instant,
-                    ),
-                );
-            }
+            request_pins(cx, log, peer, &batch);
         }
     }
 
+    /// Decides how to get `pin` at a second node, given the client's `attempts` so far.
     fn choose(
         &self,
         cx: &Context<'_, impl Store>,
@@ -167,38 +176,32 @@ impl Requester {
         if cx.placement.keeps_one_copy() || is_planted(Bug::OneCopy) {
             return Choice::Alone;
         }
-        if let Some((peer, _)) = attempts
-            .iter()
-            .find(|(_, attempt)| **attempt == Attempt::Pending)
-        {
-            return Choice::Ask(*peer);
-        }
-        let due = |peer: NodeId| {
-            if pin.size > SMALL {
-                LONGEST_CALL
-            } else {
-                LONGEST_CALL.min(self.round_trips.of(peer) * 2)
+        // A node that is fetching the block is asked again until it has finished.
+        for (peer, attempt) in attempts {
+            if *attempt == Attempt::Pending {
+                return Choice::Ask(*peer);
             }
-        };
-        if attempts.iter().any(|(peer, attempt)| matches!(attempt, Attempt::Asked(at) if cx.now.instant.since(*at) < due(*peer) + LATE)) {
-            return Choice::Wait;
         }
+        for (peer, attempt) in attempts {
+            if let Attempt::Asked(asked_at) = *attempt
+                && cx.now.instant.since(asked_at) < self.answer_timeout(*peer, pin.size)
+            {
+                return Choice::Wait;
+            }
+        }
+
         let nodes = cx.placement.second_nodes(cx.members, pin.hash, pin.size);
         let untried = nodes
             .iter()
             .filter(|node| node.has_room && !attempts.contains_key(&node.id));
+        // Prefer healthy nodes, then replicas, then other zones, then near nodes.
         let best = untried.min_by_key(|node| {
             let is_failing = self.round_trips.has_failed(node.id) || !cx.members.is_probed(node.id);
-            (
-                is_failing,
-                !node.is_replica,
-                node.shares_zone,
-                self.round_trips.of(node.id),
-            )
+            let round_trip = self.round_trips.average(node.id);
+            (is_failing, !node.is_replica, node.shares_zone, round_trip)
         });
-        let is_full = |node: &crate::placement::SecondNode| {
-            !node.has_room || attempts.get(&node.id) == Some(&Attempt::NoRoom)
-        };
+        let is_full =
+            |node: &SecondNode| !node.has_room || attempts.get(&node.id) == Some(&Attempt::NoRoom);
         match best {
             Some(node) => Choice::Ask(node.id),
             None if cx.log.is_only_voter() => Choice::Alone,
@@ -207,38 +210,54 @@ impl Requester {
         }
     }
 
-    /// A second node has answered about these clients' pins. `states` is empty if the call failed.
+    /// Returns how long to wait for the pin of a block of `size` bytes at `peer`, before another
+    /// node is asked too.
+    fn answer_timeout(&self, peer: NodeId, size: u64) -> Duration {
+        let expected = if size > SMALL {
+            LONGEST_CALL
+        } else {
+            LONGEST_CALL.min(self.round_trips.average(peer) * 2)
+        };
+        expected + LATE
+    }
+
+    /// Handles a second node's answer about the pins of `clients`, each given with the period of
+    /// its pin. `states` has the same order, and is empty if the call failed.
     pub(in crate::writes) fn on_pinned(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         queue: &mut Queue,
-        (peer, asked): (NodeId, Instant),
+        peer: NodeId,
+        asked_at: Instant,
         clients: &[(ClientCall, u64)],
         states: &[PinState],
     ) {
         let now = cx.now.instant;
+        // A large block has a call of its own.
         let is_large = clients
             .first()
             .is_some_and(|(call, _)| self.large.contains_key(call));
-        let has_succeeded = states
-            .iter()
-            .any(|state| *state == PinState::Held || is_large && *state == PinState::Pending);
+        let is_transferring = is_large && states.contains(&PinState::Pending);
+        let has_succeeded = is_transferring || states.contains(&PinState::Held);
+        // The duration of a large transfer says nothing about the peer's distance.
         if !is_large || !has_succeeded {
-            self.round_trips.note(peer, asked, has_succeeded, now);
+            self.round_trips.record(peer, asked_at, has_succeeded, now);
         }
-        for (index, (call, period)) in clients.iter().enumerate() {
-            let is_current = |client: &&mut super::Client| {
-                client.stage == Stage::Pinning && client.request.period == *period
-            };
-            let Some(client) = self.clients.get_mut(call).filter(is_current) else {
+
+        for (index, &(call, period)) in clients.iter().enumerate() {
+            let Some(client) = self.clients.get_mut(&call) else {
                 continue;
             };
+            if client.stage != Stage::Pinning || client.request.period != period {
+                // The client has moved on, or has begun again, since the call was made.
+                continue;
+            }
+
             let attempt = match states.get(index) {
                 Some(PinState::Held) => Attempt::Held,
                 Some(PinState::Pending) if is_large && !client.extension.is_zero() => {
-                    client.extension = client
-                        .extension
-                        .saturating_sub(now.since(asked).max(LONGEST_CALL));
+                    let waited = now.since(asked_at).max(LONGEST_CALL);
+                    client.extension = client.extension.saturating_sub(waited);
                     client.until = client.until.max(now + TIMEOUT);
                     Attempt::Pending
                 }
@@ -247,10 +266,26 @@ impl Requester {
             };
             client.attempts.insert(peer, attempt);
             if attempt == Attempt::Held {
-                self.submit(cx, queue, *call, false)
+                self.submit(cx, queue, call, Route::ToLeader);
             } else {
-                self.to_ask.push(*call)
+                self.to_ask.push(call);
             }
         }
+    }
+}
+
+impl Client {
+    /// Returns the pin that this client needs at a second node, if it is waiting for one.
+    fn wanted_pin(&self) -> Option<WantedPin> {
+        if self.stage != Stage::Pinning {
+            return None;
+        }
+        let block = self.block_to_pin()?;
+        Some(WantedPin {
+            request: self.request.id,
+            period: self.request.period,
+            hash: block.hash,
+            size: block.size,
+        })
     }
 }

@@ -4,51 +4,44 @@
 //! 2. The stamp of its upload lies strictly between those of its neighbours, because that stamp
 //!    sorts a key's versions.
 
-use super::{Stop, Versions, check_unlocked, imports, with_object};
+use super::{NoVersion, Versions, check_unlocked, imports, with_object};
 use crate::model::condition::Rejection;
-use crate::model::object::archive::{DeleteMarker, ObjectVersionId};
+use crate::model::object::archive::ObjectVersionId;
 use crate::model::object::import::Insertion;
 use crate::model::object::lock::Clearance;
 use crate::model::record::Record;
 use crate::model::stamp::Stamp;
-use crate::model::version::{Content, Payload};
+use crate::model::version::{Content, Payload, Version};
 use crate::store::Store;
 use crate::wire::WriteRequest;
 
 impl<S: Store> Versions<'_, '_, S> {
-    /// Inserts a version with that payload, or a delete marker.
+    /// Inserts an imported version with that payload into the archive, or a delete marker if
+    /// `payload` is `None`.
     pub(super) fn insert(
         &mut self,
         payload: Option<Payload>,
         insertion: Insertion,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), NoVersion> {
         let imported = imports::imported_by(self.request).ok_or(Rejection::NoSuchVersion)?;
         let current = self.current()?;
-        let latest = if current.is_some() {
-            current.clone()
-        } else {
-            self.newest_archived()?
+        let latest = match &current {
+            Some(current) => Some(current.clone()),
+            None => self.newest_archived()?,
         };
-        // A null version replaces the old one, which must be neither its neighbour nor what the key
-        // shows.
-        if imported.id == insertion.below
-            || latest.is_some_and(|latest| latest.content.version_id() == Some(imported.id))
-        {
+
+        // An inserted null version replaces the old one, which must be neither its neighbour nor
+        // what the key shows.
+        let latest_id = latest.and_then(|latest| latest.content.version_id());
+        if imported.id == insertion.below || latest_id == Some(imported.id) {
             return Err(Rejection::NoSuchVersion.into());
         }
-        let blob = self.id_of(imported.id);
+        let blob = self.place.archived_guid(imported.id);
         if let Some(replaced) = self.archived(blob)? {
             check_unlocked(&replaced, Clearance::default())?;
         }
 
-        let (_, newer) = self.find(Some(insertion.below))?;
-        let older = self
-            .archived_before(newer.written())?
-            .map(|older| older.written())
-            .unwrap_or_default();
-        let written = insertion
-            .stamp_between(older, newer.written())
-            .ok_or(Rejection::NoSuchVersion)?;
+        let written = self.stamp_for(insertion)?;
         let has_id = imported.id != ObjectVersionId::Null;
         let content = if let Some(mut payload) = payload {
             let object = payload.object_mut().ok_or(Rejection::NoSuchVersion)?;
@@ -57,39 +50,40 @@ impl<S: Store> Versions<'_, '_, S> {
             object.is_archived = true;
             Content::Payload(payload)
         } else {
-            let marker = DeleteMarker {
-                bucket: self.bucket.to_owned(),
-                key: self.key.to_owned(),
-                written,
-                has_id,
-                imported: Some(imported),
-            };
-            Content::DeleteMarker(marker.into())
+            self.delete_marker(written, has_id, Some(imported))
         };
         self.write(blob, content)?;
 
         // Writing the key's record again makes later requests wait until the store's index has the
         // new version.
         let key = self.request.id.blob;
-        match current {
-            Some(current) => self.rewrite(
-                key,
-                &current,
-                with_object(&current, |object| object.written = Some(current.written())),
-            ),
-            None => self.write(key, Content::Tombstone).map(drop),
+        if let Some(current) = current {
+            let content = with_object(&current, |object| object.written = Some(current.written()));
+            self.rewrite(key, &current, content)?;
+        } else {
+            self.write(key, Content::Tombstone)?;
         }
+        Ok(())
+    }
+
+    /// Returns a stamp that sorts an inserted version between its two neighbours.
+    fn stamp_for(&self, insertion: Insertion) -> Result<Stamp, NoVersion> {
+        let (_, newer) = self.find(Some(insertion.below))?;
+        let older = self.archived_before(newer.written())?;
+        let older_stamp = older.as_ref().map(Version::written).unwrap_or_default();
+        let stamp = insertion.stamp_between(older_stamp, newer.written());
+        Ok(stamp.ok_or(Rejection::NoSuchVersion)?)
     }
 }
 
-/// The stamp that a request's write over `before` must exceed, so that an import can insert
-/// versions between the two.
+/// Returns the stamp that a request's write over `before` must exceed. An import that adds the
+/// latest version leaves a gap below it, into which it can insert earlier versions.
 pub(super) fn least_stamp(request: &WriteRequest, before: &Record) -> Stamp {
-    let adds_latest =
+    let imports_latest =
         imports::imported_by(request).is_some() && imports::insertion_of(request).is_none();
-    if adds_latest {
-        Stamp(before.join().greatest().0.saturating_add(Insertion::ROOM))
-    } else {
-        Stamp::default()
+    if !imports_latest {
+        return Stamp::default();
     }
+    let Stamp(greatest) = before.join().greatest();
+    Stamp(greatest.saturating_add(Insertion::ROOM))
 }
