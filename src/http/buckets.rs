@@ -109,9 +109,18 @@ pub(crate) struct RemovalQuery {
 }
 
 /// Lists the buckets.
-#[utoipa::path(tag = "buckets", params(NamesQuery, StaleQuery),
-    responses((status = 200, description = "A page of buckets", body = BucketsResponse),
-        (status = 503, description = "Too few voting nodes are reachable", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(NamesQuery, StaleQuery),
+    responses(
+        (status = 200, description = "A page of buckets", body = BucketsResponse),
+        (
+            status = 503,
+            description = "Too few voting nodes are reachable",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/buckets")]
 pub(crate) async fn list_buckets(
     AnyKey(principal): AnyKey,
@@ -139,10 +148,23 @@ pub(crate) async fn list_buckets(
 }
 
 /// Lists the keys of a bucket.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), NamesQuery, StaleQuery),
-    responses((status = 200, description = "A page of keys", body = KeysResponse),
-        (status = 503, description = "The bucket is strong, and too few voting nodes are reachable", content_type = "application/problem+json"),
-        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("bucket" = String, Path, description = "The bucket's name"), NamesQuery, StaleQuery),
+    responses(
+        (status = 200, description = "A page of keys", body = KeysResponse),
+        (
+            status = 503,
+            description = "The bucket is strong, and too few voting nodes are reachable",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 404,
+            description = "The bucket does not exist",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/buckets/{bucket}")]
 pub(crate) async fn list_keys(
     _key: AnyKey,
@@ -206,9 +228,18 @@ pub(crate) async fn list_keys(
 }
 
 /// Creates a private bucket.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), NewBucket),
-    responses((status = 201, description = "The bucket was created", body = BucketResponse),
-        (status = 200, description = "The bucket already exists and is unchanged", body = BucketResponse)))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("bucket" = String, Path, description = "The bucket's name"), NewBucket),
+    responses(
+        (status = 201, description = "The bucket was created", body = BucketResponse),
+        (
+            status = 200,
+            description = "The bucket already exists and is unchanged",
+            body = BucketResponse,
+        ),
+    ),
+)]
 #[put("/-/buckets/{bucket}")]
 pub(crate) async fn make_bucket(
     May(PartOfBucket(name)): MayCreate<PartOfBucket>,
@@ -236,10 +267,23 @@ pub(crate) async fn make_bucket(
 }
 
 /// Changes the settings of a bucket, such as its quota and which objects are public.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
-    responses((status = 200, description = "The settings were saved", body = BucketResponse),
-        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json"),
-        (status = 409, description = "The bucket cannot become strong, because it is not empty", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
+    responses(
+        (status = 200, description = "The settings were saved", body = BucketResponse),
+        (
+            status = 404,
+            description = "The bucket does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The bucket cannot become strong, because it is not empty",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[patch("/-/buckets/{bucket}")]
 pub(crate) async fn change_bucket(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
@@ -259,10 +303,23 @@ pub(crate) async fn change_bucket(
 
 /// Removes an empty bucket. If the bucket has a quota, or is public or eventual, this also needs
 /// the admin right.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), RemovalQuery),
-    responses((status = 204, description = "The bucket was removed"),
-        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json"),
-        (status = 409, description = "The bucket is not empty, or a site or an access log needs it", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("bucket" = String, Path, description = "The bucket's name"), RemovalQuery),
+    responses(
+        (status = 204, description = "The bucket was removed"),
+        (
+            status = 404,
+            description = "The bucket does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The bucket is not empty, or a site or an access log needs it",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/buckets/{bucket}")]
 pub(crate) async fn remove_bucket(
     May(WholeBucket(name)): MayDelete<WholeBucket>,

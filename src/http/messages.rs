@@ -67,12 +67,39 @@ pub(crate) struct HistoryParams {
 }
 
 /// Sends a message.
-#[utoipa::path(tag = "messages", params(Manner), request_body(content = String, content_type = "*/*", description = "The message, up to 64 KiB"),
-    responses((status = 201, description = "Delivered on this node; an ordered message has its final position and is visible to reads", body = AcceptedMessage),
-        (status = 202, description = "Stored durably on this node, but not delivered yet", body = AcceptedMessage),
-        (status = 400, description = "The channel is unknown, or a text message is not valid UTF-8", content_type = "application/problem+json"),
-        (status = 413, description = "The message is larger than 64 KiB", content_type = "application/problem+json"),
-        (status = 503, description = "Too many messages are waiting for delivery", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "messages",
+    params(Manner),
+    request_body(content = String, content_type = "*/*", description = "The message, up to 64 KiB"),
+    responses(
+        (
+            status = 201,
+            description = "Delivered on this node; an ordered message has its final position and \
+                           is visible to reads",
+            body = AcceptedMessage,
+        ),
+        (
+            status = 202,
+            description = "Stored durably on this node, but not delivered yet",
+            body = AcceptedMessage,
+        ),
+        (
+            status = 400,
+            description = "The channel is unknown, or a text message is not valid UTF-8",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 413,
+            description = "The message is larger than 64 KiB",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 503,
+            description = "Too many messages are waiting for delivery",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/messages")]
 pub(crate) async fn say(
     _may: MayCreate,
@@ -164,8 +191,18 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
 }
 
 /// Lists messages in the order in which this node delivered them.
-#[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page of messages", body = HistoryPage),
-    (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "messages",
+    params(HistoryParams),
+    responses(
+        (status = 200, description = "A page of messages", body = HistoryPage),
+        (
+            status = 400,
+            description = "The cursor is invalid or was issued by another node",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/messages")]
 pub(crate) async fn list(
     _may: MayRead,
@@ -196,10 +233,23 @@ pub(crate) async fn list(
 }
 
 /// Shows one message.
-#[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The message id")), responses(
-    (status = 200, description = "The message", body = MessageResponse),
-    (status = 400, description = "The id is not a valid message id", content_type = "application/problem+json"),
-    (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "messages",
+    params(("id" = String, Path, description = "The message id")),
+    responses(
+        (status = 200, description = "The message", body = MessageResponse),
+        (
+            status = 400,
+            description = "The id is not a valid message id",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 404,
+            description = "This node does not know the message",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/messages/{id}")]
 pub(crate) async fn one(
     _may: MayRead,
@@ -215,11 +265,30 @@ pub(crate) async fn one(
 ///
 /// The old history is archived. Messages that were still undelivered are sent again in the new
 /// history.
-#[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The history's id, from `history.apart` in /-/status")), responses(
-    (status = 204, description = "The node has joined the history and saved the change"),
-    (status = 400, description = "The id is not a valid GUID", content_type = "application/problem+json"),
-    (status = 404, description = "No known node uses that history", content_type = "application/problem+json"),
-    (status = 409, description = "This node has previously left that history and cannot rejoin it", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "messages",
+    params(
+        ("id" = String, Path, description = "The history's id, from `history.apart` in /-/status"),
+    ),
+    responses(
+        (status = 204, description = "The node has joined the history and saved the change"),
+        (
+            status = 400,
+            description = "The id is not a valid GUID",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 404,
+            description = "No known node uses that history",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "This node has previously left that history and cannot rejoin it",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/-/messages/history/{id}")]
 pub(crate) async fn adopt(
     _may: MayAdmin<Membership>,

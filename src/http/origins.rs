@@ -42,9 +42,22 @@ pub(crate) struct PurgeQuery {
 ///
 /// It needs the write right on all buckets, or on the host name as if it were a bucket, if that
 /// name has a dot.
-#[utoipa::path(tag = "cache", params(PurgeQuery),
-    responses((status = 200, description = "The purge is in force here, and at the nodes that have confirmed it", body = PurgeResponse),
-        (status = 404, description = "No site with an origin has that host name", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "cache",
+    params(PurgeQuery),
+    responses(
+        (
+            status = 200,
+            description = "The purge is in force here, and at the nodes that have confirmed it",
+            body = PurgeResponse,
+        ),
+        (
+            status = 404,
+            description = "No site with an origin has that host name",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/purges")]
 pub(crate) async fn purge(
     _key: AnyKey,

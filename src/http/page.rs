@@ -61,7 +61,10 @@ const FOOT: &str = "<a href=\"/-/status\">Status</a><a href=\"/metrics\">Metrics
 const LOCKED_FOOT: &str = "<a href=\"/openapi.json\">API</a>";
 
 /// Returns the node's console.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
+#[utoipa::path(
+    tag = "node",
+    responses((status = 200, description = "The page", body = String, content_type = "text/html")),
+)]
 #[get("/")]
 pub(crate) async fn page(
     _may: Anybody,

@@ -48,10 +48,29 @@ pub(crate) struct ShareQuery {
 
 /// Creates a short link that opens a blob, an object or a folder without a key, or takes uploads
 /// into a folder.
-#[utoipa::path(tag = "access", request_body = LinkRequest, responses((status = 201, description = "The link", body = ShareResponse),
-    (status = 404, description = "The blob or bucket does not exist", content_type = "application/problem+json"),
-    (status = 409, description = "The node is open, the folder takes no uploads, or there are too many links", content_type = "application/problem+json"),
-    (status = 503, description = "Too few voting nodes are reachable", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    request_body = LinkRequest,
+    responses(
+        (status = 201, description = "The link", body = ShareResponse),
+        (
+            status = 404,
+            description = "The blob or bucket does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The node is open, the folder takes no uploads, or there are too many \
+                           links",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 503,
+            description = "Too few voting nodes are reachable",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/links")]
 pub(crate) async fn create_link(
     AnyKey(principal): AnyKey,
@@ -125,8 +144,17 @@ pub(crate) async fn create_link(
 }
 
 /// Lists the stored links of this key, or all of them for a key with the admin right.
-#[utoipa::path(tag = "access", responses((status = 200, description = "The links", body = LinksResponse),
-    (status = 409, description = "The node is open, so it has no shared links", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    responses(
+        (status = 200, description = "The links", body = LinksResponse),
+        (
+            status = 409,
+            description = "The node is open, so it has no shared links",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/links")]
 pub(crate) async fn list_links(
     AnyKey(principal): AnyKey,
@@ -163,10 +191,23 @@ pub(crate) async fn list_links(
 }
 
 /// Permanently revokes a stored link. This needs the key that created the link, or the admin right.
-#[utoipa::path(tag = "access", params(("id" = String, Path, description = "The id of the link")),
-    responses((status = 204, description = "The link is revoked"),
-        (status = 404, description = "There is no such link", content_type = "application/problem+json"),
-        (status = 503, description = "Too few voting nodes are reachable", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    params(("id" = String, Path, description = "The id of the link")),
+    responses(
+        (status = 204, description = "The link is revoked"),
+        (
+            status = 404,
+            description = "There is no such link",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 503,
+            description = "Too few voting nodes are reachable",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/links/{id}")]
 pub(crate) async fn revoke_link(
     AnyKey(principal): AnyKey,
@@ -181,10 +222,28 @@ pub(crate) async fn revoke_link(
 
 /// Creates a signed link that opens a blob, an object or a folder without a key. No node stores or
 /// lists it.
-#[utoipa::path(tag = "access", params(ShareQuery), responses((status = 201, description = "The link", body = ShareResponse),
-    (status = 404, description = "The blob or bucket does not exist", content_type = "application/problem+json"),
-    (status = 409, description = "The node is open, so it has no shared links", content_type = "application/problem+json"),
-    (status = 410, description = "The blob was deleted", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    params(ShareQuery),
+    responses(
+        (status = 201, description = "The link", body = ShareResponse),
+        (
+            status = 404,
+            description = "The blob or bucket does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The node is open, so it has no shared links",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The blob was deleted",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/shares")]
 pub(crate) async fn share(
     AnyKey(principal): AnyKey,
@@ -210,10 +269,26 @@ pub(crate) async fn share(
 
 /// Permanently revokes the link with that token, of either kind. This needs the key that created
 /// the link, or the admin right.
-#[utoipa::path(tag = "access", params(("token" = String, Path, description = "The value of the link's share parameter")),
-    responses((status = 204, description = "The revocation is saved on this node and is replicating to the others"),
-        (status = 400, description = "The token is incomplete", content_type = "application/problem+json"),
-        (status = 409, description = "The node is open, or too many links are revoked", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    params(("token" = String, Path, description = "The value of the link's share parameter")),
+    responses(
+        (
+            status = 204,
+            description = "The revocation is saved on this node and is replicating to the others",
+        ),
+        (
+            status = 400,
+            description = "The token is incomplete",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The node is open, or too many links are revoked",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/shares/{token}")]
 pub(crate) async fn unshare(
     AnyKey(principal): AnyKey,

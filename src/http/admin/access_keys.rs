@@ -34,10 +34,23 @@ pub(crate) struct SessionQuery {
 }
 
 /// Issues an access key that is valid on every node of this node's owner.
-#[utoipa::path(tag = "access", request_body = AccessKeyRequest, responses(
-    (status = 201, description = "The new key, with its secret", body = AccessKeyResponse),
-    (status = 400, description = "A permission, the validity period or the name is not valid", content_type = "application/problem+json"),
-    (status = 409, description = "The node is open, the id is taken, or there are too many keys", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    request_body = AccessKeyRequest,
+    responses(
+        (status = 201, description = "The new key, with its secret", body = AccessKeyResponse),
+        (
+            status = 400,
+            description = "A permission, the validity period or the name is not valid",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The node is open, the id is taken, or there are too many keys",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/keys")]
 pub(crate) async fn issue(
     _may: MayAdmin,
@@ -100,8 +113,21 @@ pub(crate) async fn issue(
 }
 
 /// Lists the issued access keys, without their secrets.
-#[utoipa::path(tag = "access", responses((status = 200, description = "The keys that have not been revoked", body = AccessKeysResponse),
-    (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    responses(
+        (
+            status = 200,
+            description = "The keys that have not been revoked",
+            body = AccessKeysResponse,
+        ),
+        (
+            status = 409,
+            description = "The node is open, so it has no keys",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/keys")]
 pub(crate) async fn list_access_keys(
     _may: MayAdmin,
@@ -118,10 +144,26 @@ pub(crate) async fn list_access_keys(
 }
 
 /// Permanently revokes an access key, and all shared links that it has created.
-#[utoipa::path(tag = "access", params(("id" = String, Path, description = "The key's id")), responses(
-    (status = 204, description = "The revocation is saved on this node and is replicating to the others"),
-    (status = 404, description = "This node does not know any key with that id", content_type = "application/problem+json"),
-    (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    params(("id" = String, Path, description = "The key's id")),
+    responses(
+        (
+            status = 204,
+            description = "The revocation is saved on this node and is replicating to the others",
+        ),
+        (
+            status = 404,
+            description = "This node does not know any key with that id",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The node is open, so it has no keys",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/keys/{id}")]
 pub(crate) async fn revoke(
     _may: MayAdmin,
@@ -133,9 +175,18 @@ pub(crate) async fn revoke(
 }
 
 /// Begins a session: returns a short-lived key with the rights of the one that was sent.
-#[utoipa::path(tag = "access", params(SessionQuery), responses(
-    (status = 201, description = "The key of the session", body = SessionResponse),
-    (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    params(SessionQuery),
+    responses(
+        (status = 201, description = "The key of the session", body = SessionResponse),
+        (
+            status = 409,
+            description = "The node is open, so it has no keys",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/sessions")]
 pub(crate) async fn begin_session(
     _key: AnyKey,
@@ -158,9 +209,20 @@ pub(crate) async fn begin_session(
 }
 
 /// Ends the session with whose key this request was sent.
-#[utoipa::path(tag = "access", responses(
-    (status = 204, description = "The end is saved on this node and is replicating to the others"),
-    (status = 409, description = "The key is not that of a session", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    responses(
+        (
+            status = 204,
+            description = "The end is saved on this node and is replicating to the others",
+        ),
+        (
+            status = 409,
+            description = "The key is not that of a session",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/sessions")]
 pub(crate) async fn end_session(
     AnyKey(principal): AnyKey,
@@ -175,7 +237,10 @@ pub(crate) async fn end_session(
 }
 
 /// Describes the key with which this request was sent.
-#[utoipa::path(tag = "access", responses((status = 200, description = "The key's id and permissions", body = CallerResponse)))]
+#[utoipa::path(
+    tag = "access",
+    responses((status = 200, description = "The key's id and permissions", body = CallerResponse)),
+)]
 #[get("/-/whoami")]
 pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) -> HttpResponse {
     let (kind, id) = match &principal {

@@ -15,8 +15,18 @@ use crate::auth::may::Anybody;
 use crate::errors::HttpError;
 
 /// Returns the path of the file that holds the admin key. The key itself is never returned.
-#[utoipa::path(tag = "access", responses((status = 200, description = "The path of the file", body = AdminKeyResponse),
-    (status = 404, description = "The node is open, or the client is on another machine or does not use node-to-node TLS", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "access",
+    responses(
+        (status = 200, description = "The path of the file", body = AdminKeyResponse),
+        (
+            status = 404,
+            description = "The node is open, or the client is on another machine or does not use \
+                           node-to-node TLS",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/admin-key")]
 pub(crate) async fn locate(
     _may: Anybody,

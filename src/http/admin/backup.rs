@@ -32,11 +32,26 @@ pub(crate) struct BackupQuery {
 
 /// Streams a consistent backup of this node, for `gossip-cdn backup`. On a locked node, only the
 /// admin key may do this.
-#[utoipa::path(tag = "node", params(BackupQuery),
-    request_body(content_type = "application/octet-stream", description = "The hashes of the pieces that the client has, 32 bytes each"),
+#[utoipa::path(
+    tag = "node",
+    params(BackupQuery),
+    request_body(
+        content_type = "application/octet-stream",
+        description = "The hashes of the pieces that the client has, 32 bytes each",
+    ),
     responses(
-    (status = 200, description = "The frames of the backup; it is complete only if the last one says so", content_type = "application/octet-stream"),
-    (status = 503, description = "Another backup of this node is under way", content_type = "application/problem+json")))]
+        (
+            status = 200,
+            description = "The frames of the backup; it is complete only if the last one says so",
+            content_type = "application/octet-stream",
+        ),
+        (
+            status = 503,
+            description = "Another backup of this node is under way",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/backup")]
 pub(crate) async fn backup(
     _may: MayAdmin<OwnerKeyExport>,

@@ -32,16 +32,28 @@ impl DiskQuery {
 }
 
 /// Returns the disks of this node besides its data folder.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The disks, by their paths", body = DisksResponse)))]
+#[utoipa::path(
+    tag = "node",
+    responses((status = 200, description = "The disks, by their paths", body = DisksResponse)),
+)]
 #[get("/-/disks")]
 pub(crate) async fn list_disks(_may: MayRead, service: Data<Service>) -> HttpResponse {
     answer(&service)
 }
 
 /// Adds a disk to this node, or changes its size.
-#[utoipa::path(tag = "node", params(DiskQuery),
-    responses((status = 200, description = "The disk is in use", body = DisksResponse),
-              (status = 409, description = "The disk cannot be used", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(DiskQuery),
+    responses(
+        (status = 200, description = "The disk is in use", body = DisksResponse),
+        (
+            status = 409,
+            description = "The disk cannot be used",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/-/disks")]
 pub(crate) async fn add_disk(
     _may: MayAdmin<Membership>,
@@ -54,9 +66,22 @@ pub(crate) async fn add_disk(
 
 /// Moves the files of a disk to the other disks of this node. Repeat the request until the disk is
 /// no longer listed.
-#[utoipa::path(tag = "node", params(DiskQuery),
-    responses((status = 200, description = "The disk is being emptied, or is removed", body = DisksResponse),
-              (status = 409, description = "The disk is unknown or offline, or the others lack room", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(DiskQuery),
+    responses(
+        (
+            status = 200,
+            description = "The disk is being emptied, or is removed",
+            body = DisksResponse,
+        ),
+        (
+            status = 409,
+            description = "The disk is unknown or offline, or the others lack room",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/disks")]
 pub(crate) async fn remove_disk(
     _may: MayAdmin<Membership>,

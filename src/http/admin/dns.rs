@@ -15,7 +15,10 @@ use crate::errors::HttpError;
 use crate::{NO_STORE, errors};
 
 /// Lists the domains of the name servers, and probes which nodes can be named.
-#[utoipa::path(tag = "sites", responses((status = 200, description = "The domains and the nodes", body = DnsResponse)))]
+#[utoipa::path(
+    tag = "sites",
+    responses((status = 200, description = "The domains and the nodes", body = DnsResponse)),
+)]
 #[get("/-/dns")]
 pub(crate) async fn show_dns(
     _may: MayRead,
@@ -30,7 +33,10 @@ pub(crate) async fn show_dns(
 
 /// Checks that the domains are delegated to the name servers, and that the names of sites lead
 /// there.
-#[utoipa::path(tag = "sites", responses((status = 200, description = "The problems", body = DelegationResponse)))]
+#[utoipa::path(
+    tag = "sites",
+    responses((status = 200, description = "The problems", body = DelegationResponse)),
+)]
 #[get("/-/dns/delegation")]
 pub(crate) async fn check_delegation(
     _may: MayRead,
@@ -44,9 +50,19 @@ pub(crate) async fn check_delegation(
 }
 
 /// Adds or changes a domain of the name servers.
-#[utoipa::path(tag = "sites", params(("name" = String, Path, description = "The domain")), request_body = DomainChange,
-    responses((status = 204, description = "The domain is stored"),
-        (status = 400, description = "A value is not valid; nothing was changed", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(("name" = String, Path, description = "The domain")),
+    request_body = DomainChange,
+    responses(
+        (status = 204, description = "The domain is stored"),
+        (
+            status = 400,
+            description = "A value is not valid; nothing was changed",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[patch("/-/dns/domains/{name}")]
 pub(crate) async fn change_domain(
     _may: MayAdmin,
@@ -63,9 +79,18 @@ pub(crate) async fn change_domain(
 }
 
 /// Removes a domain of the name servers.
-#[utoipa::path(tag = "sites", params(("name" = String, Path, description = "The domain")),
-    responses((status = 204, description = "The domain is removed"),
-        (status = 404, description = "There is no such domain", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(("name" = String, Path, description = "The domain")),
+    responses(
+        (status = 204, description = "The domain is removed"),
+        (
+            status = 404,
+            description = "There is no such domain",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/dns/domains/{name}")]
 pub(crate) async fn remove_domain(
     _may: MayAdmin,
@@ -77,9 +102,18 @@ pub(crate) async fn remove_domain(
 }
 
 /// Takes a node out of the answers of the name servers.
-#[utoipa::path(tag = "sites", params(("id" = String, Path, description = "The node's id")),
-    responses((status = 204, description = "The node is withheld"),
-        (status = 404, description = "None of your nodes has that id", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(("id" = String, Path, description = "The node's id")),
+    responses(
+        (status = 204, description = "The node is withheld"),
+        (
+            status = 404,
+            description = "None of your nodes has that id",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/-/dns/withheld/{id}")]
 pub(crate) async fn withhold(
     _may: MayAdmin,
@@ -91,8 +125,11 @@ pub(crate) async fn withhold(
 }
 
 /// Lets the name servers name a node again.
-#[utoipa::path(tag = "sites", params(("id" = String, Path, description = "The node's id")),
-    responses((status = 204, description = "The node is not withheld")))]
+#[utoipa::path(
+    tag = "sites",
+    params(("id" = String, Path, description = "The node's id")),
+    responses((status = 204, description = "The node is not withheld")),
+)]
 #[delete("/-/dns/withheld/{id}")]
 pub(crate) async fn stop_withholding(
     _may: MayAdmin,

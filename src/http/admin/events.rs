@@ -16,10 +16,21 @@ use crate::errors::HttpError;
 ///
 /// A key that is limited to some buckets receives only the `record` events for uploads to these
 /// buckets.
-#[utoipa::path(tag = "node", responses((status = 200, body = EventData, content_type = "text/event-stream",
-    description = "Server-sent events of the types `record`, `holder`, `member` and `exchange`, with JSON data. A `holder` event \
-        may arrive before the `record` event of its blob. A client that falls 4096 events behind or reads nothing for ten seconds \
-        receives a `dropped` event with the reason, and the stream ends.")))]
+#[utoipa::path(
+    tag = "node",
+    responses(
+        (
+            status = 200,
+            body = EventData,
+            content_type = "text/event-stream",
+            description = "Server-sent events of the types `record`, `holder`, `member` and \
+                           `exchange`, with JSON data. A `holder` event may arrive before the \
+                           `record` event of its blob. A client that falls 4096 events behind or \
+                           reads nothing for ten seconds receives a `dropped` event with the \
+                           reason, and the stream ends.",
+        ),
+    ),
+)]
 #[get("/-/events")]
 pub(crate) async fn events(
     AnyKey(principal): AnyKey,

@@ -55,7 +55,11 @@ pub(crate) struct AtRiskQuery {
 ///
 /// The node counts in the background, and answers with its last result if the count takes more than
 /// half a second.
-#[utoipa::path(tag = "node", params(HealthQuery), responses((status = 200, description = "The last count", body = HealthResponse)))]
+#[utoipa::path(
+    tag = "node",
+    params(HealthQuery),
+    responses((status = 200, description = "The last count", body = HealthResponse)),
+)]
 #[get("/-/health")]
 pub(crate) async fn health(
     _may: MayRead,
@@ -121,8 +125,18 @@ fn summary(report: Option<HealthReport>, is_counting: bool, now: WallTime) -> St
 /// Lists the blobs and objects that have too few copies, or none.
 ///
 /// A page may be empty although `next` is set.
-#[utoipa::path(tag = "node", params(AtRiskQuery), responses((status = 200, description = "A page of files", body = AtRiskPage),
-    (status = 400, description = "The cursor is invalid", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(AtRiskQuery),
+    responses(
+        (status = 200, description = "A page of files", body = AtRiskPage),
+        (
+            status = 400,
+            description = "The cursor is invalid",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/health/files")]
 pub(crate) async fn at_risk(
     _may: MayRead,

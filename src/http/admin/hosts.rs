@@ -14,7 +14,10 @@ use crate::errors::HttpError;
 
 /// Lists the host names of the API as this node knows them, and the undeclared names that clients
 /// have used.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The names", body = HostsResponse)))]
+#[utoipa::path(
+    tag = "node",
+    responses((status = 200, description = "The names", body = HostsResponse)),
+)]
 #[get("/-/hosts")]
 pub(crate) async fn list_hosts(
     _may: MayAdmin,
@@ -32,11 +35,32 @@ pub(crate) async fn list_hosts(
 }
 
 /// Declares or gives up host names of the API, for all nodes.
-#[utoipa::path(tag = "node", request_body = HostsChange,
-    responses((status = 200, description = "The names are stored, and the listed number of nodes have them", body = RolloutResponse),
-        (status = 400, description = "A name is not valid", content_type = "application/problem+json"),
-        (status = 404, description = "A name to remove is unknown", content_type = "application/problem+json"),
-        (status = 409, description = "A site or a client would lose its name", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    request_body = HostsChange,
+    responses(
+        (
+            status = 200,
+            description = "The names are stored, and the listed number of nodes have them",
+            body = RolloutResponse,
+        ),
+        (
+            status = 400,
+            description = "A name is not valid",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 404,
+            description = "A name to remove is unknown",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "A site or a client would lose its name",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[patch("/-/hosts")]
 pub(crate) async fn change_hosts(
     _may: MayAdmin,

@@ -34,11 +34,29 @@ pub(crate) struct InvitationQuery {
 ///
 /// The invited node gets all data and keys. So this needs the admin key itself, and not a session
 /// of it.
-#[utoipa::path(tag = "node", params(InvitationQuery), responses(
-    (status = 201, description = "The invitation", body = InvitationResponse),
-    (status = 400, description = "The number of nodes is 0, or the validity period is out of range", content_type = "application/problem+json"),
-    (status = 403, description = "The key is not the node's admin key", content_type = "application/problem+json"),
-    (status = 409, description = "This node does not have its owner's key, or does not know its own address", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(InvitationQuery),
+    responses(
+        (status = 201, description = "The invitation", body = InvitationResponse),
+        (
+            status = 400,
+            description = "The number of nodes is 0, or the validity period is out of range",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 403,
+            description = "The key is not the node's admin key",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "This node does not have its owner's key, or does not know its own \
+                           address",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/invitations")]
 pub(crate) async fn invite(
     _may: MayAdmin<NewInvitation>,
@@ -71,10 +89,23 @@ pub(crate) async fn invite(
 /// Permanently expels a node from this closed network.
 ///
 /// The other nodes reject its requests from then on. The data that it already stores is not erased.
-#[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
-    (status = 204, description = "The node was expelled, or had already been expelled"),
-    (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
-    (status = 409, description = "This node does not have its owner's key, or was asked to expel itself", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(("id" = String, Path, description = "The member's node id")),
+    responses(
+        (status = 204, description = "The node was expelled, or had already been expelled"),
+        (
+            status = 404,
+            description = "This node does not know any member with that id",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "This node does not have its owner's key, or was asked to expel itself",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/members/{id}/expel")]
 pub(crate) async fn expel(
     _may: MayAdmin<Membership>,
@@ -88,11 +119,28 @@ pub(crate) async fn expel(
 /// Permanently expels a guest (an invited owner) and all of its nodes.
 ///
 /// The guest's blobs are not deleted, but the founder's nodes are then allowed to delete them.
-#[utoipa::path(tag = "node", params(("name" = String, Path, description = "The guest's name")), responses(
-    (status = 204, description = "The guest was expelled, or had already been expelled"),
-    (status = 400, description = "This node does not know any guest with that name", content_type = "application/problem+json"),
-    (status = 403, description = "This node does not belong to the founder (the network's creator)", content_type = "application/problem+json"),
-    (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(("name" = String, Path, description = "The guest's name")),
+    responses(
+        (status = 204, description = "The guest was expelled, or had already been expelled"),
+        (
+            status = 400,
+            description = "This node does not know any guest with that name",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 403,
+            description = "This node does not belong to the founder (the network's creator)",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "This node does not have its owner's key",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/owners/{name}/expel")]
 pub(crate) async fn expel_owner(
     _may: MayAdmin<Membership>,
@@ -105,9 +153,17 @@ pub(crate) async fn expel_owner(
 
 /// Returns the settings that all nodes of this node's owner need: the network secret, the peers and
 /// the root key.
-#[utoipa::path(tag = "node", responses(
-    (status = 200, description = "The settings", body = NetworkSettings),
-    (status = 409, description = "This node is open, or was invited and does not have the secret", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    responses(
+        (status = 200, description = "The settings", body = NetworkSettings),
+        (
+            status = 409,
+            description = "This node is open, or was invited and does not have the secret",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/secret")]
 pub(crate) async fn secret(
     _may: MayAdmin<OwnerKeyExport>,

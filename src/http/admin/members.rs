@@ -14,7 +14,10 @@ use crate::body::JsonBody;
 use crate::errors::HttpError;
 
 /// Lists the members that this node knows, including itself.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]
+#[utoipa::path(
+    tag = "node",
+    responses((status = 200, description = "The members", body = Members)),
+)]
 #[get("/-/members")]
 pub(crate) async fn members(
     _may: MayRead,
@@ -27,11 +30,30 @@ pub(crate) async fn members(
 }
 
 /// Connects this node to another node, given its address.
-#[utoipa::path(tag = "node", request_body = Introduction, responses(
-    (status = 200, description = "The other node responded and is now a member", body = MemberResponse),
-    (status = 202, description = "The other node has not responded yet; this node will retry"),
-    (status = 400, description = "The address is not a base URL, or the server at that address is not a Gossip CDN node", content_type = "application/problem+json"),
-    (status = 409, description = "The other node refused the connection, for example because it belongs to another cluster", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    request_body = Introduction,
+    responses(
+        (
+            status = 200,
+            description = "The other node responded and is now a member",
+            body = MemberResponse,
+        ),
+        (status = 202, description = "The other node has not responded yet; this node will retry"),
+        (
+            status = 400,
+            description = "The address is not a base URL, or the server at that address is not a \
+                           Gossip CDN node",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The other node refused the connection, for example because it belongs \
+                           to another cluster",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/members")]
 pub(crate) async fn introduce(
     _may: MayAdmin<Membership>,
@@ -49,11 +71,29 @@ pub(crate) async fn introduce(
 /// Removes a member that is dead or has left from the membership list.
 ///
 /// The other nodes stop contacting the removed member. It can still rejoin by contacting them.
-#[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
-    (status = 204, description = "The member was removed, or had already been removed"),
-    (status = 400, description = "The id is not a valid node id", content_type = "application/problem+json"),
-    (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
-    (status = 409, description = "The member may still be running (its state is `alive` or `suspect`), or is this node itself", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(("id" = String, Path, description = "The member's node id")),
+    responses(
+        (status = 204, description = "The member was removed, or had already been removed"),
+        (
+            status = 400,
+            description = "The id is not a valid node id",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 404,
+            description = "This node does not know any member with that id",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The member may still be running (its state is `alive` or `suspect`), or \
+                           is this node itself",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/members/{id}")]
 pub(crate) async fn forget(
     _may: MayAdmin<Membership>,

@@ -40,7 +40,16 @@ use crate::errors::HttpError;
 
 /// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client
 /// requests it.
-#[utoipa::path(tag = "service", responses((status = 200, description = "Metrics", content((String = "text/plain"), (String = "application/openmetrics-text")))))]
+#[utoipa::path(
+    tag = "service",
+    responses(
+        (
+            status = 200,
+            description = "Metrics",
+            content((String = "text/plain"), (String = "application/openmetrics-text")),
+        ),
+    ),
+)]
 #[get("/metrics")]
 pub(crate) async fn metrics(
     _may: MayReadMetrics,

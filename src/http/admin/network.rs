@@ -16,7 +16,16 @@ use crate::errors::HttpError;
 /// This node requests `/-/status` from at most 32 live members every two seconds, starting with
 /// those it has not asked for the longest time. The field `reported` shows when each member
 /// responded.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The members, and this node's gossip exchanges in the last minute", body = Map)))]
+#[utoipa::path(
+    tag = "node",
+    responses(
+        (
+            status = 200,
+            description = "The members, and this node's gossip exchanges in the last minute",
+            body = Map,
+        ),
+    ),
+)]
 #[get("/-/network")]
 pub(crate) async fn network(
     _may: MayRead,

@@ -29,7 +29,16 @@ pub(crate) struct PlacementQuery {
 }
 
 /// Returns the replication settings, the capacity of each node, and this node's storage usage.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The replication settings and storage usage", body = PlacementResponse)))]
+#[utoipa::path(
+    tag = "node",
+    responses(
+        (
+            status = 200,
+            description = "The replication settings and storage usage",
+            body = PlacementResponse,
+        ),
+    ),
+)]
 #[get("/-/placement")]
 pub(crate) async fn placement(
     _may: MayRead,
@@ -39,11 +48,33 @@ pub(crate) async fn placement(
 }
 
 /// Changes the network's replication settings, or drains this node.
-#[utoipa::path(tag = "node", params(PlacementQuery),
-    responses((status = 200, description = "The change is saved on this node and is replicating to the others", body = PlacementResponse),
-    (status = 400, description = "The parameters are invalid, or the change cannot be applied", content_type = "application/problem+json"),
-    (status = 403, description = "Only nodes of the founder (the network's creator) can change the settings", content_type = "application/problem+json"),
-    (status = 409, description = "A drain would retire the only data folder that has the network secret", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(PlacementQuery),
+    responses(
+        (
+            status = 200,
+            description = "The change is saved on this node and is replicating to the others",
+            body = PlacementResponse,
+        ),
+        (
+            status = 400,
+            description = "The parameters are invalid, or the change cannot be applied",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 403,
+            description = "Only nodes of the founder (the network's creator) can change the \
+                           settings",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "A drain would retire the only data folder that has the network secret",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/placement")]
 pub(crate) async fn change_placement(
     _may: MayAdmin<Membership>,

@@ -27,10 +27,23 @@ pub(crate) struct ReadinessQuery {
 /// It fails while the node catches up with the others, is not admitted to its network, cannot write
 /// to its disk, is drained, or is about to stop. A node that nobody answers is ready ten seconds
 /// after its start.
-#[utoipa::path(tag = "service", params(ReadinessQuery), responses(
-    (status = 200, description = "The node can serve requests", body = String, content_type = "text/plain"),
-    (status = 503, description = "The node cannot serve requests; `detail` gives the reason", content_type = "application/problem+json"),
-))]
+#[utoipa::path(
+    tag = "service",
+    params(ReadinessQuery),
+    responses(
+        (
+            status = 200,
+            description = "The node can serve requests",
+            body = String,
+            content_type = "text/plain",
+        ),
+        (
+            status = 503,
+            description = "The node cannot serve requests; `detail` gives the reason",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/readyz")]
 pub(crate) async fn readyz(
     request: HttpRequest,

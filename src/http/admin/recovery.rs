@@ -26,11 +26,33 @@ pub(crate) struct RecoveryQuery {
 ///
 /// Writes that only the absent voters know may be lost. An absent voter that still runs may go on
 /// answering requests until it hears of the recovery.
-#[utoipa::path(tag = "node", params(RecoveryQuery), responses(
-    (status = 200, description = "The node has recovered; without `confirm`, it may", body = RecoveryResponse),
-    (status = 403, description = "Only nodes of the founder (the network's creator) can recover", content_type = "application/problem+json"),
-    (status = 409, description = "A majority of the voters is running, or this node must adopt another history", content_type = "application/problem+json"),
-    (status = 503, description = "Nothing was changed; try again", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(RecoveryQuery),
+    responses(
+        (
+            status = 200,
+            description = "The node has recovered; without `confirm`, it may",
+            body = RecoveryResponse,
+        ),
+        (
+            status = 403,
+            description = "Only nodes of the founder (the network's creator) can recover",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "A majority of the voters is running, or this node must adopt another \
+                           history",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 503,
+            description = "Nothing was changed; try again",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/recover")]
 pub(crate) async fn recover(
     _may: MayAdmin<Membership>,

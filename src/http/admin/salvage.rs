@@ -32,13 +32,42 @@ pub(crate) struct SalvageQuery {
 /// Replaces a lost blob or object with its newest older version whose content some node still has.
 ///
 /// That version is written again, with its media type, name and metadata.
-#[utoipa::path(tag = "node", params(("id" = String, Path, description = "The GUID of the blob or object"), SalvageQuery), responses(
-    (status = 200, description = "The older version; with `confirm`, it has replaced the lost one", body = BlobResponse),
-    (status = 404, description = "The file does not exist, or no older version survives", content_type = "application/problem+json"),
-    (status = 409, description = "The file is not known to be lost", content_type = "application/problem+json"),
-    (status = 410, description = "The file was deleted", content_type = "application/problem+json"),
-    (status = 412, description = "The file was written meanwhile", content_type = "application/problem+json"),
-    (status = 503, description = "Nothing was changed; try again", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(("id" = String, Path, description = "The GUID of the blob or object"), SalvageQuery),
+    responses(
+        (
+            status = 200,
+            description = "The older version; with `confirm`, it has replaced the lost one",
+            body = BlobResponse,
+        ),
+        (
+            status = 404,
+            description = "The file does not exist, or no older version survives",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The file is not known to be lost",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The file was deleted",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 412,
+            description = "The file was written meanwhile",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 503,
+            description = "Nothing was changed; try again",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/salvage/{id}")]
 pub(crate) async fn salvage(
     _may: MayAdmin,
@@ -76,8 +105,13 @@ pub(crate) struct DroppedQuery {
 
 /// Lists the objects that this node has dropped within the last day, because they were deleted
 /// while it was away.
-#[utoipa::path(tag = "node", params(DroppedQuery), responses(
-    (status = 200, description = "The next ids; empty after the last one", body = Vec<String>)))]
+#[utoipa::path(
+    tag = "node",
+    params(DroppedQuery),
+    responses(
+        (status = 200, description = "The next ids; empty after the last one", body = Vec<String>),
+    ),
+)]
 #[get("/-/dropped")]
 pub(crate) async fn list_dropped(
     _may: MayAdmin,

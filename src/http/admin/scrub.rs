@@ -37,8 +37,21 @@ pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
 }
 
 /// Starts a scrub (an integrity check of all stored data), unless one is already running.
-#[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /-/status shows its progress", body = ScrubResponse),
-    (status = 401, description = "The access key is missing or invalid", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    responses(
+        (
+            status = 202,
+            description = "The scrub is running; /-/status shows its progress",
+            body = ScrubResponse,
+        ),
+        (
+            status = 401,
+            description = "The access key is missing or invalid",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/scrub")]
 pub(crate) async fn scrub(_may: MayAdmin, state: Data<State>) -> Result<HttpResponse, HttpError> {
     state.scrub.start();

@@ -26,7 +26,10 @@ pub(crate) struct ApplyQuery {
 }
 
 /// Describes the buckets, keys, sites and webhooks, without secrets.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The present state", body = Setup)))]
+#[utoipa::path(
+    tag = "node",
+    responses((status = 200, description = "The present state", body = Setup)),
+)]
 #[get("/-/setup")]
 pub(crate) async fn export(
     _may: MayAdmin,
@@ -39,9 +42,19 @@ pub(crate) async fn export(
 
 /// Makes the network match a setup. After an error of the server, some changes may have been made:
 /// repeat the request.
-#[utoipa::path(tag = "node", params(ApplyQuery), request_body = Setup,
-    responses((status = 200, description = "The changes", body = AppliedResponse),
-    (status = 400, description = "An entry is wrong, and nothing was changed", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(ApplyQuery),
+    request_body = Setup,
+    responses(
+        (status = 200, description = "The changes", body = AppliedResponse),
+        (
+            status = 400,
+            description = "An entry is wrong, and nothing was changed",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/-/setup")]
 pub(crate) async fn apply(
     _may: MayAdmin,

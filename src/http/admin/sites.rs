@@ -85,7 +85,10 @@ pub(crate) struct RollbackQuery {
 }
 
 /// Lists the host names of all sites.
-#[utoipa::path(tag = "sites", responses((status = 200, description = "The host names", body = SitesResponse)))]
+#[utoipa::path(
+    tag = "sites",
+    responses((status = 200, description = "The host names", body = SitesResponse)),
+)]
 #[get("/-/sites")]
 pub(crate) async fn sites(_may: MayRead, service: Data<Service>) -> HttpResponse {
     let mut listed = Vec::new();
@@ -115,9 +118,18 @@ pub(crate) async fn sites(_may: MayRead, service: Data<Service>) -> HttpResponse
 
 /// Returns a site as a TOML file, or as JSON if the Accept header asks for that. Passwords appear
 /// as hashes.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site and its bucket")),
-    responses((status = 200, description = "The site", content_type = "application/toml"),
-        (status = 404, description = "There is no such site", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(("bucket" = String, Path, description = "The name of the site and its bucket")),
+    responses(
+        (status = 200, description = "The site", content_type = "application/toml"),
+        (
+            status = 404,
+            description = "There is no such site",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/sites/{bucket}")]
 pub(crate) async fn show_site(
     site: MayAdmin<WholeBucket>,
@@ -146,11 +158,31 @@ pub(crate) async fn show_site(
 
 /// Creates or replaces a site. The body is a TOML file, or JSON with that media type. A bucket of
 /// its name is created if it is missing.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site and its bucket"), PutQuery),
+#[utoipa::path(
+    tag = "sites",
+    params(
+        ("bucket" = String, Path, description = "The name of the site and its bucket"),
+        PutQuery,
+    ),
     request_body(content((String = "application/toml"), (String = "application/json"))),
-    responses((status = 200, description = "The site is stored, and the listed number of nodes serve it", body = RolloutResponse),
-        (status = 400, description = "A setting is wrong; the body names its line. Nothing was changed", content_type = "application/problem+json"),
-        (status = 409, description = "A host name is taken, or the site exists", content_type = "application/problem+json")))]
+    responses(
+        (
+            status = 200,
+            description = "The site is stored, and the listed number of nodes serve it",
+            body = RolloutResponse,
+        ),
+        (
+            status = 400,
+            description = "A setting is wrong; the body names its line. Nothing was changed",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "A host name is taken, or the site exists",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/-/sites/{bucket}")]
 pub(crate) async fn put_site(
     site: MayAdmin<WholeBucket>,
@@ -181,9 +213,25 @@ pub(crate) async fn put_site(
 
 /// Adds or removes host names, and allows targets of proxy rules. A missing site is created, to
 /// serve releases.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site and its bucket"), SiteChange),
-    responses((status = 200, description = "The site is stored, and the listed number of nodes serve it", body = RolloutResponse),
-        (status = 409, description = "A host name is taken", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(
+        ("bucket" = String, Path, description = "The name of the site and its bucket"),
+        SiteChange,
+    ),
+    responses(
+        (
+            status = 200,
+            description = "The site is stored, and the listed number of nodes serve it",
+            body = RolloutResponse,
+        ),
+        (
+            status = 409,
+            description = "A host name is taken",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[patch("/-/sites/{bucket}")]
 pub(crate) async fn change_site(
     site: MayAdmin<WholeBucket>,
@@ -198,9 +246,22 @@ pub(crate) async fn change_site(
 }
 
 /// Removes a site. Its bucket stays.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site and its bucket")),
-    responses((status = 200, description = "The site is removed, and the listed number of nodes know that", body = RolloutResponse),
-        (status = 404, description = "There is no such site", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(("bucket" = String, Path, description = "The name of the site and its bucket")),
+    responses(
+        (
+            status = 200,
+            description = "The site is removed, and the listed number of nodes know that",
+            body = RolloutResponse,
+        ),
+        (
+            status = 404,
+            description = "There is no such site",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/sites/{bucket}")]
 pub(crate) async fn remove_site(
     site: MayAdmin<WholeBucket>,
@@ -215,8 +276,14 @@ pub(crate) async fn remove_site(
 
 /// Waits a few seconds until all live nodes serve a release or a preview, and lists those that do
 /// not.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site and its bucket"), RolloutQuery),
-    responses((status = 200, description = "Which nodes serve it", body = RolloutResponse)))]
+#[utoipa::path(
+    tag = "sites",
+    params(
+        ("bucket" = String, Path, description = "The name of the site and its bucket"),
+        RolloutQuery,
+    ),
+    responses((status = 200, description = "Which nodes serve it", body = RolloutResponse)),
+)]
 #[post("/-/sites/{bucket}/rollout")]
 pub(crate) async fn roll_out(
     May(PartOfBucket(site)): MayCreate<PartOfBucket>,
@@ -240,9 +307,25 @@ pub(crate) async fn roll_out(
 
 /// Makes a new release with the files of an earlier one. It needs the read and write rights on the
 /// site's releases.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site and its bucket"), RollbackQuery),
-    responses((status = 200, description = "The new release, as in the site's head", content_type = "application/json"),
-        (status = 404, description = "There is no such release", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(
+        ("bucket" = String, Path, description = "The name of the site and its bucket"),
+        RollbackQuery,
+    ),
+    responses(
+        (
+            status = 200,
+            description = "The new release, as in the site's head",
+            content_type = "application/json",
+        ),
+        (
+            status = 404,
+            description = "There is no such release",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/sites/{bucket}/rollback")]
 pub(crate) async fn roll_back(
     May(PartOfBucket(site)): MayCreate<PartOfBucket>,
@@ -257,9 +340,18 @@ pub(crate) async fn roll_back(
 
 /// Explains what a visitor's `GET` would get. If it would go to an origin, the node sends it there,
 /// and stores nothing.
-#[utoipa::path(tag = "sites", request_body = ExplainRequest,
-    responses((status = 200, description = "The explanation", body = ExplainResponse),
-        (status = 404, description = "No site has that host name", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    request_body = ExplainRequest,
+    responses(
+        (status = 200, description = "The explanation", body = ExplainResponse),
+        (
+            status = 404,
+            description = "No site has that host name",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/explain")]
 pub(crate) async fn explain(
     _may: MayAdmin,

@@ -15,7 +15,10 @@ use crate::errors::HttpError;
 use crate::{NO_STORE, State, auth};
 
 /// Shows the status of this node.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The status of this node", body = StatusResponse)))]
+#[utoipa::path(
+    tag = "node",
+    responses((status = 200, description = "The status of this node", body = StatusResponse)),
+)]
 #[get("/-/status")]
 pub(crate) async fn status(
     may_read: Result<MayRead, HttpError>,

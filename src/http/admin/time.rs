@@ -22,9 +22,18 @@ pub(crate) struct TimeQuery {
 /// Confirms the time, after a clock has jumped or clocks have disagreed.
 ///
 /// This node then deletes what has expired by that time, and lets retentions end.
-#[utoipa::path(tag = "node", params(TimeQuery), responses(
-    (status = 200, description = "The node relies on the time", body = TimeConfirmation),
-    (status = 409, description = "The voters' time differs by more than a minute, or they have none", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(TimeQuery),
+    responses(
+        (status = 200, description = "The node relies on the time", body = TimeConfirmation),
+        (
+            status = 409,
+            description = "The voters' time differs by more than a minute, or they have none",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/confirm-time")]
 pub(crate) async fn confirm_time(
     _may: MayAdmin<Membership>,

@@ -37,7 +37,11 @@ pub(crate) struct TrafficQuery {
 }
 
 /// Returns the traffic of all sites, buckets and blobs at all your nodes.
-#[utoipa::path(tag = "sites", params(TrafficQuery), responses((status = 200, description = "The traffic", body = TrafficResponse)))]
+#[utoipa::path(
+    tag = "sites",
+    params(TrafficQuery),
+    responses((status = 200, description = "The traffic", body = TrafficResponse)),
+)]
 #[get("/-/traffic")]
 pub(crate) async fn all_traffic(
     _may: MayAdmin,
@@ -55,9 +59,21 @@ pub(crate) async fn all_traffic(
 }
 
 /// Returns the traffic of a site or a bucket at all your nodes.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site or the bucket"), TrafficQuery),
-    responses((status = 200, description = "The traffic", body = TrafficResponse),
-        (status = 404, description = "There is no such site or bucket", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(
+        ("bucket" = String, Path, description = "The name of the site or the bucket"),
+        TrafficQuery,
+    ),
+    responses(
+        (status = 200, description = "The traffic", body = TrafficResponse),
+        (
+            status = 404,
+            description = "There is no such site or bucket",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/traffic/{bucket}")]
 pub(crate) async fn traffic_of(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
@@ -74,9 +90,21 @@ pub(crate) async fn traffic_of(
 
 /// Returns the requests for a site or a bucket that all your nodes have answered since the previous
 /// call.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site or the bucket"), TailQuery),
-    responses((status = 200, description = "The requests", body = TailResponse),
-        (status = 404, description = "There is no such site or bucket", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(
+        ("bucket" = String, Path, description = "The name of the site or the bucket"),
+        TailQuery,
+    ),
+    responses(
+        (status = 200, description = "The requests", body = TailResponse),
+        (
+            status = 404,
+            description = "There is no such site or bucket",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/tail/{bucket}")]
 pub(crate) async fn tail(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
@@ -91,7 +119,10 @@ pub(crate) async fn tail(
 }
 
 /// Lists the access logs.
-#[utoipa::path(tag = "sites", responses((status = 200, description = "The access logs", body = AccessLogsResponse)))]
+#[utoipa::path(
+    tag = "sites",
+    responses((status = 200, description = "The access logs", body = AccessLogsResponse)),
+)]
 #[get("/-/access-logs")]
 pub(crate) async fn list_access_logs(
     _may: MayAdmin,
@@ -106,9 +137,19 @@ pub(crate) async fn list_access_logs(
 
 /// Starts or changes the access log of a site or a bucket. The body has `to`, and perhaps `format`
 /// and `days`.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site or the bucket")), request_body = Object,
-    responses((status = 204, description = "The log is on"),
-        (status = 409, description = "The target is public or a site", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(("bucket" = String, Path, description = "The name of the site or the bucket")),
+    request_body = Object,
+    responses(
+        (status = 204, description = "The log is on"),
+        (
+            status = 409,
+            description = "The target is public or a site",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/-/access-logs/{bucket}")]
 pub(crate) async fn put_access_log(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
@@ -126,9 +167,18 @@ pub(crate) async fn put_access_log(
 }
 
 /// Ends an access log. Its files stay until they expire.
-#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site or the bucket")),
-    responses((status = 204, description = "The log is off"),
-        (status = 404, description = "There is no such log", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "sites",
+    params(("bucket" = String, Path, description = "The name of the site or the bucket")),
+    responses(
+        (status = 204, description = "The log is off"),
+        (
+            status = 404,
+            description = "There is no such log",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/access-logs/{bucket}")]
 pub(crate) async fn remove_access_log(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,

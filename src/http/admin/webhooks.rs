@@ -16,7 +16,10 @@ use crate::body::JsonBody;
 use crate::errors::HttpError;
 
 /// Lists the webhooks, with the state of their queues according to this node.
-#[utoipa::path(tag = "buckets", responses((status = 200, description = "The webhooks", body = WebhooksResponse)))]
+#[utoipa::path(
+    tag = "buckets",
+    responses((status = 200, description = "The webhooks", body = WebhooksResponse)),
+)]
 #[get("/-/webhooks")]
 pub(crate) async fn list_webhooks(
     _may: MayRead,
@@ -30,9 +33,19 @@ pub(crate) async fn list_webhooks(
 }
 
 /// Adds or changes a webhook.
-#[utoipa::path(tag = "buckets", params(("name" = String, Path, description = "The webhook's name")), request_body = WebhookRequest,
-    responses((status = 200, description = "The webhook is stored", body = StoredWebhookResponse),
-    (status = 400, description = "A value is not valid", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("name" = String, Path, description = "The webhook's name")),
+    request_body = WebhookRequest,
+    responses(
+        (status = 200, description = "The webhook is stored", body = StoredWebhookResponse),
+        (
+            status = 400,
+            description = "A value is not valid",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/-/webhooks/{name}")]
 pub(crate) async fn put_webhook(
     _may: MayAdmin,
@@ -51,10 +64,23 @@ pub(crate) async fn put_webhook(
 }
 
 /// Removes a webhook, and the events that wait for it.
-#[utoipa::path(tag = "buckets", params(("name" = String, Path, description = "The webhook's name")),
-    responses((status = 204, description = "The webhook is removed"),
-    (status = 404, description = "There is no such webhook", content_type = "application/problem+json"),
-    (status = 409, description = "A bucket sends events to it", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("name" = String, Path, description = "The webhook's name")),
+    responses(
+        (status = 204, description = "The webhook is removed"),
+        (
+            status = 404,
+            description = "There is no such webhook",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "A bucket sends events to it",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/webhooks/{name}")]
 pub(crate) async fn remove_webhook(
     _may: MayAdmin,
@@ -66,9 +92,18 @@ pub(crate) async fn remove_webhook(
 }
 
 /// Sets the number of a webhook's dropped events to zero.
-#[utoipa::path(tag = "buckets", params(("name" = String, Path, description = "The webhook's name")),
-    responses((status = 204, description = "The number is zero"),
-    (status = 404, description = "There is no such webhook", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("name" = String, Path, description = "The webhook's name")),
+    responses(
+        (status = 204, description = "The number is zero"),
+        (
+            status = 404,
+            description = "There is no such webhook",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/-/webhooks/{name}/dropped")]
 pub(crate) async fn reset_webhook(
     _may: MayAdmin,

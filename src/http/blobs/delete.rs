@@ -12,14 +12,46 @@ use crate::blobs::upload;
 use crate::errors::{HttpError, other_name};
 
 /// Deletes a blob.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"),
-        ("visible" = Option<String>, Query, description = "Wait up to one second for every live node to learn of the deletion")),
-    responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
-        (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
-        (status = 410, description = "The blob had already been deleted", content_type = "application/problem+json"),
-        (status = 503, description = "The write is conditional or in a strong bucket, and too few voting nodes are reachable; nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The write timed out waiting for consensus; it may still take effect", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(
+        ("id" = String, Path, description = "The blob's GUID"),
+        (
+            "visible" = Option<String>,
+            Query,
+            description = "Wait up to one second for every live node to learn of the deletion",
+        ),
+    ),
+    responses(
+        (status = 204, description = "Deleted; the Version header identifies the deletion marker"),
+        (
+            status = 404,
+            description = "The blob does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The blob had already been deleted",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 503,
+            description = "The write is conditional or in a strong bucket, and too few voting \
+                           nodes are reachable; nothing was written",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 504,
+            description = "The write timed out waiting for consensus; it may still take effect",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 412,
+            description = "A precondition failed",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/blobs/{id}")]
 pub(crate) async fn delete(
     May(blob): MayDelete<BlobId>,
@@ -30,11 +62,31 @@ pub(crate) async fn delete(
 }
 
 /// Deletes a blob, using a URL that includes the file name.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name")),
-    responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
-        (status = 404, description = "The blob does not exist, or the file name in the URL does not match", content_type = "application/problem+json"),
-        (status = 410, description = "The blob had already been deleted", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(
+        ("id" = String, Path, description = "The blob's GUID"),
+        ("name" = String, Path, description = "The file name"),
+    ),
+    responses(
+        (status = 204, description = "Deleted; the Version header identifies the deletion marker"),
+        (
+            status = 404,
+            description = "The blob does not exist, or the file name in the URL does not match",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The blob had already been deleted",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 412,
+            description = "A precondition failed",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/blobs/{id}/{name}")]
 pub(crate) async fn delete_named(
     May(blob): MayDelete<BlobId>,

@@ -82,15 +82,47 @@ pub(crate) struct StaleQuery {
 }
 
 /// Downloads a blob.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), DownloadQuery, StaleQuery),
-    responses((status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
-        (status = 206, description = "The requested range; multiple ranges are returned as multipart/byteranges", body = Vec<u8>, content_type = "*/*"),
+#[utoipa::path(
+    tag = "blobs",
+    params(("id" = String, Path, description = "The blob's GUID"), DownloadQuery, StaleQuery),
+    responses(
+        (status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
+        (
+            status = 206,
+            description = "The requested range; multiple ranges are returned as \
+                           multipart/byteranges",
+            body = Vec<u8>,
+            content_type = "*/*",
+        ),
         (status = 304, description = "The client's cached copy is up to date"),
-        (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
-        (status = 410, description = "The blob has been deleted", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
-        (status = 416, description = "The range starts beyond the end of the blob", content_type = "application/problem+json"),
-        (status = 503, description = "The nodes that store the content are not responding, or the blob is in a strong bucket and too few voting nodes are reachable", content_type = "application/problem+json")))]
+        (
+            status = 404,
+            description = "The blob does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The blob has been deleted",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 412,
+            description = "A precondition failed",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 416,
+            description = "The range starts beyond the end of the blob",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 503,
+            description = "The nodes that store the content are not responding, or the blob is in \
+                           a strong bucket and too few voting nodes are reachable",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[route("/blobs/{id}", method = "GET", method = "HEAD")]
 pub(crate) async fn download(
     May(blob): MayRead<BlobId>,
@@ -104,9 +136,23 @@ pub(crate) async fn download(
 }
 
 /// Downloads a blob, using a URL that includes the file name.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name"), DownloadQuery, StaleQuery),
-    responses((status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
-        (status = 404, description = "The blob does not exist, or the file name in the URL does not match", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(
+        ("id" = String, Path, description = "The blob's GUID"),
+        ("name" = String, Path, description = "The file name"),
+        DownloadQuery,
+        StaleQuery,
+    ),
+    responses(
+        (status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
+        (
+            status = 404,
+            description = "The blob does not exist, or the file name in the URL does not match",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[route(
     "/blobs/{id}/{name}",
     method = "GET",
@@ -140,9 +186,23 @@ fn names_a_file(request: &GuardContext<'_>) -> bool {
 /// Returns a directory listing that contains only the blob's file.
 ///
 /// Some programs, such as GDAL, list the parent directory of a URL to look for related files.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
-    responses((status = 200, description = "A page with a link to the file", body = String, content_type = "text/html"),
-        (status = 404, description = "The blob does not exist, or its link does not end in a file name", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(("id" = String, Path, description = "The blob's GUID")),
+    responses(
+        (
+            status = 200,
+            description = "A page with a link to the file",
+            body = String,
+            content_type = "text/html",
+        ),
+        (
+            status = 404,
+            description = "The blob does not exist, or its link does not end in a file name",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/blobs/{id}/")]
 pub(crate) async fn index(
     May(blob): MayRead<BlobId>,
@@ -174,16 +234,25 @@ pub(crate) async fn index(
 }
 
 /// Handles the CORS preflight request, which allows cross-origin conditional and range requests.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
-    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(("id" = String, Path, description = "The blob's GUID")),
+    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")),
+)]
 #[options("/blobs/{id}")]
 pub(crate) async fn preflight(_may: Anybody) -> HttpResponse {
     allowed()
 }
 
 /// Handles the CORS preflight request for a URL that includes the file name.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name")),
-    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(
+        ("id" = String, Path, description = "The blob's GUID"),
+        ("name" = String, Path, description = "The file name"),
+    ),
+    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")),
+)]
 #[options("/blobs/{id}/{name}")]
 pub(crate) async fn preflight_named(_may: Anybody) -> HttpResponse {
     allowed()

@@ -19,10 +19,23 @@ use crate::generated;
 use crate::links::base_url_of;
 
 /// Lists the nodes that store the current version of a blob.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
-    responses((status = 200, description = "The nodes that store the blob", body = HoldersResponse),
-        (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
-        (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
+    responses(
+        (status = 200, description = "The nodes that store the blob", body = HoldersResponse),
+        (
+            status = 404,
+            description = "The blob does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The blob has been deleted",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/blobs/{id}/holders")]
 pub(crate) async fn holders(
     _may: MayRead,
@@ -41,10 +54,28 @@ pub(crate) async fn holders(
 ///
 /// If the request was authorized by a shared link instead of a key, the QR code contains that
 /// shared link.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
-    responses((status = 200, description = "The link as a QR code", body = String, content_type = "image/svg+xml"),
-        (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
-        (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
+    responses(
+        (
+            status = 200,
+            description = "The link as a QR code",
+            body = String,
+            content_type = "image/svg+xml",
+        ),
+        (
+            status = 404,
+            description = "The blob does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The blob has been deleted",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/blobs/{id}/qr")]
 pub(crate) async fn qr(
     May(blob): MayRead<BlobId>,

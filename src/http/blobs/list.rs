@@ -40,8 +40,18 @@ pub(crate) struct ListParams {
 }
 
 /// Lists blobs. By default, deleted blobs are omitted.
-#[utoipa::path(tag = "blobs", params(ListParams), responses((status = 200, description = "A page of blobs", body = Page),
-    (status = 400, description = "Unknown sort order, or the cursor belongs to another list", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(ListParams),
+    responses(
+        (status = 200, description = "A page of blobs", body = Page),
+        (
+            status = 400,
+            description = "Unknown sort order, or the cursor belongs to another list",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/blobs")]
 pub(crate) async fn list(
     _may: MayRead,

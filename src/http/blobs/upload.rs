@@ -199,9 +199,12 @@ impl Upload {
 }
 
 /// Creates a blob with the given file name. `curl -T FILE http://node/` sends this request.
-#[utoipa::path(tag = "blobs", params(("file_name" = String, Path, description = "The file name"), UploadQuery),
+#[utoipa::path(
+    tag = "blobs",
+    params(("file_name" = String, Path, description = "The file name"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses(Uploaded))]
+    responses(Uploaded),
+)]
 #[put("/{file_name}")]
 pub(crate) async fn put_named(_may: MayCreate, name: Path<String>, upload: Upload) -> HttpResponse {
     if upload.request.path() == "/blobs" {
@@ -218,17 +221,26 @@ pub(crate) async fn put_named(_may: MayCreate, name: Path<String>, upload: Uploa
 }
 
 /// Creates a blob without a file name. `curl -T - http://node/` sends this request.
-#[utoipa::path(tag = "blobs", params(UploadQuery), request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses(Uploaded))]
+#[utoipa::path(
+    tag = "blobs",
+    params(UploadQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(Uploaded),
+)]
 #[put("/")]
 pub(crate) async fn put_unnamed(_may: MayCreate, upload: Upload) -> HttpResponse {
     upload.store(Target::default()).await
 }
 
 /// Creates a blob from the request body, or one blob for each file in a multipart form.
-#[utoipa::path(tag = "blobs", params(UploadQuery),
-    request_body(content((Vec<u8> = "application/octet-stream"), (Vec<u8> = "multipart/form-data"))),
-    responses(Uploaded))]
+#[utoipa::path(
+    tag = "blobs",
+    params(UploadQuery),
+    request_body(
+        content((Vec<u8> = "application/octet-stream"), (Vec<u8> = "multipart/form-data")),
+    ),
+    responses(Uploaded),
+)]
 #[post("/blobs")]
 pub(crate) async fn post(_may: MayCreate, upload: Upload) -> HttpResponse {
     let declared = content_type(upload.request.headers()).unwrap_or_default();
@@ -243,15 +255,46 @@ pub(crate) async fn post(_may: MayCreate, upload: Upload) -> HttpResponse {
 }
 
 /// Creates or replaces a blob.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), UploadQuery),
+#[utoipa::path(
+    tag = "blobs",
+    params(("id" = String, Path, description = "The blob's GUID"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "The blob was created, or recreated after a deletion", body = BlobResponse),
+    responses(
+        (
+            status = 201,
+            description = "The blob was created, or recreated after a deletion",
+            body = BlobResponse,
+        ),
         (status = 200, description = "The existing blob was replaced", body = BlobResponse),
-        (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
-        (status = 503, description = "Too few nodes are reachable to check the precondition (no quorum); nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The conditional write timed out waiting for consensus; it may still succeed", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
-        (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
+        (
+            status = 202,
+            description = "Stored, but on fewer nodes than requested",
+            body = BlobResponse,
+        ),
+        (
+            status = 503,
+            description = "Too few nodes are reachable to check the precondition (no quorum); \
+                           nothing was written",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 504,
+            description = "The conditional write timed out waiting for consensus; it may still \
+                           succeed",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 412,
+            description = "A precondition failed",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = "4XX",
+            description = "The request was rejected; the body explains why",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/blobs/{id}")]
 pub(crate) async fn put(May(blob): MayCreate<BlobId>, upload: Upload) -> HttpResponse {
     upload
@@ -263,11 +306,28 @@ pub(crate) async fn put(May(blob): MayCreate<BlobId>, upload: Upload) -> HttpRes
 }
 
 /// Creates or replaces a blob, and sets its file name from the URL.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name"), UploadQuery),
+#[utoipa::path(
+    tag = "blobs",
+    params(
+        ("id" = String, Path, description = "The blob's GUID"),
+        ("name" = String, Path, description = "The file name"),
+        UploadQuery,
+    ),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "The blob was created, or recreated after a deletion", body = BlobResponse),
+    responses(
+        (
+            status = 201,
+            description = "The blob was created, or recreated after a deletion",
+            body = BlobResponse,
+        ),
         (status = 200, description = "The existing blob was replaced", body = BlobResponse),
-        (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
+        (
+            status = "4XX",
+            description = "The request was rejected; the body explains why",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/blobs/{id}/{name}")]
 pub(crate) async fn replace_named(
     May(blob): MayCreate<BlobId>,

@@ -17,9 +17,22 @@ use crate::errors::HttpError;
 use crate::links::base_url_of;
 
 /// Lists the current version of a blob and any versions that conflict with it.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
-    responses((status = 200, description = "The versions, starting with the current one", body = Versions),
-        (status = 404, description = "The blob does not exist", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "blobs",
+    params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
+    responses(
+        (
+            status = 200,
+            description = "The versions, starting with the current one",
+            body = Versions,
+        ),
+        (
+            status = 404,
+            description = "The blob does not exist",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/blobs/{id}/versions")]
 pub(crate) async fn versions(
     May(blob): MayRead<BlobId>,

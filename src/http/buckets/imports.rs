@@ -31,7 +31,10 @@ pub(crate) struct PageQuery {
 }
 
 /// Lists the buckets that were imported, or are being imported.
-#[utoipa::path(tag = "buckets", responses((status = 200, description = "The imports", body = ImportsResponse)))]
+#[utoipa::path(
+    tag = "buckets",
+    responses((status = 200, description = "The imports", body = ImportsResponse)),
+)]
 #[get("/-/imports")]
 pub(crate) async fn list_imports(
     AnyKey(principal): AnyKey,
@@ -64,9 +67,19 @@ pub(crate) async fn list_imports(
 }
 
 /// Begins, continues or ends the import into a bucket.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")), request_body = Object,
-    responses((status = 204, description = "The state is stored"),
-    (status = 409, description = "The bucket is eventual", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("bucket" = String, Path, description = "The bucket's name")),
+    request_body = Object,
+    responses(
+        (status = 204, description = "The state is stored"),
+        (
+            status = 409,
+            description = "The bucket is eventual",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/-/imports/{bucket}")]
 pub(crate) async fn put_import(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
@@ -78,8 +91,17 @@ pub(crate) async fn put_import(
 }
 
 /// Lists the versions in a bucket with everything that an import compares.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), PageQuery),
-    responses((status = 200, description = "A page of versions; it is empty if there is no such bucket", body = ComparedPage)))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("bucket" = String, Path, description = "The bucket's name"), PageQuery),
+    responses(
+        (
+            status = 200,
+            description = "A page of versions; it is empty if there is no such bucket",
+            body = ComparedPage,
+        ),
+    ),
+)]
 #[get("/-/imports/{bucket}")]
 pub(crate) async fn compare(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,

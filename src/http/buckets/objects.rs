@@ -43,12 +43,39 @@ fn names_a_key(request: &GuardContext<'_>) -> bool {
 }
 
 /// Downloads an object. For a folder, returns its `index.html`, or a file listing if there is none.
-#[utoipa::path(tag = "buckets", params(KeyParams, DownloadQuery, FolderQuery, StaleQuery),
-    responses((status = 200, description = "The object's content. The Blob header contains its GUID. Range and conditional requests are supported", body = Vec<u8>, content_type = "*/*"),
-        (status = 302, description = "The key is a folder; redirects to the path with a trailing slash"),
-        (status = 404, description = "The object does not exist. The body is the bucket's 404.html, if there is one"),
-        (status = 503, description = "The nodes that store the content are not responding, or the bucket is strong and too few voting nodes are reachable", content_type = "application/problem+json"),
-        (status = 410, description = "The object has been deleted", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(KeyParams, DownloadQuery, FolderQuery, StaleQuery),
+    responses(
+        (
+            status = 200,
+            description = "The object's content. The Blob header contains its GUID. Range and \
+                           conditional requests are supported",
+            body = Vec<u8>,
+            content_type = "*/*",
+        ),
+        (
+            status = 302,
+            description = "The key is a folder; redirects to the path with a trailing slash",
+        ),
+        (
+            status = 404,
+            description = "The object does not exist. The body is the bucket's 404.html, if there \
+                           is one",
+        ),
+        (
+            status = 503,
+            description = "The nodes that store the content are not responding, or the bucket is \
+                           strong and too few voting nodes are reachable",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The object has been deleted",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[route(
     "/{bucket}/{key:.*}",
     method = "GET",
@@ -82,8 +109,11 @@ async fn read(
 }
 
 /// Handles the CORS preflight request, which allows cross-origin conditional and range requests.
-#[utoipa::path(tag = "buckets", params(KeyParams),
-    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(KeyParams),
+    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")),
+)]
 #[options("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
     download::allowed()
@@ -100,15 +130,41 @@ pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
 ///
 /// With `?share=` and the token of a link that takes uploads, it needs no key, replaces nothing,
 /// and returns a file name.
-#[utoipa::path(tag = "buckets", params(KeyParams, UploadQuery),
+#[utoipa::path(
+    tag = "buckets",
+    params(KeyParams, UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "The object was created", body = BlobResponse),
+    responses(
+        (status = 201, description = "The object was created", body = BlobResponse),
         (status = 200, description = "The existing object was replaced", body = BlobResponse),
-        (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
-        (status = 503, description = "Too few nodes are reachable; nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The write timed out waiting for other nodes; it may still take effect", content_type = "application/problem+json"),
-        (status = 507, description = "There is no space for the object or its second copy; nothing was written", content_type = "application/problem+json"),
-        (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
+        (
+            status = 202,
+            description = "Stored, but on fewer nodes than requested",
+            body = BlobResponse,
+        ),
+        (
+            status = 503,
+            description = "Too few nodes are reachable; nothing was written",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 504,
+            description = "The write timed out waiting for other nodes; it may still take effect",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 507,
+            description = "There is no space for the object or its second copy; nothing was \
+                           written",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = "4XX",
+            description = "The request was rejected; the body explains why",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) -> HttpResponse {
     match object(&path, upload.request.headers()) {
@@ -126,13 +182,38 @@ pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) ->
 }
 
 /// Deletes an object.
-#[utoipa::path(tag = "buckets", params(KeyParams),
-    responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
-        (status = 404, description = "The object does not exist", content_type = "application/problem+json"),
-        (status = 410, description = "The object had already been deleted", content_type = "application/problem+json"),
-        (status = 503, description = "Too few nodes are reachable; nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The write timed out waiting for other nodes; it may still take effect", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(KeyParams),
+    responses(
+        (status = 204, description = "Deleted; the Version header identifies the deletion marker"),
+        (
+            status = 404,
+            description = "The object does not exist",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 410,
+            description = "The object had already been deleted",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 503,
+            description = "Too few nodes are reachable; nothing was written",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 504,
+            description = "The write timed out waiting for other nodes; it may still take effect",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 412,
+            description = "A precondition failed",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[delete("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn delete_object(
     May(path): MayDelete<KeyPath>,

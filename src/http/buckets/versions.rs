@@ -46,9 +46,18 @@ pub(crate) struct VersionQuery {
 }
 
 /// Lists the versions and the delete markers in a bucket.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), VersionsQuery),
-    responses((status = 200, description = "A page of versions", body = ObjectVersionsResponse),
-        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("bucket" = String, Path, description = "The bucket's name"), VersionsQuery),
+    responses(
+        (status = 200, description = "A page of versions", body = ObjectVersionsResponse),
+        (
+            status = 404,
+            description = "The bucket does not exist",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/versions/{bucket}")]
 pub(crate) async fn list_versions(
     AnyKey(principal): AnyKey,
@@ -131,10 +140,23 @@ pub(crate) async fn list_versions(
 /// Makes an earlier version of an object the current one again. All versions stay.
 ///
 /// It needs the read and write rights on the key.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), VersionQuery),
-    responses((status = 204, description = "The object has that content again"),
-        (status = 404, description = "The key has no such version", content_type = "application/problem+json"),
-        (status = 409, description = "The bucket does not keep versions", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "buckets",
+    params(("bucket" = String, Path, description = "The bucket's name"), VersionQuery),
+    responses(
+        (status = 204, description = "The object has that content again"),
+        (
+            status = 404,
+            description = "The key has no such version",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The bucket does not keep versions",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/versions/{bucket}")]
 pub(crate) async fn restore_version(
     May(PartOfBucket(name)): MayCreate<PartOfBucket>,
@@ -191,10 +213,18 @@ pub(crate) struct RestoreQuery {
 ///
 /// Objects that did not exist then are deleted, and all versions stay. One request handles a few
 /// thousand versions. It needs the read, write and delete rights on the prefix.
-#[utoipa::path(tag = "buckets",
+#[utoipa::path(
+    tag = "buckets",
     params(("bucket" = String, Path, description = "The bucket's name"), RestoreQuery),
-    responses((status = 200, description = "One step is done", body = RestoreResponse),
-        (status = 409, description = "The bucket does not keep versions", content_type = "application/problem+json")))]
+    responses(
+        (status = 200, description = "One step is done", body = RestoreResponse),
+        (
+            status = 409,
+            description = "The bucket does not keep versions",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[post("/-/buckets/{bucket}/restore")]
 pub(crate) async fn restore_folder(
     May(PartOfBucket(name)): MayDelete<PartOfBucket>,

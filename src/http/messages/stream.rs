@@ -32,12 +32,33 @@ pub(crate) struct Start {
 }
 
 /// Streams messages as this node delivers them, optionally starting from a cursor.
-#[utoipa::path(tag = "messages", params(Start, ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event that the client received")),
-    responses((status = 200, description = "Server-sent events of the type `message`, in the same format as GET /-/messages. \
-        A client that reads nothing for ten seconds receives a `dropped` event with the reason and the id to resume from, and the \
-        stream ends.",
-        body = String, content_type = "text/event-stream"),
-        (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "messages",
+    params(
+        Start,
+        (
+            "Last-Event-ID" = Option<String>,
+            Header,
+            description = "The id of the last event that the client received",
+        ),
+    ),
+    responses(
+        (
+            status = 200,
+            description = "Server-sent events of the type `message`, in the same format as GET \
+                           /-/messages. A client that reads nothing for ten seconds receives a \
+                           `dropped` event with the reason and the id to resume from, and the \
+                           stream ends.",
+            body = String,
+            content_type = "text/event-stream",
+        ),
+        (
+            status = 400,
+            description = "The cursor is invalid or was issued by another node",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/-/messages/stream")]
 pub(crate) async fn follow(
     _may: MayRead,
