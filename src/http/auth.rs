@@ -40,47 +40,50 @@ use crate::errors::problem;
 use crate::key_path::KeyPath;
 use crate::syntax::flags::is_set;
 
-/// The routes that need no right, and do not declare that themselves: health checks and the
-/// description of the API.
-const OPEN: [&str; 3] = ["/healthz", "/openapi.json", "/readyz"];
-/// The same for the files of the console, and for the routes of other nodes, which authenticate
-/// with their TLS keys.
-const OPEN_BELOW: [&str; 2] = ["/-/assets/", "/gossip/"];
-/// The most lines of `Authorization` in a request for an origin. Each is compared with all keys.
-/// HTTP allows only one.
+/// The paths that need no right, although their routes do not declare that: the health checks and
+/// the description of the API.
+const OPEN_PATHS: [&str; 3] = ["/healthz", "/openapi.json", "/readyz"];
+/// The path prefixes that need no right: the files of the console, and the routes for other nodes,
+/// which authenticate with their TLS keys.
+const OPEN_PREFIXES: [&str; 2] = ["/-/assets/", "/gossip/"];
+/// The maximum number of `Authorization` headers in a request for an origin. Each one is compared
+/// with all keys, and HTTP allows only one.
 const MAX_CREDENTIALS: usize = 4;
 
-/// The service of the worker that handles a request.
+/// Returns the service of the worker that handles `request`.
 pub(crate) fn service_of(request: &HttpRequest) -> Result<&Data<Service>, Error> {
     request
         .app_data()
         .ok_or_else(|| Error::internal("the request has no Service in its application data"))
 }
 
-/// The sender of a request that has passed [`admit`].
+/// Returns who sent a request that has passed [`admit`].
 pub(crate) fn principal(request: &HttpRequest) -> Principal {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
-/// The id of the key that a request names; empty if it names none.
+/// Returns the key id in the request's `Authorization` header, or an empty string if there is none.
 pub(crate) fn key_id(request: &HttpRequest) -> String {
-    credential(request.headers())
-        .and_then(|text| Some(text.split_once(':')?.0.to_owned()))
-        .unwrap_or_default()
+    let Some(credential) = credential(request.headers()) else {
+        return String::new();
+    };
+    match credential.split_once(':') {
+        Some((id, _secret)) => id.to_owned(),
+        None => String::new(),
+    }
 }
 
-/// Authenticates a request. Stores its principal, and the key or blob that its path names, for the
-/// extractors.
+/// Authenticates a request, and counts it against its client's limit of concurrent requests.
+///
+/// `key` and `blob` are what the path names. They are stored in the request, together with the
+/// principal, for the extractors.
 pub(crate) async fn admit(
     request: &HttpRequest,
     service: &Service,
     key: Option<KeyPath>,
     blob: Option<BlobId>,
 ) -> Result<(), Error> {
-    let resource = key
-        .as_ref()
-        .map(KeyPath::resource)
-        .or(blob.map(Resource::Blob));
+    let resource = resource_of(key.as_ref(), blob);
     let principal = if service.settings.is_locked {
         Box::pin(authenticate(request, service, resource)).await?
     } else {
@@ -88,29 +91,43 @@ pub(crate) async fn admit(
     };
     let (client, key_id) = service.identify(&principal, request::sender_of(request).address);
     request::identify(request, client, key_id);
-    let path = request.match_info().as_str();
-    if resource.is_none()
-        && (OPEN.contains(&path) || OPEN_BELOW.iter().any(|start| path.starts_with(start)))
-    {
+
+    if resource.is_none() && is_open_path(request.match_info().as_str()) {
         allow(request, Exposure::Public);
     } else {
+        // Whatever right its route checks, a change needs a key or an upload link.
         if !request.method().is_safe() && !principal.has_upload_link() {
             principal.require_key()?;
         }
-        request::hold(
-            request,
-            service.pools.admit_request(request::client_of(request))?,
-        );
+        let permit = service.pools.admit_request(request::client_of(request))?;
+        request::hold(request, permit);
     }
+
     let mut extensions = request.extensions_mut();
     extensions.insert(principal);
-    key.map(|key| extensions.insert(key));
-    blob.map(|blob| extensions.insert(blob));
+    if let Some(key) = key {
+        extensions.insert(key);
+    }
+    if let Some(blob) = blob {
+        extensions.insert(blob);
+    }
     Ok(())
 }
 
-/// Charges a request whose credentials mean nothing to the node to its client's share of the
-/// requests in progress.
+/// Returns the resource for the object or blob that a path names.
+fn resource_of(key: Option<&KeyPath>, blob: Option<BlobId>) -> Option<Resource<'_>> {
+    match key {
+        Some(key) => Some(key.resource()),
+        None => blob.map(Resource::Blob),
+    }
+}
+
+fn is_open_path(path: &str) -> bool {
+    OPEN_PATHS.contains(&path) || OPEN_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Counts the request of a site's visitor against the client's limit of concurrent requests.
+/// Ignores the request's credentials, because they are not meant for this node.
 pub(crate) fn admit_visitor(request: &HttpRequest, service: &Service) -> Result<(), Error> {
     let principal = if service.settings.is_locked {
         Principal::Anonymous
@@ -119,35 +136,34 @@ pub(crate) fn admit_visitor(request: &HttpRequest, service: &Service) -> Result<
     };
     let (client, key_id) = service.identify(&principal, request::sender_of(request).address);
     request::identify(request, client, key_id);
-    service
-        .pools
-        .admit_request(request::client_of(request))
-        .map(|permit| request::hold(request, permit))
+
+    let permit = service.pools.admit_request(request::client_of(request))?;
+    request::hold(request, permit);
+    Ok(())
 }
 
-/// Checks that the client has the right on the resource, and notes who else may see the response.
+/// Checks that the client has `right` on `resource`, and records who else may see the response. A
+/// change that needs the admin right is also written to the audit log.
 pub(crate) fn check(
     request: &HttpRequest,
     right: Right,
     resource: Resource<'_>,
 ) -> Result<(), Error> {
     if right == Right::Admin && !request.method().is_safe() {
-        audit(
-            request,
-            if matches!(resource, Resource::OwnerKey) {
-                Action::OwnerKey
-            } else {
-                Action::Admin
-            },
-        );
+        let action = if matches!(resource, Resource::OwnerKey) {
+            Action::OwnerKey
+        } else {
+            Action::Admin
+        };
+        audit(request, action);
     }
-    service_of(request)?
-        .authorize(&principal(request), right, resource)
-        .map(|exposure| allow(request, exposure))
+    let exposure = service_of(request)?.authorize(&principal(request), right, resource)?;
+    allow(request, exposure);
+    Ok(())
 }
 
-/// Like [`check`], for a request whose answer depends on the stored state of the resource. Passes
-/// the read barrier that the request needs.
+/// Authorizes a request like [`check`], but after the read barrier that the request needs. Use it
+/// when the response depends on the stored state of `resource`.
 pub(crate) async fn check_fresh(
     request: &HttpRequest,
     right: Right,
@@ -156,27 +172,30 @@ pub(crate) async fn check_fresh(
     let service = service_of(request)?;
     let principal = principal(request);
     let freshness = freshness(request);
-    let (exposure, prefetch) = match right == Right::Read && request.method() == Method::GET {
-        true => {
-            service
-                .authorize_download(&principal, &freshness, resource, |size| {
-                    only_range(request, size)
-                })
-                .await?
+
+    let is_download = right == Right::Read && request.method() == Method::GET;
+    let exposure = if is_download {
+        let range_of = |size| only_range(request, size);
+        let (exposure, prefetch) = service
+            .authorize_download(&principal, &freshness, resource, range_of)
+            .await?;
+        // The route's read uses the bytes that were fetched ahead.
+        if let Some(prefetch) = prefetch {
+            request.extensions_mut().insert(prefetch);
         }
-        false => (
-            service
-                .authorize_fresh(&principal, &freshness, right, resource)
-                .await?,
-            None,
-        ),
+        exposure
+    } else {
+        service
+            .authorize_fresh(&principal, &freshness, right, resource)
+            .await?
     };
-    prefetch.map(|prefetch| request.extensions_mut().insert(prefetch));
     allow(request, exposure);
     Ok(())
 }
 
-/// How fresh the reads of a request that has passed [`admit`] must be.
+/// Returns how fresh the reads of a request must be. The request must have passed [`admit`].
+///
+/// The value is stored in the request, so that all its reads know whether a barrier has passed.
 pub(crate) fn freshness(request: &HttpRequest) -> Rc<Freshness> {
     if let Some(freshness) = request.extensions().get::<Rc<Freshness>>() {
         return Rc::clone(freshness);
@@ -190,6 +209,7 @@ pub(crate) fn freshness(request: &HttpRequest) -> Rc<Freshness> {
     freshness
 }
 
+/// Returns whether the request is a read with the `stale` parameter.
 fn accepts_stale(request: &HttpRequest) -> bool {
     let mut parameters = request
         .query_string()
@@ -198,21 +218,22 @@ fn accepts_stale(request: &HttpRequest) -> bool {
     request.method().is_safe() && parameters.any(|(name, value)| name == "stale" && is_set(value))
 }
 
-/// Records the request in the audit log, with its query. The only secret that a query of this API
-/// can have is left out.
+/// Marks the request for the audit log, together with its query. The token of a shared link is left
+/// out. It is the only secret that a query of this API can contain.
 pub(crate) fn audit(request: &HttpRequest, action: Action) {
-    let parameters = request
+    let parameters: Vec<&str> = request
         .query_string()
         .split('&')
-        .filter(|pair| pair.split('=').next() != Some(link::PARAMETER));
-    let change = Some(Vec::from_iter(parameters).join("&")).filter(|query| !query.is_empty());
+        .filter(|pair| pair.split('=').next() != Some(link::PARAMETER))
+        .collect();
+    let query = parameters.join("&");
     request::note(request, |details| {
         details.action = Some(action);
-        details.change = change;
+        details.change = if query.is_empty() { None } else { Some(query) };
     });
 }
 
-/// Notes that the request is authorized. After several checks, the strictest exposure applies.
+/// Records that the request is authorized. After several checks, the strictest exposure applies.
 pub(crate) fn allow(request: &HttpRequest, exposure: Exposure) {
     let mut extensions = request.extensions_mut();
     let strictest = extensions.get_or_insert(exposure);
@@ -229,27 +250,26 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
         None if status.is_client_error() || status.is_server_error() => {}
         // The default service lists the methods of a path. Health checks of proxies ask for that.
         None if status == StatusCode::NO_CONTENT && request.method() == Method::OPTIONS => {}
+        // No extractor has authorized the request, so fail closed.
         None => {
-            *response =
-                HttpResponse::from_error(problem(&Error::internal("the route declares no right")))
+            let error = Error::internal("the route declares no right");
+            *response = HttpResponse::from_error(problem(&error));
         }
     }
     cookies::set_cookie(request, response);
-    if status == StatusCode::PRECONDITION_FAILED && !may_read_target(request) {
-        // The entity tag is the hash of the content.
-        response.headers_mut().remove(header::ETAG);
-    } else if status == StatusCode::PRECONDITION_FAILED {
-        correct_etag(request, response.headers_mut());
+
+    if status == StatusCode::PRECONDITION_FAILED {
+        if may_read_target(request) {
+            correct_etag(request, response.headers_mut());
+        } else {
+            // The entity tag would reveal the hash of the content.
+            response.headers_mut().remove(header::ETAG);
+        }
     }
+
     // Programs such as wget send their password only when challenged. A browser would open a dialog
     // instead of the page.
-    let is_browser = || {
-        request
-            .headers()
-            .get(header::USER_AGENT)
-            .is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
-    };
-    if status == StatusCode::UNAUTHORIZED && !is_browser() {
+    if status == StatusCode::UNAUTHORIZED && !is_from_browser(request) {
         response.headers_mut().append(
             header::WWW_AUTHENTICATE,
             HeaderValue::from_static("Basic realm=\"gossip-cdn\""),
@@ -257,38 +277,48 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
     }
 }
 
-/// A failed precondition knows only the hash of the content, but an object may have another entity
-/// tag.
+fn is_from_browser(request: &HttpRequest) -> bool {
+    let user_agent = request.headers().get(header::USER_AGENT);
+    user_agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+}
+
+/// Replaces the `ETag` of a 412 response with the tag that a download would return.
+///
+/// The error of a failed precondition has only the hash of the content, but an object may have
+/// another entity tag.
 fn correct_etag(request: &HttpRequest, headers: &mut HeaderMap) {
-    let blob = KeyPath::of(request)
-        .map(|path| path.id())
-        .or_else(|_| BlobId::of(request));
-    if let Some(found) = blob
-        .ok()
-        .and_then(|blob| service_of(request).ok()?.find_live(blob).ok()?)
-        && headers
-            .get(header::ETAG)
-            .is_some_and(|tag| *tag == entity_tag(&found.payload.hash))
-        && let Ok(tag) = HeaderValue::try_from(etag_of(&found.payload))
-    {
+    let blob = match KeyPath::of(request) {
+        Ok(path) => Ok(path.id()),
+        Err(_) => BlobId::of(request),
+    };
+    let Ok(blob) = blob else { return };
+    let Ok(service) = service_of(request) else {
+        return;
+    };
+    let Ok(Some(current)) = service.find_live(blob) else {
+        return;
+    };
+
+    // The file may have been overwritten since the precondition failed.
+    let is_same_content = headers
+        .get(header::ETAG)
+        .is_some_and(|tag| *tag == entity_tag(&current.payload.hash));
+    if is_same_content && let Ok(tag) = HeaderValue::try_from(etag_of(&current.payload)) {
         headers.insert(header::ETAG, tag);
     }
 }
 
-/// Whether the client may read the object or blob that the path names.
+/// Returns whether the client may read the object or blob that the path names. If the path names
+/// neither, checks the read right on the whole node.
 pub(crate) fn may_read_target(request: &HttpRequest) -> bool {
     let key = KeyPath::of(request).ok();
     let blob = BlobId::of(request).ok();
-    let resource = key
-        .as_ref()
-        .map(KeyPath::resource)
-        .or(blob.map(Resource::Blob))
-        .unwrap_or(Resource::Node);
+    let resource = resource_of(key.as_ref(), blob).unwrap_or(Resource::Node);
     service_of(request)
         .is_ok_and(|service| service.allows(&principal(request), Right::Read, resource))
 }
 
-/// The token in the query of a shared link.
+/// Returns the token of the shared link in the request's query, if there is one.
 fn link_token(request: &HttpRequest) -> Option<&str> {
     request
         .query_string()
@@ -296,108 +326,150 @@ fn link_token(request: &HttpRequest) -> Option<&str> {
         .find_map(|pair| pair.strip_prefix(link::PARAMETER)?.strip_prefix('='))
 }
 
-/// The shared link in the request's URL, whether or not it is valid, and even if the request does
-/// not need it.
+/// Returns the shared link in the request's URL, whether or not it is valid, and even if the
+/// request does not need it.
 pub(crate) fn carried_link(request: &HttpRequest) -> Option<LinkCredential> {
     link_token(request)?.parse().ok()
 }
 
-/// The query that gives other URLs the rights of the request's shared link; `None` if the request
-/// used none.
+/// Returns the query parameter that gives other URLs the rights of the request's shared link, or
+/// `None` if the request was not authenticated by a link.
 pub(crate) fn link_query(request: &HttpRequest) -> Option<String> {
-    link_token(request)
-        .filter(|_| matches!(principal(request), Principal::Link(_)))
-        .map(|token| format!("{}={token}", link::PARAMETER))
+    let token = link_token(request)?;
+    if !matches!(principal(request), Principal::Link(_)) {
+        return None;
+    }
+    Some(format!("{}={token}", link::PARAMETER))
 }
 
-/// Finds out who sent a request to a locked node. A shared link counts if the client has no key
-/// that opens its target.
+/// Determines who sent a request to a locked node. `resource` is the object or blob that the path
+/// names.
+///
+/// An access key takes precedence. A shared link is used only if the client could not otherwise
+/// read `resource`, or uploads without a key.
 async fn authenticate(
     request: &HttpRequest,
     service: &Service,
     resource: Option<Resource<'_>>,
 ) -> Result<Principal, Error> {
-    let sender = request::sender_of(request);
     let credential = credential(request.headers());
-    // No key has an empty id.
     let password = credential
         .as_deref()
-        .and_then(|text| text.strip_prefix(':'))
-        .filter(|_| link_token(request).is_some());
-    let mut principal = match credential
-        .as_deref()
-        .filter(|_| password.is_none())
-        .map(|text| text.split_once(':').unwrap_or(("", text)))
-    {
-        Some((id, secret)) => {
-            let principal = service
-                .authenticate(id, secret, sender, Transport::of(request).plain_from)
-                .await?;
-            if matches!(principal, Principal::Rejected(_)) {
-                request::note(request, |details| {
-                    details.rejected_key = service.loggable_id(id)
-                });
-            }
-            principal
+        .and_then(|credential| link_password(request, credential));
+    let principal = match credential.as_deref() {
+        Some(credential) if password.is_none() => {
+            authenticate_key(request, service, credential).await?
         }
-        None => Principal::Anonymous,
+        Some(_) | None => Principal::Anonymous,
     };
-    if matches!(principal, Principal::Admin) {
-        gossip::on_operator(request);
-    }
-    let is_upload = request.method() == Method::PUT
-        && matches!(resource, Some(Resource::Object(..)))
-        && principal.require_key().is_err();
-    let Some(resource) = resource.filter(|_| request.method().is_safe() || is_upload) else {
+
+    // A shared link can allow only the read of a file or a folder, or the upload of an object.
+    let Some(resource) = resource else {
         return Ok(principal);
     };
-    // A link to a folder also allows listing it, which a public folder may not.
-    let wanted = if let Resource::Object(owner, bucket, key) = resource
-        && is_folder(key)
-    {
-        Resource::Listing(owner, bucket, key)
-    } else {
-        resource
-    };
+    let has_key = principal.require_key().is_ok();
+    let is_keyless_upload =
+        !has_key && request.method() == Method::PUT && matches!(resource, Resource::Object(..));
+    if !request.method().is_safe() && !is_keyless_upload {
+        return Ok(principal);
+    }
+
     if let Some(token) = link_token(request)
-        .filter(|_| is_upload || !service.allows(&principal, Right::Read, wanted))
+        && (is_keyless_upload || !may_read_without_link(service, &principal, resource))
     {
-        let freshness = if accepts_stale(request) {
-            Freshness::stale()
-        } else {
-            Freshness::latest()
+        let visit = LinkVisit {
+            token,
+            password,
+            proof: cookies::sent_proof(request),
+            sender: request::sender_of(request),
         };
-        principal = service
-            .authenticate_link(
-                &LinkVisit {
-                    token,
-                    password,
-                    proof: cookies::sent(request),
-                    sender,
-                },
-                resource,
-                &freshness,
-            )
-            .await?;
-        if matches!(principal, Principal::Link(_)) {
-            request.extensions_mut().insert(Rc::new(freshness));
-            if password.is_some() {
-                cookies::issue(request, service);
-            }
-        }
-    } else if let Resource::Blob(blob) = resource
+        return authenticate_link(request, service, &visit, resource).await;
+    }
+
+    if let Resource::Blob(blob) = resource
         && !blob.is_of_key()
-        && principal.require_key().is_err()
+        && !has_key
     {
-        // Only the record tells whether a blob is public, and the record of a new blob may be on
-        // its way. For an object, whose GUID can be guessed, this wait would reveal whether it
+        // Only the record says whether a blob is public, so wait for the record of a new blob to
+        // arrive. For an object, whose GUID can be guessed, this wait would reveal whether it
         // exists.
         service.blobs.record(blob).await?;
     }
     Ok(principal)
 }
 
-/// Whether a request that is meant for another server has a key of a network like this one.
+/// Returns the password of the request's shared link, which the client sends as the credential
+/// `:PASSWORD`. That cannot be mistaken for a key, because no key has an empty id.
+fn link_password<'a>(request: &HttpRequest, credential: &'a str) -> Option<&'a str> {
+    let password = credential.strip_prefix(':')?;
+    link_token(request).is_some().then_some(password)
+}
+
+/// Verifies a credential of the form `ID:SECRET`. A wrong key gives [`Principal::Rejected`], and is
+/// noted for the log.
+async fn authenticate_key(
+    request: &HttpRequest,
+    service: &Service,
+    credential: &str,
+) -> Result<Principal, Error> {
+    let (id, secret) = credential.split_once(':').unwrap_or(("", credential));
+    let sender = request::sender_of(request);
+    let principal = service
+        .authenticate(id, secret, sender, Transport::of(request).plain_from)
+        .await?;
+
+    if matches!(principal, Principal::Rejected(_)) {
+        request::note(request, |details| {
+            details.rejected_key = service.loggable_id(id)
+        });
+    }
+    if matches!(principal, Principal::Admin) {
+        gossip::on_operator(request);
+    }
+    Ok(principal)
+}
+
+/// Returns whether `principal` already may read all that a shared link to `resource` would open.
+fn may_read_without_link(service: &Service, principal: &Principal, resource: Resource<'_>) -> bool {
+    // A link to a folder also allows listing it, which a public folder may not.
+    if let Resource::Object(owner, bucket, key) = resource
+        && is_folder(key)
+    {
+        let listing = Resource::Listing(owner, bucket, key);
+        return service.allows(principal, Right::Read, listing);
+    }
+    service.allows(principal, Right::Read, resource)
+}
+
+/// Verifies a shared link. If the link is valid and the client has sent its password, the response
+/// gets a cookie that stands in for the password.
+async fn authenticate_link(
+    request: &HttpRequest,
+    service: &Service,
+    visit: &LinkVisit<'_>,
+    resource: Resource<'_>,
+) -> Result<Principal, Error> {
+    let freshness = if accepts_stale(request) {
+        Freshness::stale()
+    } else {
+        Freshness::latest()
+    };
+    let principal = service
+        .authenticate_link(visit, resource, &freshness)
+        .await?;
+
+    if matches!(principal, Principal::Link(_)) {
+        // The route's reads reuse any barrier that the check of the link has passed.
+        request.extensions_mut().insert(Rc::new(freshness));
+        if visit.password.is_some() {
+            cookies::issue(request, service);
+        }
+    }
+    Ok(principal)
+}
+
+/// Returns whether a request for an origin contains a Gossip CDN access key, which must not be
+/// forwarded there.
 pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> Result<bool, Error> {
     if request.headers().get_all(header::AUTHORIZATION).count() > MAX_CREDENTIALS {
         return Err(Error::Invalid(
@@ -405,41 +477,41 @@ pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> Result<bo
             format!("A request can have at most {MAX_CREDENTIALS} Authorization headers."),
         ));
     }
+
     let is_bearer = request
         .headers()
         .get(header::AUTHORIZATION)
         .is_some_and(|value| value.as_bytes().to_ascii_lowercase().starts_with(b"bearer"));
-    let is_root_id = |id: &str| {
-        service
-            .settings
-            .root_key
-            .as_ref()
-            .is_some_and(|key| key.id == id)
-    };
-    // An application has no such token, so it is refused whatever its secret is.
-    let is_root_token = |credential: &str| {
-        is_bearer
-            && credential
-                .split_once(':')
-                .is_some_and(|(id, _)| is_root_id(id))
-    };
     let address = request::sender_of(request).address;
     for credential in possible_credentials(request.headers()) {
-        if is_root_token(&credential) || service.is_own_key(&credential, address)? {
+        // No application has a bearer token with the id of the root key, so such a token counts as
+        // a key even if its secret is wrong.
+        if is_bearer && has_root_key_id(service, &credential) {
+            return Ok(true);
+        }
+        if service.is_own_key(&credential, address)? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// The range that a request names in a payload of that size, if it names exactly one.
+/// Returns whether `credential` has the form `ID:SECRET`, with the id of the root key.
+fn has_root_key_id(service: &Service, credential: &str) -> bool {
+    let Some((id, _secret)) = credential.split_once(':') else {
+        return false;
+    };
+    let root_key = service.settings.root_key.as_ref();
+    root_key.is_some_and(|key| key.id == id)
+}
+
+/// Returns the byte range that the request selects in a file of `size` bytes, if it selects exactly
+/// one.
 fn only_range(request: &HttpRequest, size: u64) -> Option<Range<u64>> {
-    if let Selection::Part(part) =
-        select(request.headers().get(header::RANGE)?.to_str().ok()?, size)
-    {
-        Some(part)
-    } else {
-        None
+    let range_header = request.headers().get(header::RANGE)?.to_str().ok()?;
+    match select(range_header, size) {
+        Selection::Part(range) => Some(range),
+        Selection::Whole | Selection::Parts(_) | Selection::Unsatisfiable => None,
     }
 }
 

@@ -23,18 +23,20 @@ use serde::de::DeserializeOwned;
 use crate::auth::service_of;
 use crate::errors::HttpError;
 
-/// Most bytes that may follow the last part of a form.
+/// The maximum number of bytes that may follow the closing boundary of a form.
 const MAX_EPILOGUE: u64 = 64 << 10;
 /// The limit of actix-web for a JSON body, in bytes.
 const MAX_JSON: usize = 2 << 20;
 
-/// Reserves memory for a body that is buffered as a whole, and has at most `most` bytes.
-pub(crate) fn reserve(request: &HttpRequest, most: usize) -> Result<Permit, Error> {
-    let length = content_length(request.headers()).and_then(|length| usize::try_from(length).ok());
-    service_of(request)?.pools.admit_body(
-        client_of(request),
-        length.map_or(most, |length| length.min(most)),
-    )
+/// Reserves memory from the client's share, for a body that is buffered as a whole and has at most
+/// `max_bytes`.
+pub(crate) fn reserve(request: &HttpRequest, max_bytes: usize) -> Result<Permit, Error> {
+    let announced =
+        content_length(request.headers()).and_then(|length| usize::try_from(length).ok());
+    let bytes = announced.unwrap_or(max_bytes).min(max_bytes);
+    service_of(request)?
+        .pools
+        .admit_body(client_of(request), bytes)
 }
 
 /// Extracts a JSON body like [`Json`], but within the client's share of memory, and with a time
@@ -50,26 +52,28 @@ impl<T: DeserializeOwned + 'static> FromRequest for JsonBody<T> {
         let mut payload = payload.take();
         Box::pin(async move {
             let _memory = reserve(&request, MAX_JSON).map_err(HttpError::from)?;
-            let limits = service_of(&request)
-                .map_err(HttpError::from)?
-                .settings
-                .client_timeout;
-            let json =
-                tokio::time::timeout(limits.idle, Json::<T>::from_request(&request, &mut payload))
-                    .await;
-            Ok(Self(
-                json.map_err(|_| HttpError::from(Error::BodyStalled(limits)))??
-                    .into_inner(),
-            ))
+            let service = service_of(&request).map_err(HttpError::from)?;
+            let client_timeout = service.settings.client_timeout;
+
+            let parsing = Json::<T>::from_request(&request, &mut payload);
+            match tokio::time::timeout(client_timeout.idle, parsing).await {
+                Ok(json) => Ok(Self(json?.into_inner())),
+                Err(_elapsed) => Err(HttpError::from(Error::BodyStalled(client_timeout)).into()),
+            }
         })
     }
 }
 
-/// Reads what follows a form's last part, to make sure that the body is complete.
-pub(crate) async fn finish(body: &mut Body, client_timeout: ClientTimeout) -> Result<(), Error> {
+/// Reads and discards what follows a form's closing boundary, to make sure that the body is
+/// complete.
+pub(crate) async fn read_epilogue(
+    body: &mut Body,
+    client_timeout: ClientTimeout,
+) -> Result<(), Error> {
     let mut size = 0;
     while let Some(chunk) = body.next().await {
-        size += chunk.map_err(|error| cut(error, client_timeout))?.len() as u64;
+        let chunk = chunk.map_err(|error| read_error(error, client_timeout))?;
+        size += chunk.len() as u64;
         if size > MAX_EPILOGUE {
             return Err(Error::Invalid(
                 "bad-form",
@@ -80,24 +84,24 @@ pub(crate) async fn finish(body: &mut Body, client_timeout: ClientTimeout) -> Re
     Ok(())
 }
 
-/// Why a body ended early.
-pub(crate) fn cut(error: PayloadError, client_timeout: ClientTimeout) -> Error {
+/// Converts an error from reading a request body to a service error.
+pub(crate) fn read_error(error: PayloadError, client_timeout: ClientTimeout) -> Error {
     if content_md5::is_mismatch(&error) {
         return Error::Digest("Content-MD5".to_owned());
     }
-    let stalled =
+    let is_stalled =
         matches!(&error, PayloadError::Io(error) if error.kind() == io::ErrorKind::TimedOut);
-    if stalled {
+    if is_stalled {
         Error::BodyStalled(client_timeout)
     } else {
         Error::BodyCut(error.to_string())
     }
 }
 
-/// Why a form ended early, or cannot be read.
-pub(crate) fn bad_form(error: MultipartError, client_timeout: ClientTimeout) -> Error {
+/// Converts an error from reading a multipart form to a service error.
+pub(crate) fn form_error(error: MultipartError, client_timeout: ClientTimeout) -> Error {
     if let MultipartError::Payload(error) = error {
-        cut(error, client_timeout)
+        read_error(error, client_timeout)
     } else if matches!(error, MultipartError::Incomplete) {
         Error::BodyCut("the form has no closing boundary".to_owned())
     } else {
@@ -105,7 +109,7 @@ pub(crate) fn bad_form(error: MultipartError, client_timeout: ClientTimeout) -> 
     }
 }
 
-/// The length of the body that a request announces.
+/// Returns the value of `Content-Length`, or `None` if it is missing or malformed.
 pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers
         .get(header::CONTENT_LENGTH)?

@@ -24,7 +24,6 @@ use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth;
 use crate::auth::may::{
     AnyKey, May, MayAdmin, MayCreate, MayDelete, MayRead, PartOfBucket, WholeBucket,
@@ -33,6 +32,7 @@ use crate::blobs::download::StaleQuery;
 use crate::blobs::list::page_limit;
 use crate::errors::HttpError;
 use crate::links::base_url_of;
+use crate::uncached_json;
 
 /// Which names to list.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -129,6 +129,7 @@ pub(crate) async fn list_buckets(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let limit = page_limit(query.limit)?;
+    // One more than the limit shows whether another page follows.
     let found = service
         .buckets_of(
             &principal,
@@ -140,11 +141,9 @@ pub(crate) async fn list_buckets(
     let buckets = found
         .into_iter()
         .take(limit)
-        .map(|bucket| shown(&request, &service, bucket))
+        .map(|bucket| describe(&request, &service, bucket))
         .collect::<Result<_, _>>()?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(BucketsResponse { buckets, next }))
+    Ok(uncached_json(BucketsResponse { buckets, next }))
 }
 
 /// Lists the keys of a bucket.
@@ -184,7 +183,7 @@ pub(crate) async fn list_keys(
         Right::List,
         Resource::Listing(service.buckets.owner, &name, prefix),
     )?;
-    let bucket = find(&request, &service, &name)?;
+    let bucket = describe_by_name(&request, &service, &name)?;
     let query = KeyQuery {
         prefix,
         delimiter,
@@ -195,36 +194,34 @@ pub(crate) async fn list_keys(
         .buckets
         .keys(&auth::freshness(&request), &name, query)
         .await?;
-    let object = |ListedObject {
-                      key,
-                      date,
-                      hash,
-                      has_blake3,
-                      size,
-                      tag,
-                      ..
-                  }| {
-        let id = service.buckets.id(&name, &key).to_string();
-        let created = written(date.time, service.now());
-        let etag = tag.map_or_else(|| entity_tag(&hash), |tag| format!("\"{tag}\""));
-        ObjectResponse {
-            id,
-            key,
-            size,
-            blake3: has_blake3.then(|| hash.to_string()),
-            etag,
-            created,
-        }
+
+    let objects = page
+        .objects
+        .into_iter()
+        .map(|object| describe_object(&service, &name, object))
+        .collect();
+    Ok(uncached_json(KeysResponse {
+        bucket,
+        folders: page.folders,
+        objects,
+        next: page.next,
+    }))
+}
+
+/// Converts an entry in the list of `bucket` to its JSON form.
+fn describe_object(service: &Service, bucket: &str, object: ListedObject) -> ObjectResponse {
+    let etag = match &object.tag {
+        Some(tag) => format!("\"{tag}\""),
+        None => entity_tag(&object.hash),
     };
-    let objects = page.objects.into_iter().map(object).collect();
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(KeysResponse {
-            bucket,
-            folders: page.folders,
-            objects,
-            next: page.next,
-        }))
+    ObjectResponse {
+        id: service.buckets.id(bucket, &object.key).to_string(),
+        key: object.key,
+        size: object.size,
+        blake3: object.has_blake3.then(|| object.hash.to_string()),
+        etag,
+        created: written(object.date.time, service.now()),
+    }
 }
 
 /// Creates a private bucket.
@@ -247,7 +244,7 @@ pub(crate) async fn make_bucket(
     query: Query<NewBucket>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    check_mode(&service, query.consistency)?;
+    check_consistency(&service, query.consistency)?;
     let is_eventual = query.consistency == Some(Consistency::Eventual);
     if is_eventual {
         auth::check(&request, Right::Admin, Resource::Bucket(&name))?;
@@ -258,12 +255,13 @@ pub(crate) async fn make_bucket(
             config.is_eventual = is_eventual
         })
         .await?;
-    Ok(if is_new {
+
+    let mut response = if is_new {
         HttpResponse::Created()
     } else {
         HttpResponse::Ok()
-    }
-    .json(find(&request, &service, &name)?))
+    };
+    Ok(response.json(describe_by_name(&request, &service, &name)?))
 }
 
 /// Changes the settings of a bucket, such as its quota and which objects are public.
@@ -291,14 +289,14 @@ pub(crate) async fn change_bucket(
     change: Query<BucketChange>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    check_mode(&service, change.consistency)?;
+    check_consistency(&service, change.consistency)?;
     let apply = |config: &mut BucketConfig| change.apply(config);
     if change.dry_run == Some(true) {
         service.buckets.check_configure(&name, apply).await?;
     } else {
         service.buckets.configure(&name, apply).await?;
     }
-    Ok(HttpResponse::Ok().json(find(&request, &service, &name)?))
+    Ok(HttpResponse::Ok().json(describe_by_name(&request, &service, &name)?))
 }
 
 /// Removes an empty bucket. If the bucket has a quota, or is public or eventual, this also needs
@@ -327,37 +325,88 @@ pub(crate) async fn remove_bucket(
     query: Query<RemovalQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
+    let principal = auth::principal(&request);
     if query.dry_run {
-        service
-            .buckets
-            .check_remove(&auth::principal(&request), &name)
-            .await?;
+        service.buckets.check_remove(&principal, &name).await?;
     } else {
-        service
-            .buckets
-            .remove(&auth::principal(&request), &name)
-            .await?;
+        service.buckets.remove(&principal, &name).await?;
     }
     Ok(HttpResponse::NoContent().finish())
 }
 
 impl BucketChange {
+    /// Applies the change to `config`. Fails if a value is malformed, or if the result would be
+    /// inconsistent.
     fn apply(&self, config: &mut BucketConfig) -> Result<(), Error> {
-        let invalid = |why: &str| Err(Error::Invalid("bad-settings", why.to_owned()));
+        self.apply_public(config)?;
+        if let Some(allows_public_uploads) = self.public_uploads {
+            config.allows_public_uploads = allows_public_uploads;
+        }
+        if let Some(ignores_acls) = self.ignore_acls {
+            config.ignores_acls = ignores_acls;
+        }
+        if let Some(is_compressed) = self.compression {
+            config.is_uncompressed = !is_compressed;
+        }
+        if let Some(text) = &self.keep_versions {
+            versions::set_keep_versions(config, text)?;
+        }
+        if let Some(text) = &self.max_retention {
+            config.max_retention_days = versions::parse_max_retention(text)?;
+        }
+
+        if self.public == Some(false) && config.is_public(&self.prefix) {
+            return Err(bad_settings(
+                "This prefix is inside a public bucket or prefix. Make the wider one private \
+                 instead.",
+            ));
+        }
+        if let Some(is_listable) = self.listable {
+            config.is_listable = is_listable;
+        }
+        if config.is_listable && config.public.is_empty() {
+            return Err(bad_settings(
+                "Only public objects can be listable. Make the bucket or a prefix public first.",
+            ));
+        }
+
+        if let Some(text) = &self.max_bytes {
+            config.max_bytes = parse_max_bytes(text)?;
+        }
+        if let Some(text) = &self.max_objects {
+            config.max_objects = parse_max_objects(text)?;
+        }
+        if let Some(consistency) = self.consistency {
+            config.is_eventual = consistency == Consistency::Eventual;
+        }
+        Ok(())
+    }
+
+    /// Applies the parameters `public` and `prefix`. Making the whole bucket private also removes
+    /// its policy.
+    fn apply_public(&self, config: &mut BucketConfig) -> Result<(), Error> {
         if !is_folder(&self.prefix) {
-            return invalid(
+            return Err(bad_settings(
                 "The prefix must end in a slash. Otherwise images would also cover \
                  images-private/.",
-            );
+            ));
         }
-        match self.public {
-            Some(is_public) => config.set_public(&self.prefix, is_public),
-            None if !self.prefix.is_empty() => {
-                return invalid("The prefix parameter needs the public parameter.");
+        let is_whole_bucket = self.prefix.is_empty();
+        let Some(is_public) = self.public else {
+            if is_whole_bucket {
+                return Ok(());
             }
-            None => {}
+            return Err(bad_settings(
+                "The prefix parameter needs the public parameter.",
+            ));
+        };
+        config.set_public(&self.prefix, is_public);
+        if is_public {
+            return Ok(());
         }
-        if self.public == Some(false) && self.prefix.is_empty() {
+
+        // Neither a site nor a policy may keep exposing what the client wants to make private.
+        if is_whole_bucket {
             config.policy = None;
             if config.has_releases() {
                 let why = "This bucket is private, but its site is not. `gossip-cdn site rm` ends \
@@ -365,146 +414,134 @@ impl BucketChange {
                 return Err(Error::BucketState(why.to_owned()));
             }
         }
-        if self.public == Some(false) && config.policy_in_force().touches(&self.prefix) {
-            return invalid(
+        if config.policy_in_force().touches(&self.prefix) {
+            return Err(bad_settings(
                 "The bucket's policy makes this prefix public. Change the policy, or make the \
                  whole bucket private.",
-            );
+            ));
         }
-        config.allows_public_uploads = self.public_uploads.unwrap_or(config.allows_public_uploads);
-        config.ignores_acls = self.ignore_acls.unwrap_or(config.ignores_acls);
-        config.is_uncompressed = self
-            .compression
-            .map_or(config.is_uncompressed, |is_on| !is_on);
-        self.keep_versions
-            .as_deref()
-            .map_or(Ok(()), |text| versions::keep(config, text))?;
-        if let Some(text) = &self.max_retention {
-            config.max_retention_days = versions::max_retention(text)?;
-        }
-        if self.public == Some(false) && config.is_public(&self.prefix) {
-            return invalid(
-                "This prefix is inside a public bucket or prefix. Make the wider one private \
-                 instead.",
-            );
-        }
-        config.is_listable = self.listable.unwrap_or(config.is_listable);
-        if config.is_listable && config.public.is_empty() {
-            return invalid(
-                "Only public objects can be listable. Make the bucket or a prefix public first.",
-            );
-        }
-        if let Some(text) = &self.max_bytes {
-            config.max_bytes = limit(
-                text,
-                text.parse().ok().map(|Size(bytes)| bytes),
-                "max_bytes must be a size such as 10GiB, or none.",
-            )?;
-        }
-        if let Some(text) = &self.max_objects {
-            config.max_objects = limit(
-                text,
-                text.parse().ok(),
-                "max_objects must be a whole number, or none.",
-            )?;
-        }
-        config.is_eventual = self
-            .consistency
-            .map_or(config.is_eventual, |mode| mode == Consistency::Eventual);
         Ok(())
     }
 }
 
-/// Refuses a mode that this node's buckets cannot have.
-fn check_mode(service: &Service, wanted: Option<Consistency>) -> Result<(), Error> {
-    if wanted == Some(Consistency::Strong) && !service.barriers.orders_buckets() {
+/// Parses the setting `max_bytes`. Returns `None` for no quota.
+fn parse_max_bytes(text: &str) -> Result<Option<u64>, Error> {
+    match text.parse() {
+        Ok(Size(bytes)) => Ok(Some(bytes)),
+        Err(_) if text == "none" => Ok(None),
+        Err(_) => Err(bad_settings(
+            "max_bytes must be a size such as 10GiB, or none.",
+        )),
+    }
+}
+
+/// Parses the setting `max_objects`. Returns `None` for no quota.
+fn parse_max_objects(text: &str) -> Result<Option<u64>, Error> {
+    match text.parse() {
+        Ok(objects) => Ok(Some(objects)),
+        Err(_) if text == "none" => Ok(None),
+        Err(_) => Err(bad_settings("max_objects must be a whole number, or none.")),
+    }
+}
+
+fn bad_settings(detail: &str) -> Error {
+    Error::Invalid("bad-settings", detail.to_owned())
+}
+
+/// Rejects strong consistency on a guest's node, whose buckets cannot have it.
+fn check_consistency(service: &Service, requested: Option<Consistency>) -> Result<(), Error> {
+    if requested == Some(Consistency::Strong) && !service.barriers.orders_buckets() {
         let why = "This node belongs to a guest, whose buckets are always eventual.";
         return Err(Error::Conflict("guest-bucket", why.to_owned()));
     }
     Ok(())
 }
 
-/// The quota that a parameter sets. `number` is the parameter's `text`, if it could be parsed.
-fn limit(text: &str, number: Option<u64>, rule: &str) -> Result<Option<u64>, Error> {
-    if number.is_some() || text == "none" {
-        Ok(number)
-    } else {
-        Err(Error::Invalid("bad-settings", rule.to_owned()))
-    }
+/// Looks up the bucket `name`, and describes it for the client.
+fn describe_by_name(
+    request: &HttpRequest,
+    service: &Service,
+    name: &str,
+) -> Result<BucketResponse, Error> {
+    let bucket = service.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?;
+    describe(request, service, bucket)
 }
 
-fn find(request: &HttpRequest, service: &Service, name: &str) -> Result<BucketResponse, Error> {
-    shown(
-        request,
-        service,
-        service.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?,
-    )
-}
-
-/// The URL prefixes to which the proxy rules of a series may lead.
-fn proxy_targets(site: Option<&SiteSettings>, series: Series) -> Vec<String> {
-    let mut targets = Vec::new();
-    for origin in site.iter().flat_map(|site| site.origins.values()) {
-        let server = origin
-            .urls
-            .first()
-            .map_or("", |url| url.trim_end_matches('/'))
-            .to_ascii_lowercase();
-        targets.extend(
-            series
-                .proxy_paths(origin)
-                .iter()
-                .map(|path| format!("{server}{path}")),
-        );
-    }
-    targets
-}
-
-fn shown(
+/// Describes `bucket`, leaving out what the client may not see.
+fn describe(
     request: &HttpRequest,
     service: &Service,
     bucket: Bucket,
 ) -> Result<BucketResponse, Error> {
+    let principal = auth::principal(request);
+    let config = &bucket.config;
+    let whole_bucket = Resource::Bucket(&bucket.name);
+
     // The usage reveals something about all objects, so a key that covers only a prefix does not
     // get it.
-    let principal = auth::principal(request);
-    let rights = [Right::Read, Right::Create, Right::Admin];
-    let may_see_usage = rights
+    let may_see_usage = [Right::Read, Right::Create, Right::Admin]
         .into_iter()
-        .any(|right| service.allows(&principal, right, Resource::Bucket(&bucket.name)));
+        .any(|right| service.allows(&principal, right, whole_bucket));
     let may_publish = service.allows(&principal, Right::Create, Resource::PartOf(&bucket.name));
-    let site = bucket.config.site.as_ref().filter(|_| may_publish);
+    let usage = if may_see_usage {
+        Some(service.buckets.usage(&bucket)?)
+    } else {
+        None
+    };
+    let site = if may_publish {
+        config.site.as_ref()
+    } else {
+        None
+    };
+
+    let consistency = if service.barriers.is_strong(whole_bucket)? {
+        Consistency::Strong
+    } else {
+        Consistency::Eventual
+    };
+    let max_retention = match config.max_retention_days {
+        Some(days) => format!("{days}d"),
+        None => "none".to_owned(),
+    };
+    // The empty prefix stands for the whole bucket, which the field `public` reports.
+    let public_prefixes = config
+        .public_prefixes()
+        .into_iter()
+        .filter(|prefix| !prefix.is_empty())
+        .collect();
     Ok(BucketResponse {
-        usage: may_see_usage
-            .then(|| service.buckets.usage(&bucket))
-            .transpose()?,
+        usage,
         url: base_url_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
-        consistency: if service.barriers.is_strong(Resource::Bucket(&bucket.name))? {
-            Consistency::Strong
-        } else {
-            Consistency::Eventual
-        },
-        public: bucket.config.is_public(""),
-        listable: bucket.config.is_listable || bucket.config.may_all_list(""),
-        public_uploads: bucket.config.allows_public_uploads,
-        ignore_acls: bucket.config.ignores_acls,
-        compression: !bucket.config.is_uncompressed,
-        site: bucket.config.has_releases(),
+        consistency,
+        public: config.is_public(""),
+        listable: config.is_listable || config.may_all_list(""),
+        public_uploads: config.allows_public_uploads,
+        ignore_acls: config.ignores_acls,
+        compression: !config.is_uncompressed,
+        site: config.has_releases(),
         site_names: service.sites.domains_of(&bucket.name),
         proxy_targets: proxy_targets(site, Series::Releases),
         preview_proxy_targets: proxy_targets(site, Series::Previews),
-        keep_versions: versions::kept(&bucket.config),
-        max_retention: bucket
-            .config
-            .max_retention_days
-            .map_or_else(|| "none".to_owned(), |days| format!("{days}d")),
-        public_prefixes: bucket
-            .config
-            .public_prefixes()
-            .into_iter()
-            .filter(|prefix| !prefix.is_empty())
-            .collect(),
+        keep_versions: versions::format_keep_versions(config),
+        max_retention,
+        public_prefixes,
         name: bucket.name,
     })
+}
+
+/// Returns the URL prefixes to which the proxy rules of `series` may forward requests.
+fn proxy_targets(site: Option<&SiteSettings>, series: Series) -> Vec<String> {
+    let Some(site) = site else {
+        return Vec::new();
+    };
+    let mut targets = Vec::new();
+    for origin in site.origins.values() {
+        let first_url = origin.urls.first().map_or("", String::as_str);
+        let server = first_url.trim_end_matches('/').to_ascii_lowercase();
+        for path in series.proxy_paths(origin) {
+            targets.push(format!("{server}{path}"));
+        }
+    }
+    targets
 }

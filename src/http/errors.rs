@@ -31,56 +31,56 @@ impl From<HttpError> for actix_web::Error {
     }
 }
 
-/// The response for an error.
+/// Converts a service error to its status code, headers and Problem Details body.
 pub(crate) fn problem(error: &Error) -> Problem {
     use ErrorKind as K;
-    let (kind, code, sentence) = error.describe();
-    let new = |status| {
-        Problem::new(
-            status,
-            code,
-            if matches!(error, Error::UnknownPath) {
-                format!("{sentence} {HINT}")
-            } else {
-                sentence
-            },
-        )
-    };
+    let (kind, code, mut detail) = error.describe();
+    if matches!(error, Error::UnknownPath) {
+        detail = format!("{detail} {HINT}");
+    }
+
+    let with_status = |status| Problem::new(status, code, detail);
     let problem = match kind {
         K::Invalid | K::InvalidObject(_) | K::InvalidPart | K::Digest | K::IncompleteBody => {
-            new(StatusCode::BAD_REQUEST)
+            with_status(StatusCode::BAD_REQUEST)
         }
-        K::Unauthenticated => {
-            new(StatusCode::UNAUTHORIZED).header("WWW-Authenticate", "Bearer realm=\"gossip-cdn\"")
-        }
-        K::Forbidden | K::QuotaExceeded => new(StatusCode::FORBIDDEN),
-        K::NotFound | K::UnknownBucket | K::UnknownUpload => new(StatusCode::NOT_FOUND),
-        K::Timeout => new(StatusCode::REQUEST_TIMEOUT),
-        K::Conflict | K::BucketNotEmpty | K::BucketState => new(StatusCode::CONFLICT),
-        K::Deleted(version) => new(StatusCode::GONE)
+        K::Unauthenticated => with_status(StatusCode::UNAUTHORIZED)
+            .header("WWW-Authenticate", "Bearer realm=\"gossip-cdn\""),
+        K::Forbidden | K::QuotaExceeded => with_status(StatusCode::FORBIDDEN),
+        K::NotFound | K::UnknownBucket | K::UnknownUpload => with_status(StatusCode::NOT_FOUND),
+        K::Timeout => with_status(StatusCode::REQUEST_TIMEOUT),
+        K::Conflict | K::BucketNotEmpty | K::BucketState => with_status(StatusCode::CONFLICT),
+        K::Deleted(version) => with_status(StatusCode::GONE)
             .header("Version", version)
             .member("version", version),
-        K::Precondition(None) => new(StatusCode::PRECONDITION_FAILED),
+        K::Precondition(None) => with_status(StatusCode::PRECONDITION_FAILED),
         K::Precondition(Some(current)) => {
-            new(StatusCode::PRECONDITION_FAILED).header("ETag", entity_tag(&current))
+            with_status(StatusCode::PRECONDITION_FAILED).header("ETag", entity_tag(&current))
         }
-        K::TooLarge => new(StatusCode::PAYLOAD_TOO_LARGE),
-        K::UnsupportedCoding => new(StatusCode::UNSUPPORTED_MEDIA_TYPE),
-        K::Range(size) => new(StatusCode::RANGE_NOT_SATISFIABLE)
+        K::TooLarge => with_status(StatusCode::PAYLOAD_TOO_LARGE),
+        K::UnsupportedCoding => with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE),
+        K::Range(size) => with_status(StatusCode::RANGE_NOT_SATISFIABLE)
             .header("Content-Range", format!("bytes */{size}")),
-        K::Internal => new(StatusCode::INTERNAL_SERVER_ERROR),
+        K::Internal => with_status(StatusCode::INTERNAL_SERVER_ERROR),
         K::Busy(seconds) | K::Unavailable(seconds) => {
-            new(StatusCode::SERVICE_UNAVAILABLE).header("Retry-After", seconds)
+            with_status(StatusCode::SERVICE_UNAVAILABLE).header("Retry-After", seconds)
         }
-        K::Throttled(seconds) => new(StatusCode::TOO_MANY_REQUESTS).header("Retry-After", seconds),
-        K::Undecided => new(StatusCode::GATEWAY_TIMEOUT),
-        K::Full => new(StatusCode::INSUFFICIENT_STORAGE),
+        K::Throttled(seconds) => {
+            with_status(StatusCode::TOO_MANY_REQUESTS).header("Retry-After", seconds)
+        }
+        K::Undecided => with_status(StatusCode::GATEWAY_TIMEOUT),
+        K::Full => with_status(StatusCode::INSUFFICIENT_STORAGE),
     };
-    error.cause().into_iter().fold(problem, Problem::private)
+
+    // The cause goes only to the log, not to the client.
+    match error.cause() {
+        Some(cause) => problem.private(cause),
+        None => problem,
+    }
 }
 
-/// Lets scripts of other origins read the error.
-pub(crate) fn shared(error: Error) -> HttpError {
+/// Converts `error` to a response with CORS headers, so that scripts of other origins can read it.
+pub(crate) fn with_cors(error: Error) -> HttpError {
     HttpError(
         problem(&error)
             .header("Access-Control-Allow-Origin", "*")
@@ -88,19 +88,22 @@ pub(crate) fn shared(error: Error) -> HttpError {
     )
 }
 
-/// The response for an error before the route runs. Scripts of other origins may read it if the
-/// path names a payload.
+/// Converts an error that occurs before the route runs. Scripts of other origins may read the
+/// response if the path names a blob's content.
 pub(crate) fn of_request(request: &HttpRequest, error: Error) -> HttpError {
     if is_content_path(request.path()) {
-        shared(error)
+        with_cors(error)
     } else {
         error.into()
     }
 }
 
-/// Refuses an upload or a message whose body may have been read only in part.
+/// Builds the error response for an upload or a message whose body may not have been read to its
+/// end. The body is kept alive for as long as the connection.
 pub(crate) fn refuse_upload(request: &HttpRequest, error: Error, body: Body) -> HttpResponse {
-    if let (Error::BodyStalled(_), Ok(state)) = (&error, State::of(request)) {
+    if matches!(error, Error::BodyStalled(_))
+        && let Ok(state) = State::of(request)
+    {
         state.bodies_stalled.inc();
     }
     if let Some(given_up) = request.conn_data::<GivenUp>() {
@@ -109,8 +112,13 @@ pub(crate) fn refuse_upload(request: &HttpRequest, error: Error, body: Body) -> 
     HttpResponse::from_error(problem(&error))
 }
 
-/// The name at the end of a link is not the blob's file name.
-pub(crate) fn other_name() -> Error {
+/// Returns the error for an invalid query parameter.
+pub(crate) fn bad_query(detail: impl Into<String>) -> Error {
+    Error::Invalid("bad-query", detail.into())
+}
+
+/// Returns the error for a URL whose last segment is not the blob's file name.
+pub(crate) fn file_name_mismatch() -> Error {
     Error::NotFound(
         "other-name",
         "The file name at the end of the link does not match the blob. Remove the name from the \

@@ -16,31 +16,29 @@ use percent_encoding::percent_decode_str;
 pub(crate) struct KeyPath {
     pub(crate) owner: OwnerId,
     pub(crate) bucket: String,
-    /// That of a folder is empty or ends in a slash.
+    /// The decoded key. The key of a folder is empty or ends in a slash.
     pub(crate) key: String,
 }
 
 impl KeyPath {
-    /// Takes a key as a path has it.
-    pub(crate) fn new(owner: OwnerId, bucket: &str, escaped: &str) -> Result<Self, Error> {
-        let not_text =
-            |_| Error::Invalid("bad-path", "An object key must be valid UTF-8.".to_owned());
-        let key = percent_decode_str(escaped)
-            .decode_utf8()
-            .map_err(not_text)?
-            .into_owned();
+    /// Validates a bucket name, and decodes a percent-encoded key.
+    pub(crate) fn new(owner: OwnerId, bucket: &str, escaped_key: &str) -> Result<Self, Error> {
+        let Ok(key) = percent_decode_str(escaped_key).decode_utf8() else {
+            let detail = "An object key must be valid UTF-8.";
+            return Err(Error::Invalid("bad-path", detail.to_owned()));
+        };
         if key.contains('\0') {
-            // It could name an archived version.
+            // A key with a zero byte could name an archived version.
             return Err(Error::Object(ObjectError::Key));
         }
         Ok(Self {
             owner,
             bucket: bucket_name(bucket)?.to_owned(),
-            key,
+            key: key.into_owned(),
         })
     }
 
-    /// Reads the path of a request; `None` if it leads into no bucket.
+    /// Parses the path of a request. Returns `None` if it does not lead into a bucket.
     pub(crate) fn parse(request: &HttpRequest, service: &Service) -> Result<Option<Self>, Error> {
         let Some((owner, bucket, key)) = split(request.path()) else {
             return Ok(None);
@@ -52,7 +50,7 @@ impl KeyPath {
         Self::new(owner, bucket, key).map(Some)
     }
 
-    /// Another key of the same bucket.
+    /// Returns the path of another key in the same bucket.
     pub(crate) fn with_key(&self, key: String) -> Self {
         Self {
             owner: self.owner,
@@ -61,19 +59,19 @@ impl KeyPath {
         }
     }
 
-    /// The name of a folder, or of the bucket if it is the top one.
+    /// Returns the last segment of a folder's key, or the bucket's name for the top folder.
     pub(crate) fn folder_name(&self) -> &str {
-        Some(base_name(self.key.trim_end_matches('/')))
-            .filter(|name| !name.is_empty())
-            .unwrap_or(&self.bucket)
+        let name = base_name(self.key.trim_end_matches('/'));
+        if name.is_empty() { &self.bucket } else { name }
     }
 
+    /// Returns the GUID of the object with this key.
     pub(crate) fn id(&self) -> BlobId {
         BlobId::of_key(self.owner, &self.bucket, &self.key)
     }
 }
 
-/// Refuses a name that no bucket can have.
+/// Returns `name` if it is a valid bucket name, and fails otherwise.
 pub(crate) fn bucket_name(name: &str) -> Result<&str, Error> {
     if is_bucket_name(name) {
         Ok(name)

@@ -42,7 +42,7 @@ use actix_web::body::BoxBody;
 use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResponse};
 use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
-use actix_web::{HttpMessage as _, HttpRequest};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::{self, Strangers};
@@ -58,6 +58,7 @@ use gossip_cdn_service::Error;
 use gossip_cdn_service::jobs::JobStates;
 use gossip_cdn_store::Scrub;
 use prometheus_client::metrics::counter::Counter;
+use serde::Serialize;
 use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
@@ -73,8 +74,8 @@ use self::key_path::KeyPath;
 pub use self::operations::note_kind;
 pub use self::site::serve_visitor;
 
-/// Tells when the node's certificate for clients expires; `None` if the node is not meant to have
-/// one.
+/// Returns when the node's certificate for clients expires, or `None` if the node is not meant to
+/// have one.
 pub type CertificateExpiry = Box<dyn Fn() -> Option<WallTime> + Send + Sync>;
 
 /// The state that only this API needs. All workers share it.
@@ -94,26 +95,26 @@ pub struct State {
 }
 
 impl State {
-    /// The state of a node that starts now, and whose store has that scrub.
+    /// Creates the state of a starting node, with all counters at zero.
     pub fn new(
         scrub: Scrub,
         jobs: JobStates,
         relay: Arc<Relay>,
         certificate_expiry: CertificateExpiry,
     ) -> Self {
-        let (strangers, streams, requests, bodies_stalled) = Default::default();
         Self {
-            strangers,
-            streams,
-            requests,
+            strangers: Arc::default(),
+            streams: Streams::default(),
+            requests: RequestMetrics::default(),
             certificate_expiry,
-            bodies_stalled,
+            bodies_stalled: Counter::default(),
             scrub,
             jobs,
             relay,
         }
     }
 
+    /// Returns the state from the application data of `request`.
     fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {
         request.app_data().ok_or_else(|| {
             Error::internal("the HTTP API state is not registered with the application")
@@ -123,6 +124,11 @@ impl State {
 
 /// The header of a response that no cache may store.
 const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
+
+/// Returns a 200 response with a JSON body that no cache may store.
+fn uncached_json(body: impl Serialize) -> HttpResponse {
+    HttpResponse::Ok().insert_header(NO_STORE).json(body)
+}
 
 /// Shown to a client that asks for a path or a method that does not exist.
 const HINT: &str =
@@ -143,21 +149,42 @@ pub fn configure(config: &mut ServiceConfig) {
     mount(&mut routes);
     let Routes { config, mut api } = routes;
     config.app_data(Data::new(endpoints::Document::new(&api)));
-    // Almost any path accepts a PUT. Leave that out here, so that a mistyped /healthz gets 404
-    // instead of 405.
+
+    // The default service answers 405 for the known paths. These two patterns match almost any
+    // path, so leave them out. Otherwise a mistyped /healthz would get 405 instead of 404.
     api.paths.paths.remove(upload::NAMED);
     api.paths.paths.remove(objects::KEYED);
-    let known = problem::Routes::new(endpoints::routes(&api).chain(gossip::routes()), HINT);
+    let known_routes = problem::Routes::new(endpoints::routes(&api).chain(gossip::routes()), HINT);
     config
-        .app_data(Data::new(known))
+        .app_data(Data::new(known_routes))
         .app_data(Data::new(page::ASSETS));
 }
 
+/// Registers all routes.
 fn mount(routes: &mut Routes<'_>) {
     // Routes are tried in this order, and a route with a parameter costs a pattern match. So
     // frequent routes come first.
     routes.add(messages::say);
     routes.add(page::page);
+    mount_blobs(routes);
+    routes.add(assets::asset);
+    routes.add(status::status);
+    routes.add(scrub::scrub);
+    mount_sites(routes);
+    mount_operations(routes);
+    mount_access(routes);
+    mount_messages(routes);
+    routes.add(metrics::metrics);
+    routes.add(endpoints::healthz);
+    routes.add(readiness::readyz);
+    routes.add(endpoints::openapi);
+    mount_buckets(routes);
+    // Last, so that a key never hides another route.
+    mount_objects(routes);
+}
+
+/// Registers the routes for blobs that are addressed by their GUID.
+fn mount_blobs(routes: &mut Routes<'_>) {
     routes.add(list::list);
     routes.add(upload::post);
     routes.add(download::download);
@@ -175,9 +202,10 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(download::index);
     routes.add(upload::replace_named);
     routes.add(delete::delete_named);
-    routes.add(assets::asset);
-    routes.add(status::status);
-    routes.add(scrub::scrub);
+}
+
+/// Registers the routes that manage sites, their traffic, host names and name servers.
+fn mount_sites(routes: &mut Routes<'_>) {
     routes.add(origins::purge);
     routes.add(sites::sites);
     routes.add(sites::show_site);
@@ -201,6 +229,10 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(admin::dns::remove_domain);
     routes.add(admin::dns::withhold);
     routes.add(admin::dns::stop_withholding);
+}
+
+/// Registers the operator's routes for storage, recovery and membership.
+fn mount_operations(routes: &mut Routes<'_>) {
     routes.add(placement::placement);
     routes.add(placement::change_placement);
     routes.add(disks::list_disks);
@@ -222,6 +254,10 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(invitations::expel);
     routes.add(invitations::expel_owner);
     routes.add(invitations::secret);
+}
+
+/// Registers the routes for access keys, webhooks, the setup file and shared links.
+fn mount_access(routes: &mut Routes<'_>) {
     routes.add(admin_key::locate);
     routes.add(access_keys::issue);
     routes.add(access_keys::list_access_keys);
@@ -240,15 +276,19 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(shares::revoke_link);
     routes.add(shares::share);
     routes.add(shares::unshare);
+}
+
+/// Registers the routes that read the message history, or switch to another one.
+fn mount_messages(routes: &mut Routes<'_>) {
     routes.add(messages::list);
     // Before `messages::one`, which takes any name.
     routes.add(messages::stream::follow);
     routes.add(messages::one);
     routes.add(messages::adopt);
-    routes.add(metrics::metrics);
-    routes.add(endpoints::healthz);
-    routes.add(readiness::readyz);
-    routes.add(endpoints::openapi);
+}
+
+/// Registers the routes for buckets, their versions and imports.
+fn mount_buckets(routes: &mut Routes<'_>) {
     routes.add(buckets::list_buckets);
     routes.add(buckets::list_keys);
     routes.add(buckets::make_bucket);
@@ -260,7 +300,11 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(buckets::imports::list_imports);
     routes.add(buckets::imports::put_import);
     routes.add(buckets::imports::compare);
-    // Last, so that a key never hides another route.
+}
+
+/// Registers the routes for `/BUCKET/KEY`.
+fn mount_objects(routes: &mut Routes<'_>) {
+    // These two routes match only requests with an upload link.
     routes
         .config
         .route("/{bucket}/{key:.*}", shares::uploads::upload_route());
@@ -271,10 +315,12 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(objects::put_object);
     routes.add(objects::delete_object);
     routes.add(objects::preflight_object);
-    // This only adds a slash. OpenAPI cannot describe it, because it takes it for `/{file_name}`.
+    // This route redirects to the path with a slash. OpenAPI cannot describe it, because it cannot
+    // distinguish the path from `/{file_name}`.
     routes.config.route("/{bucket}", objects::read_bucket());
 }
 
+/// Returns the title, the version and the description of the OpenAPI document.
 fn info() -> Info {
     let mut info = Info::new("Gossip CDN node", env!("CARGO_PKG_VERSION"));
     info.description = Some(
@@ -285,13 +331,14 @@ fn info() -> Info {
     info
 }
 
-/// Registers a route and describes it in one step.
+/// The router and its OpenAPI document, which are built together.
 struct Routes<'a> {
     config: &'a mut ServiceConfig,
     api: OpenApi,
 }
 
 impl Routes<'_> {
+    /// Registers `route`, and adds its paths and schemas to the OpenAPI document.
     fn add<F: HttpServiceFactory + OpenApiFactory + 'static>(&mut self, route: F) {
         self.api.paths.merge(route.paths());
         let mut schemas = Vec::new();
@@ -305,12 +352,13 @@ impl Routes<'_> {
     }
 }
 
-/// Gives every connection a timeout for readers and a place for a body that is given up, and notes
-/// whether the connection is encrypted and whether the client is on this machine.
+/// Returns the hook that sets up each client connection. The hook records whether the connection is
+/// encrypted and local, makes room for an abandoned request body ([`GivenUp`]), and disconnects a
+/// client that reads nothing for `idle`.
 ///
-/// The server does not poll a body while its reader takes nothing, so the body cannot notice it.
-/// The system can, with the option `TCP_USER_TIMEOUT` (RFC 5482), which also ends a connection
-/// whose window stays shut.
+/// The server does not poll a response body while the client reads nothing, so the body cannot
+/// detect a stalled client. The kernel can, with the option `TCP_USER_TIMEOUT` (RFC 5482), which
+/// also ends a connection whose receive window stays closed.
 pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone + Send + 'static {
     move |connection, data| {
         data.insert(GivenUp::default());
@@ -326,33 +374,39 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
     }
 }
 
-/// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for
-/// payloads, whose own `HEAD` reads none.
+/// Middleware that runs around every route. It authenticates the request, passes it to its route,
+/// and removes from the response what the client must not get.
 pub async fn admit(
     mut request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> actix_web::Result<ServiceResponse> {
-    let examined = examine(request.request())
+    let admission = examine(request.request())
         .await
         .and_then(|()| body::content_md5::guard(&mut request));
-    let mut answer = match examined {
-        Ok(()) if is_content_path(request.path()) || request.extensions().contains::<KeyPath>() => {
-            next.call(request).await?
-        }
+    // The routes for files handle `HEAD` themselves, without reading the content.
+    let handles_head =
+        is_content_path(request.path()) || request.extensions().contains::<KeyPath>();
+
+    let mut response = match admission {
+        Ok(()) if handles_head => next.call(request).await?,
         Ok(()) => request::head_as_get(request, next).await?,
-        Err(error) => {
-            let problem = errors::of_request(request.request(), error);
-            let payload = request.extract::<actix_web::web::Payload>().await?;
-            let body = Body::new(request.request(), payload, ClientTimeout::default());
-            request
-                .conn_data::<GivenUp>()
-                .inspect(|given_up| given_up.hold(body));
-            request.error_response(problem)
-        }
+        Err(error) => reject(request, error).await?,
     };
-    auth::finish(&answer.request().clone(), answer.response_mut());
-    operations::count_bytes(answer.request(), answer.status());
-    Ok(answer)
+    auth::finish(&response.request().clone(), response.response_mut());
+    operations::count_bytes(response.request(), response.status());
+    Ok(response)
+}
+
+/// Responds with `error` to a request that reaches no route. Its unread body is kept alive for as
+/// long as the connection.
+async fn reject(mut request: ServiceRequest, error: Error) -> actix_web::Result<ServiceResponse> {
+    let problem = errors::of_request(request.request(), error);
+    let payload = request.extract::<actix_web::web::Payload>().await?;
+    let body = Body::new(request.request(), payload, ClientTimeout::default());
+    if let Some(given_up) = request.conn_data::<GivenUp>() {
+        given_up.hold(body);
+    }
+    Ok(request.error_response(problem))
 }
 
 /// Parses the key or blob that a request names, and authenticates the request. Refuses
@@ -362,16 +416,12 @@ async fn examine(request: &HttpRequest) -> Result<(), Error> {
     let key = KeyPath::parse(request, service)?;
     operations::note_subject(request, service, key.as_ref());
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
-    auth::admit(
-        request,
-        service,
-        key,
-        blob_in(request.match_info().as_str())?,
-    )
-    .await?;
-    if preconditions_of(request.headers()).must_be_evaluated(request.method().is_safe())
-        && !operations::is_for_file(request)
-    {
+    let blob = blob_in(request.match_info().as_str())?;
+    auth::admit(request, service, key, blob).await?;
+
+    let is_read = request.method().is_safe();
+    let has_precondition = preconditions_of(request.headers()).must_be_evaluated(is_read);
+    if has_precondition && !operations::is_for_file(request) {
         let detail =
             "Only blobs and objects support preconditions such as If-Match; nothing was changed.";
         return Err(Error::Invalid("bad-precondition", detail.to_owned()));

@@ -11,8 +11,8 @@ use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::transport::Encrypted;
 use gossip_cdn_service::Settings;
 
-/// The base URL of links: the public one if the operator set it, else the one that the client uses,
-/// else the node's own address.
+/// Returns the base URL for the links in a response: the configured public URL, or else the one
+/// that the client used, or else the node's own address.
 pub(crate) fn base_url_of(request: &HttpRequest, settings: &Settings) -> String {
     settings
         .public_url
@@ -20,17 +20,31 @@ pub(crate) fn base_url_of(request: &HttpRequest, settings: &Settings) -> String 
         .unwrap_or_else(|| as_seen(request, &settings.address))
 }
 
-fn as_seen(request: &HttpRequest, own: &str) -> String {
-    let says = request.uri().authority().is_some() || request.headers().contains_key(header::HOST);
-    let seen = request.connection_info();
-    // The command line sends the admin key over node-to-node TLS, which browsers cannot use.
+/// Returns the base URL that the client used, or `own_address` if the request names no host, or an
+/// invalid host or scheme.
+fn as_seen(request: &HttpRequest, own_address: &str) -> String {
+    let names_host =
+        request.uri().authority().is_some() || request.headers().contains_key(header::HOST);
+    if !names_host {
+        return own_address.to_owned();
+    }
+
+    let connection = request.connection_info();
+    // The command line sends the admin key over node-to-node TLS, which browsers cannot use. So
+    // such a connection does not count as HTTPS.
     let is_https =
         request.conn_data::<Encrypted>().is_some() && gossip::caller_of(request).is_none();
-    let scheme = if is_https { "https" } else { seen.scheme() };
-    let base_url = says.then(|| format!("{scheme}://{}", seen.host()));
-    base_url
-        .filter(|base_url| is_base_url(base_url))
-        .unwrap_or_else(|| own.to_owned())
+    let scheme = if is_https {
+        "https"
+    } else {
+        connection.scheme()
+    };
+    let base_url = format!("{scheme}://{}", connection.host());
+    if is_base_url(&base_url) {
+        base_url
+    } else {
+        own_address.to_owned()
+    }
 }
 
 #[cfg(test)]

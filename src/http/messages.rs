@@ -5,7 +5,8 @@ pub(crate) mod stream;
 
 use std::time::Duration;
 
-use actix_web::http::{StatusCode, header};
+use actix_web::http::StatusCode;
+use actix_web::http::header::{self, HeaderMap};
 use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post, put};
 use futures_util::StreamExt as _;
@@ -19,24 +20,24 @@ use gossip_cdn_service::media::media_type;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth;
 use crate::auth::may::{MayAdmin, MayCreate, MayRead, Membership};
 use crate::blobs::list::page_limit;
 use crate::blobs::upload::content_type;
 use crate::body;
 use crate::body::content_length;
-use crate::errors::{HttpError, refuse_upload};
+use crate::errors::{HttpError, bad_query, refuse_upload};
+use crate::uncached_json;
 
 /// How long a client waits for the delivery by default.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait that a client may ask for.
+/// The longest wait that a client may ask for, in seconds.
 const MAX_TIMEOUT: f64 = 300.0;
 
 /// The query of a new message.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Manner {
+pub(crate) struct SendQuery {
     /// The ordering guarantee: `causal` (the default) or `ordered`.
     ///
     /// Every node delivers a `causal` message after all messages that this node had already
@@ -69,7 +70,7 @@ pub(crate) struct HistoryParams {
 /// Sends a message.
 #[utoipa::path(
     tag = "messages",
-    params(Manner),
+    params(SendQuery),
     request_body(content = String, content_type = "*/*", description = "The message, up to 64 KiB"),
     responses(
         (
@@ -104,84 +105,99 @@ pub(crate) struct HistoryParams {
 pub(crate) async fn say(
     _may: MayCreate,
     request: HttpRequest,
-    manner: Query<Manner>,
-    body: Payload,
+    query: Query<SendQuery>,
+    payload: Payload,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let declared = content_type(request.headers())?
-        .filter(|declared| essence(declared) != "application/x-www-form-urlencoded");
-    let media_type = declared.map_or_else(
-        || Ok("text/plain; charset=utf-8".to_owned()),
-        |declared| media_type(Some(declared), None),
-    )?;
-    let (channel, wait) = understand(&manner)?;
+    let media_type = message_type(request.headers())?;
+    let (channel, wait) = parse_query(&query)?;
     if content_length(request.headers()).is_some_and(|length| length > MAX_BODY as u64) {
         return Err(Error::MessageTooLarge.into());
     }
+
     let client_timeout = service.settings.client_timeout;
     let _memory = body::reserve(&request, MAX_BODY)?;
-    let incoming = Incoming::new(&request, body, client_timeout);
-    let body = match read(incoming.clone(), client_timeout).await {
-        Ok(body) => Body::of(body),
+    let incoming = Incoming::new(&request, payload, client_timeout);
+    let body = match read_body(incoming.clone(), client_timeout).await {
+        Ok(bytes) => Body::of(bytes),
         Err(error) => return Ok(refuse_upload(&request, error, incoming)),
     };
-    if matches!(body, Body::Base64(_)) && claims_text(&media_type) {
-        return Err(Error::Invalid(
-            "not-text",
-            format!("The body is not valid UTF-8, which the media type {media_type} requires."),
-        )
-        .into());
+    let is_utf8 = !matches!(body, Body::Base64(_));
+    if !is_utf8 && is_text_type(&media_type) {
+        let detail =
+            format!("The body is not valid UTF-8, which the media type {media_type} requires.");
+        return Err(Error::Invalid("not-text", detail).into());
     }
-    let (said, delivered) = service
-        .send_message(
-            &auth::principal(&request),
-            Say {
-                channel,
-                media_type,
-                body,
-                wait,
-            },
-        )
+
+    let message = Say {
+        channel,
+        media_type,
+        body,
+        wait,
+    };
+    let (accepted, is_delivered) = service
+        .send_message(&auth::principal(&request), message)
         .await?;
-    let status = if delivered {
+    let status = if is_delivered {
         StatusCode::CREATED
     } else {
         StatusCode::ACCEPTED
     };
     Ok(HttpResponse::build(status)
-        .insert_header((header::LOCATION, format!("/-/messages/{}", said.id)))
-        .json(said))
+        .insert_header((header::LOCATION, format!("/-/messages/{}", accepted.id)))
+        .json(accepted))
 }
 
-fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Error> {
-    let bad = |detail: &str| Err(Error::Invalid("bad-query", detail.to_owned()));
-    let channel = match manner.channel.as_deref() {
+/// Returns the media type of a new message. It is plain text unless the client declares another
+/// type.
+fn message_type(headers: &HeaderMap) -> Result<String, Error> {
+    match content_type(headers)? {
+        // curl declares everything that is not a file as a form.
+        Some(declared) if essence(declared) != "application/x-www-form-urlencoded" => {
+            media_type(Some(declared), None)
+        }
+        Some(_) | None => Ok("text/plain; charset=utf-8".to_owned()),
+    }
+}
+
+/// Returns the channel of a new message, and how long to wait for its delivery, if at all.
+fn parse_query(query: &SendQuery) -> Result<(Channel, Option<Duration>), Error> {
+    let channel = match query.channel.as_deref() {
         None | Some("causal") => Channel::Causal,
         Some("ordered") => Channel::Ordered,
-        Some(_) => return bad("`channel` must be `causal` or `ordered`."),
+        Some(_) => return Err(bad_query("`channel` must be `causal` or `ordered`.")),
     };
-    let timeout = match manner.timeout {
+    let timeout = match query.timeout {
         None => TIMEOUT,
         Some(seconds) if (0.0..=MAX_TIMEOUT).contains(&seconds) => Duration::from_secs_f64(seconds),
-        Some(_) => return bad("`timeout` must be a number of seconds from 0 to 300."),
+        Some(_) => {
+            return Err(bad_query(
+                "`timeout` must be a number of seconds from 0 to 300.",
+            ));
+        }
     };
-    let waits = match manner.wait.as_deref() {
+    let waits = match query.wait.as_deref() {
         None => channel == Channel::Ordered,
         Some("delivered") => true,
-        Some(_) => return bad("`wait` must be `delivered` or be omitted."),
+        Some(_) => return Err(bad_query("`wait` must be `delivered` or be omitted.")),
     };
     Ok((channel, waits.then_some(timeout)))
 }
 
-fn claims_text(media_type: &str) -> bool {
+/// Returns whether `media_type` is a text or JSON type, whose content must be valid UTF-8.
+fn is_text_type(media_type: &str) -> bool {
     let essence = essence(media_type);
     essence.starts_with("text/") || essence == "application/json" || essence.ends_with("+json")
 }
 
-async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<Vec<u8>, Error> {
+/// Reads the whole body of a message. Fails as soon as it exceeds [`MAX_BODY`].
+async fn read_body(
+    mut incoming: Incoming,
+    client_timeout: ClientTimeout,
+) -> Result<Vec<u8>, Error> {
     let mut body = Vec::new();
     while let Some(chunk) = incoming.next().await {
-        let chunk = chunk.map_err(|error| body::cut(error, client_timeout))?;
+        let chunk = chunk.map_err(|error| body::read_error(error, client_timeout))?;
         if body.len() + chunk.len() > MAX_BODY {
             return Err(Error::MessageTooLarge);
         }
@@ -210,26 +226,13 @@ pub(crate) async fn list(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let limit = page_limit(params.limit)?;
+    let after = params.after.as_deref();
     let page = match params.status.as_deref() {
-        None | Some("delivered") => {
-            service
-                .delivered_messages(params.after.as_deref(), limit)
-                .await?
-        }
-        Some("pending") => {
-            service
-                .pending_messages(params.after.as_deref(), limit)
-                .await?
-        }
-        Some(_) => {
-            return Err(Error::Invalid(
-                "bad-query",
-                "`status` must be `pending` or `delivered`.".to_owned(),
-            )
-            .into());
-        }
+        None | Some("delivered") => service.delivered_messages(after, limit).await?,
+        Some("pending") => service.pending_messages(after, limit).await?,
+        Some(_) => return Err(bad_query("`status` must be `pending` or `delivered`.").into()),
     };
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(page))
+    Ok(uncached_json(page))
 }
 
 /// Shows one message.
@@ -257,7 +260,7 @@ pub(crate) async fn one(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let message = service.message(id.parse()?).await?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(message))
+    Ok(uncached_json(message))
 }
 
 /// Switches this node to another message history (message log) that it has discovered in the
@@ -295,13 +298,10 @@ pub(crate) async fn adopt(
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let bad = |_| {
-        Error::Invalid(
-            "bad-name",
-            "The history id must be a GUID. See `history.apart` in /-/status.".to_owned(),
-        )
+    let Ok(id) = id.parse::<uuid::Uuid>() else {
+        let detail = "The history id must be a GUID. See `history.apart` in /-/status.";
+        return Err(Error::Invalid("bad-name", detail.to_owned()).into());
     };
-    let id = id.parse::<uuid::Uuid>().map_err(bad)?;
     service.adopt_log(id).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -314,7 +314,7 @@ mod tests {
     fn what_is_not_understood_is_refused() {
         let manner = |channel: &str, wait: &str, timeout| {
             let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-            understand(&Manner {
+            parse_query(&SendQuery {
                 channel: text(channel),
                 wait: text(wait),
                 timeout,
@@ -353,8 +353,8 @@ mod tests {
             "application/json",
             "application/ld+json",
         ] {
-            assert!(claims_text(text), "{text}");
+            assert!(is_text_type(text), "{text}");
         }
-        assert!(!claims_text("image/png") && !claims_text("application/octet-stream"));
+        assert!(!is_text_type("image/png") && !is_text_type("application/octet-stream"));
     }
 }

@@ -23,26 +23,27 @@ pub fn note_kind(request: &HttpRequest) {
     note(request, |details| details.kind = kind);
 }
 
+/// Derives the labels of a request from its method and path.
 fn kind_of(request: &HttpRequest) -> RequestKind {
     let method = request.method();
     let path = request.path();
     if let Some(call) = path.strip_prefix("/gossip/") {
-        let known = gossip::route_names().find(|name| *name == call);
-        return known.map_or(RequestKind::other("peer"), |operation| RequestKind {
-            api: "peer",
-            operation,
-        });
+        return match gossip::route_names().find(|name| *name == call) {
+            Some(operation) => RequestKind {
+                api: "peer",
+                operation,
+            },
+            None => RequestKind::other("peer"),
+        };
     }
     if is_for_file(request) {
-        return on_file("http", method);
+        return file_request_kind("http", method);
     }
-    let operation = match path
-        .strip_prefix("/-")
-        .unwrap_or(path)
-        .split('/')
-        .nth(1)
-        .unwrap_or_default()
-    {
+
+    // Both `/blobs` and `/-/buckets/NAME` are classified by their first word.
+    let route = path.strip_prefix("/-").unwrap_or(path);
+    let first_segment = route.split('/').nth(1).unwrap_or_default();
+    let operation = match first_segment {
         "blobs" | "buckets" if method.is_safe() => "list",
         "messages" => "messages",
         "healthz" | "readyz" | "metrics" => "monitoring",
@@ -55,20 +56,21 @@ fn kind_of(request: &HttpRequest) -> RequestKind {
     }
 }
 
-/// Whether a request reads, writes or deletes a file or a folder.
+/// Returns whether a request reads, writes or deletes a file or a folder.
 pub(crate) fn is_for_file(request: &HttpRequest) -> bool {
     let path = request.match_info().as_str();
     let names_file = is_content_path(path) || split(path).is_some();
     match *request.method() {
         Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS => names_file,
+        // `PUT /` and `PUT /NAME`, which have only one slash, upload a new blob.
         Method::PUT => names_file || path.rfind('/') == Some(0),
         Method::POST => path == "/blobs",
         _ => false,
     }
 }
 
-/// The kind of a request for a file or a folder.
-pub(crate) fn on_file(api: &'static str, method: &Method) -> RequestKind {
+/// Returns the labels of a request for a file or a folder.
+pub(crate) fn file_request_kind(api: &'static str, method: &Method) -> RequestKind {
     let operation = match *method {
         Method::GET => "download",
         Method::HEAD => "head",
@@ -79,47 +81,62 @@ pub(crate) fn on_file(api: &'static str, method: &Method) -> RequestKind {
     RequestKind { api, operation }
 }
 
-/// Notes what the statistics count a request for, if it is for a file or a folder of this node's
-/// owner.
+/// Records under which subject the traffic statistics count a request. `key` is the object or
+/// folder that its path names.
 pub(crate) fn note_subject(request: &HttpRequest, service: &Service, key: Option<&KeyPath>) {
-    let subject = match key.filter(|path| request.method() != Method::PUT || !path.key.is_empty()) {
-        Some(path) => {
-            (path.owner == service.buckets.owner).then(|| Subject::Bucket(path.bucket.clone()))
-        }
-        None => is_for_file(request)
-            .then(|| bucket_by_guid(request, service).map_or(Subject::Blobs, Subject::Bucket)),
-    };
+    let subject = subject_of(request, service, key);
     note(request, |details| details.counted_for = subject);
 }
 
-/// The bucket of the object whose GUID is in the path, if it belongs to this node's owner.
-fn bucket_by_guid(request: &HttpRequest, service: &Service) -> Option<String> {
-    let blob = blob_in(request.match_info().as_str())
-        .ok()?
-        .filter(|blob| blob.is_of_key() && !service.is_foreign_object(*blob))?;
-    Some(
-        service
-            .find(blob, None)
-            .ok()?
-            .payload
-            .object()?
-            .bucket
-            .clone(),
-    )
+/// Returns the bucket that a request is for, or [`Subject::Blobs`] for any other file. Returns
+/// `None` if the request is not for a file or a folder, or if its path names another owner's
+/// bucket.
+fn subject_of(request: &HttpRequest, service: &Service, key: Option<&KeyPath>) -> Option<Subject> {
+    if let Some(path) = key {
+        // `PUT /NAME` looks like the path of a bucket, but uploads a blob.
+        let is_blob_upload = request.method() == Method::PUT && path.key.is_empty();
+        if !is_blob_upload {
+            let is_own_bucket = path.owner == service.buckets.owner;
+            return is_own_bucket.then(|| Subject::Bucket(path.bucket.clone()));
+        }
+    }
+    if !is_for_file(request) {
+        return None;
+    }
+    match bucket_by_guid(request, service) {
+        Some(bucket) => Some(Subject::Bucket(bucket)),
+        None => Some(Subject::Blobs),
+    }
 }
 
-/// Counts the bytes of an answered request for the bucket in its path, if that belongs to this
-/// node's owner.
+/// Returns the bucket of the object whose GUID is in the path, if the object belongs to this node's
+/// owner.
+fn bucket_by_guid(request: &HttpRequest, service: &Service) -> Option<String> {
+    let Ok(Some(blob)) = blob_in(request.match_info().as_str()) else {
+        return None;
+    };
+    if !blob.is_of_key() || service.is_foreign_object(blob) {
+        return None;
+    }
+    let found = service.find(blob, None).ok()?;
+    let object = found.payload.object()?;
+    Some(object.bucket.clone())
+}
+
+/// Adds the bytes of an answered download or upload to the metrics of the bucket in its path, if
+/// that bucket belongs to this node's owner.
 pub(crate) fn count_bytes(request: &HttpRequest, status: StatusCode) {
     let Some(path) = request.extensions_mut().remove::<KeyPath>() else {
         return;
     };
-    // Two requests succeed although there is no such bucket: a preflight, and `PUT /NAME`, which
-    // uploads a blob.
-    let is_in_bucket =
-        request.method() == Method::GET || request.method() == Method::PUT && !path.key.is_empty();
-    if is_in_bucket && service_of(request).is_ok_and(|service| service.buckets.owner == path.owner)
-    {
+    // Only these requests prove that the bucket exists. A preflight succeeds without it, and so
+    // does `PUT /NAME`, which uploads a blob.
+    let is_download = request.method() == Method::GET;
+    let is_object_upload = request.method() == Method::PUT && !path.key.is_empty();
+    if !is_download && !is_object_upload {
+        return;
+    }
+    if service_of(request).is_ok_and(|service| service.buckets.owner == path.owner) {
         metrics::count_for_bucket(request, status, &path.bucket);
     }
 }

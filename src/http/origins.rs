@@ -8,7 +8,7 @@ use actix_web::{HttpRequest, HttpResponse, post};
 use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
-use gossip_cdn_schema::cache::{CacheResponse, OriginResponse, PurgeResponse};
+use gossip_cdn_schema::cache::{CacheResponse, PurgeResponse};
 use gossip_cdn_server::exposition::{Samples, register_gauges};
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_service::Error;
@@ -20,8 +20,8 @@ use prometheus_client::registry::Registry;
 use serde::Deserialize;
 
 use crate::auth::may::AnyKey;
-use crate::errors::HttpError;
-use crate::{NO_STORE, auth};
+use crate::errors::{HttpError, bad_query};
+use crate::{auth, uncached_json};
 
 /// What to purge.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -66,110 +66,90 @@ pub(crate) async fn purge(
     worker: Data<Worker>,
     sites: Data<Sites>,
 ) -> Result<HttpResponse, HttpError> {
-    let invalid = |why: &str| Error::Invalid("bad-query", why.to_owned());
-    let (name, path) = query.host_and_path().map_err(invalid)?;
+    let (host, path) = query.host_and_path()?;
     auth::audit(&request, Action::Admin);
-    request::note(&request, |details| details.subject = Some(name.clone()));
-    auth::check(
-        &request,
-        Right::Write,
-        if is_host_name(&name) {
-            Resource::Bucket(&name)
-        } else {
-            Resource::Node
-        },
-    )?;
-    let no_origin = || {
-        Error::NotFound(
-            "no-origin",
-            format!("No site with an origin has the name {name}. See `gossip-cdn site ls`."),
-        )
+    request::note(&request, |details| details.subject = Some(host.clone()));
+    let resource = if is_host_name(&host) {
+        Resource::Bucket(&host)
+    } else {
+        Resource::Node
     };
-    let target = query
-        .target(
-            &name,
-            &sites.cached_path(&name, &path).ok_or_else(no_origin)?,
-        )
-        .map_err(invalid)?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(worker.purge(vec![target]).await))
+    auth::check(&request, Right::Write, resource)?;
+
+    let Some(cached_path) = sites.cached_path(&host, &path) else {
+        let detail =
+            format!("No site with an origin has the name {host}. See `gossip-cdn site ls`.");
+        return Err(Error::NotFound("no-origin", detail).into());
+    };
+    let target = query.target(&host, &cached_path)?;
+    Ok(uncached_json(worker.purge(vec![target]).await))
 }
 
 impl PurgeQuery {
-    /// The host name, and the path with its query.
-    fn host_and_path(&self) -> Result<(String, String), &'static str> {
-        let url = utf8_percent_encode(&self.url, CONTROLS)
-            .to_string()
-            .parse::<Uri>()
-            .ok()
-            .filter(|url| url.scheme().is_some());
-        let url = url.ok_or(
-            "`url` must be a whole URL as clients send it, such as https://www.example.org/a%20b.",
-        )?;
-        let name = url
-            .host()
-            .unwrap_or_default()
-            .trim_end_matches('.')
-            .to_ascii_lowercase();
-        Ok((
-            name,
-            url.query().map_or(url.path().to_owned(), |query| {
-                format!("{}?{query}", url.path())
-            }),
-        ))
+    /// Splits `url` into its normalized host name, and its path including the query.
+    fn host_and_path(&self) -> Result<(String, String), Error> {
+        let encoded = utf8_percent_encode(&self.url, CONTROLS).to_string();
+        let url = match encoded.parse::<Uri>() {
+            Ok(url) if url.scheme().is_some() => url,
+            Ok(_) | Err(_) => {
+                return Err(bad_query(
+                    "`url` must be a whole URL as clients send it, such as \
+                     https://www.example.org/a%20b.",
+                ));
+            }
+        };
+
+        let host = url.host().unwrap_or_default().trim_end_matches('.');
+        let path = match url.query() {
+            Some(query) => format!("{}?{query}", url.path()),
+            None => url.path().to_owned(),
+        };
+        Ok((host.to_ascii_lowercase(), path))
     }
 
-    /// What the query names under that host name and path.
-    fn target(&self, name: &str, path: &str) -> Result<PurgeTarget, &'static str> {
-        match (&self.group, self.prefix) {
-            (None, false) => Ok(PurgeTarget::url(name, path)),
-            (None, true) if path.ends_with('/') && !self.url.contains('?') => {
-                Ok(PurgeTarget::prefix(name, path))
+    /// Returns the group, the prefix or the single URL to purge. `host` and `path` are those of
+    /// `url`, as the cache stores them.
+    fn target(&self, host: &str, path: &str) -> Result<PurgeTarget, Error> {
+        if let Some(group) = &self.group {
+            if group.is_empty() || path != "/" || self.prefix {
+                return Err(bad_query(
+                    "A group needs a name, and a URL without a path. It cannot be combined with a \
+                     prefix.",
+                ));
             }
-            (None, true) => Err("A prefix must end in a slash, and cannot have a query."),
-            (Some(group), false) if path == "/" && !group.is_empty() => {
-                Ok(PurgeTarget::group(name, group))
-            }
-            (Some(_), _) => Err(
-                "A group needs a name, and a URL without a path. It cannot be combined with a \
-                 prefix.",
-            ),
+            return Ok(PurgeTarget::group(host, group));
         }
+        if self.prefix {
+            if !path.ends_with('/') || self.url.contains('?') {
+                return Err(bad_query(
+                    "A prefix must end in a slash, and cannot have a query.",
+                ));
+            }
+            return Ok(PurgeTarget::prefix(host, path));
+        }
+        Ok(PurgeTarget::url(host, path))
     }
 }
 
-/// Adds the metrics of the cache. The bytes sent to clients are counted like those of a site.
-pub(crate) fn register(
-    registry: &mut Registry,
-    CacheResponse {
-        bytes,
-        items,
-        origins,
-    }: &CacheResponse,
-) {
-    let labels = |name: &str, origin: &OriginResponse| {
-        vec![("site", origin.domain.clone()), ("origin", name.to_owned())]
-    };
-    let by_site = |count: fn(&OriginResponse) -> u64| {
-        Samples::Counters(
-            origins
-                .iter()
-                .map(|(name, origin)| (labels(name, origin), count(origin)))
-                .collect(),
-        )
-    };
-    let mut requests = BTreeMap::new();
+/// Registers the metrics of the HTTP cache and its origins. The bytes sent to clients are not among
+/// them, because they are counted like those of any site.
+pub(crate) fn register(registry: &mut Registry, cache: &CacheResponse) {
     let mut servers_down = BTreeMap::new();
-    for (name, origin) in origins {
+    let mut requests = BTreeMap::new();
+    let mut origin_requests = BTreeMap::new();
+    let mut origin_bytes = BTreeMap::new();
+    for (name, origin) in &cache.origins {
+        let labels = vec![("site", origin.domain.clone()), ("origin", name.clone())];
         for (result, count) in &origin.requests {
-            requests.insert(
-                [labels(name, origin), vec![("result", result.clone())]].concat(),
-                *count,
-            );
+            let mut result_labels = labels.clone();
+            result_labels.push(("result", result.clone()));
+            requests.insert(result_labels, *count);
         }
-        servers_down.insert(labels(name, origin), origin.down.len() as u64);
+        servers_down.insert(labels.clone(), origin.down.len() as u64);
+        origin_requests.insert(labels.clone(), origin.origin_requests);
+        origin_bytes.insert(labels, origin.origin_bytes);
     }
+
     registry.register(
         "origin_servers_down",
         "Servers of an origin that are down, as seen from this node",
@@ -183,23 +163,23 @@ pub(crate) fn register(
     registry.register(
         "origin_requests",
         "Requests sent to an origin",
-        by_site(|origin| origin.origin_requests),
+        Samples::Counters(origin_requests),
     );
     registry.register(
         "origin_received_bytes",
         "Bytes in the bodies of an origin's responses",
-        by_site(|origin| origin.origin_bytes),
+        Samples::Counters(origin_bytes),
     );
     let gauges = [
         (
             "http_cache_size_bytes",
             "Size of the HTTP cache on the disk",
-            *bytes,
+            cache.bytes,
         ),
         (
             "http_cache_items",
             "URLs in the HTTP cache, plus the slices of large bodies",
-            *items as u64,
+            cache.items as u64,
         ),
     ];
     register_gauges(registry, &gauges);

@@ -36,15 +36,19 @@ const SCRIPT: &str = "node.js";
 
 /// The files of the page.
 pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
-    "api.js" "dom.js" "files/addresses.js" "files/browser.js" "files/bucket.js" "files/changes.js" "files/conflicts.js"
-    "files/drop.js" "files/file.js" "files/folder.js" "files/home.js" "files/lists.js" "files/preview.js" "files/progress.js"
-    "files/risk.js" "files/selection.js" "files/share.js" "files/spread.js" "files/thumbnail.js" "files/transfer.js"
-    "files/uploads.js" "files/versions.js" "format.js" "health.js" "icon.svg" "icons.js" "live.js" "manage/keys.js" "manage/links.js"
-    "manage/releases.js" "manage/settings.js" "manage/sites.js" "manage/space.js" "manage/texts.js" "network/changes.js"
-    "network/disks.js" "network/map.js" "network/marks.js" "network/members.js" "network/messages.js" "network/network.js"
-    "network/placement.js" "node.js" "notices.js" "page.css" "rights.js" "shared/folder.js" "shared/password.js" "shared/texts.js"
-    "shared/tiles.js" "shared/uploads.js" "shared/viewer.js" "signin.js" "texts.js" "traffic/graph.js" "traffic/overview.js"
-    "traffic/panel.js" "traffic/texts.js" "traffic/uplot.js"));
+    "api.js" "dom.js" "files/addresses.js" "files/browser.js" "files/bucket.js"
+    "files/changes.js" "files/conflicts.js" "files/drop.js" "files/file.js" "files/folder.js"
+    "files/home.js" "files/lists.js" "files/preview.js" "files/progress.js" "files/risk.js"
+    "files/selection.js" "files/share.js" "files/spread.js" "files/thumbnail.js"
+    "files/transfer.js" "files/uploads.js" "files/versions.js" "format.js" "health.js"
+    "icon.svg" "icons.js" "live.js" "manage/keys.js" "manage/links.js" "manage/releases.js"
+    "manage/settings.js" "manage/sites.js" "manage/space.js" "manage/texts.js"
+    "network/changes.js" "network/disks.js" "network/map.js" "network/marks.js"
+    "network/members.js" "network/messages.js" "network/network.js" "network/placement.js"
+    "node.js" "notices.js" "page.css" "rights.js" "shared/folder.js" "shared/password.js"
+    "shared/texts.js" "shared/tiles.js" "shared/uploads.js" "shared/viewer.js" "signin.js"
+    "texts.js" "traffic/graph.js" "traffic/overview.js" "traffic/panel.js" "traffic/texts.js"
+    "traffic/uplot.js"));
 
 /// The content for a client that may not read.
 const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this \
@@ -54,6 +58,7 @@ const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is pri
 const EXPOSED: &str = "<p class=\"warning\">This node is open: anybody who can reach it can read, \
                        write and delete everything.</p>";
 
+/// The footer of an open node.
 const FOOT: &str = "<a href=\"/-/status\">Status</a><a href=\"/metrics\">Metrics</a><a \
                     href=\"/openapi.json\">API</a>";
 /// The footer of a locked node. A link cannot send a key, so the status and the metrics would not
@@ -73,68 +78,71 @@ pub(crate) async fn page(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let settings = &service.settings;
-    let origin = base_url_of(&request, &service.settings);
-    let content = if may_read.is_some() {
-        content(&service, &origin).await?
+    let base_url = base_url_of(&request, settings);
+    let mut body = if may_read.is_some() {
+        render_overview(&service, &base_url).await?
     } else {
         LOCKED.to_owned()
     };
-    // The modules look for these elements.
-    let (lock, foot) = if settings.is_locked {
-        ("<div hidden data-locked></div>", LOCKED_FOOT)
-    } else {
-        ("", FOOT)
+
+    // The scripts look for these hidden elements.
+    if settings.is_locked {
+        body += "<div hidden data-locked></div>";
+    }
+    if let Some(url) = &settings.demo_console {
+        body += &format!("<div hidden data-demo=\"{}\"></div>", Text(url));
+    }
+
+    let host = match base_url.split_once("://") {
+        Some((_scheme, host)) => host,
+        None => &base_url,
     };
-    let demo = settings
-        .demo_console
-        .as_ref()
-        .map(|url| format!("<div hidden data-demo=\"{}\"></div>", Text(url)))
-        .unwrap_or_default();
-    let host = origin
-        .split_once("://")
-        .map_or(origin.as_str(), |(_, host)| host);
-    let whose = format!("{} · {host}", settings.cluster);
+    let cluster_and_host = format!("{} · {host}", settings.cluster);
     let page = Page {
         title: "Gossip CDN",
-        whose: &whose,
+        whose: &cluster_and_host,
         script: Some(SCRIPT),
-        body: &(content + lock + &demo),
-        foot,
+        body: &body,
+        foot: if settings.is_locked {
+            LOCKED_FOOT
+        } else {
+            FOOT
+        },
         picture: None,
     };
     Ok(page.respond(ASSETS, HttpResponse::Ok()))
 }
 
-async fn content(service: &Service, origin: &str) -> Result<String, Error> {
+/// Renders the content of the page for a client that may read: the status, the upload form, the
+/// newest files, the buckets and the members.
+async fn render_overview(service: &Service, base_url: &str) -> Result<String, Error> {
     let overview = service.overview(NEWEST).await?;
     let now = service.now();
     let blobs: Vec<BlobResponse> = overview
         .newest
         .entries
         .iter()
-        .filter_map(|(blob, record)| BlobResponse::of_record(origin, *blob, record, now))
+        .filter_map(|(blob, record)| BlobResponse::of_record(base_url, *blob, record, now))
         .collect();
-    let parts = [
-        head(&overview.status, overview.blobs),
-        if service.settings.is_exposed {
-            EXPOSED.to_owned()
-        } else {
-            String::new()
-        },
-        form(service, origin),
-        newest(&blobs, overview.newest.next.is_some()),
-        buckets(service)?,
-        people(&overview.members),
-    ];
-    Ok(parts.concat())
+
+    let mut html = render_status(&overview.status, overview.blobs);
+    if service.settings.is_exposed {
+        html += EXPOSED;
+    }
+    html += &render_upload_form(service, base_url);
+    html += &render_newest(&blobs, overview.newest.next.is_some());
+    html += &render_buckets(service)?;
+    html += &render_members(&overview.members);
+    Ok(html)
 }
 
-/// The answer to a form: a page with the links.
-pub(crate) fn uploaded(answer: HttpResponseBuilder, blobs: &[BlobResponse]) -> HttpResponse {
+/// Completes the response to an upload from a browser, with a page that links to the stored
+/// `blobs`.
+pub(crate) fn uploaded(response: HttpResponseBuilder, blobs: &[BlobResponse]) -> HttpResponse {
     let body = format!(
         "<h1>Stored</h1><p class=\"lead\">Saved on this node and replicating to the \
          others.</p><section class=\"card\">{}</section><p><a href=\"/\">Back to the node</a></p>",
-        blob_list(blobs)
+        render_blob_list(blobs)
     );
     Page {
         title: "Stored · Gossip CDN",
@@ -142,10 +150,11 @@ pub(crate) fn uploaded(answer: HttpResponseBuilder, blobs: &[BlobResponse]) -> H
         foot: FOOT,
         ..Page::default()
     }
-    .respond(ASSETS, answer)
+    .respond(ASSETS, response)
 }
 
-fn head(status: &Status, live: u64) -> String {
+/// Renders the heading of the page, and the node's main figures.
+fn render_status(status: &Status, file_count: u64) -> String {
     let Status {
         id,
         cluster,
@@ -157,7 +166,7 @@ fn head(status: &Status, live: u64) -> String {
     let figure =
         |name: &str, value: &dyn Display| format!("<div><dt>{name}</dt><dd>{value}</dd></div>");
     let figures = [
-        figure("Files", &live),
+        figure("Files", &file_count),
         figure("Data on this node", &Rounded(*block_bytes)),
         figure("Waiting to be fetched", wanted),
         figure("Live members", live_members),
@@ -171,95 +180,97 @@ fn head(status: &Status, live: u64) -> String {
     )
 }
 
-fn form(service: &Service, origin: &str) -> String {
-    let origin = Text(origin);
-    let form = if !service.settings.is_locked {
+/// Renders the upload section: a form on an open node, and only a curl command on a locked one.
+fn render_upload_form(service: &Service, base_url: &str) -> String {
+    let base_url = Text(base_url);
+    let form = if service.settings.is_locked {
+        // A plain form cannot send a header, and the key must not be in a cookie.
+        format!(
+            "<p class=\"soft\">Uploading to this node requires an access key. From a terminal: \
+             <code>curl -u ID:SECRET -T FILE {base_url}/</code></p>"
+        )
+    } else {
         format!(
             "<form action=\"/blobs\" method=\"post\" \
              enctype=\"multipart/form-data\"><label>Files<input type=\"file\" name=\"file\" \
              multiple required></label><p class=\"row\"><button>Upload</button></p></form><p \
-             class=\"soft\">Or from a terminal: <code>curl -T FILE {origin}/</code></p>"
-        )
-    } else {
-        // A plain form cannot send a header, and the key must not be in a cookie.
-        format!(
-            "<p class=\"soft\">Uploading to this node requires an access key. From a terminal: \
-             <code>curl -u ID:SECRET -T FILE {origin}/</code></p>"
+             class=\"soft\">Or from a terminal: <code>curl -T FILE {base_url}/</code></p>"
         )
     };
     format!("<section class=\"card\"><h2>Upload</h2>{form}</section>")
 }
 
-fn newest(blobs: &[BlobResponse], more: bool) -> String {
-    let rest = if more {
+/// Renders the section with the newest files. `has_more` adds a link to the full list.
+fn render_newest(blobs: &[BlobResponse], has_more: bool) -> String {
+    let link_to_all = if has_more {
         "<p class=\"soft\">All of them: <a href=\"/blobs\">/blobs</a></p>"
     } else {
         ""
     };
     format!(
-        "<section class=\"card\"><h2>Newest files</h2>{}{rest}</section>",
-        blob_list(blobs)
+        "<section class=\"card\"><h2>Newest files</h2>{}{link_to_all}</section>",
+        render_blob_list(blobs)
     )
 }
 
-fn buckets(service: &Service) -> Result<String, Error> {
-    let found = service.buckets.list_visible("", "", BUCKETS + 1)?;
-    let entry = |name: &str| {
-        format!(
+/// Renders the section with the first [`BUCKETS`] buckets, or nothing if there are no buckets.
+fn render_buckets(service: &Service) -> Result<String, Error> {
+    let buckets = service.buckets.list_visible("", "", BUCKETS + 1)?;
+    if buckets.is_empty() {
+        return Ok(String::new());
+    }
+
+    let mut items = String::new();
+    for bucket in buckets.iter().take(BUCKETS) {
+        let path = path_of(&bucket.name, "");
+        items += &format!(
             "<li><a href=\"{}\">{}</a></li>",
-            Text(&path_of(name, "")),
-            Text(name)
-        )
-    };
-    let shown: String = found
-        .iter()
-        .take(BUCKETS)
-        .map(|bucket| entry(&bucket.name))
-        .collect();
-    let rest = if found.len() > BUCKETS {
+            Text(&path),
+            Text(&bucket.name)
+        );
+    }
+    let link_to_all = if buckets.len() > BUCKETS {
         "<p class=\"soft\">All of them: <a href=\"/-/buckets\">/-/buckets</a></p>"
     } else {
         ""
     };
-    Ok(if found.is_empty() {
-        shown
-    } else {
-        format!("<section class=\"card\"><h2>Buckets</h2><ul>{shown}</ul>{rest}</section>")
-    })
+    Ok(format!(
+        "<section class=\"card\"><h2>Buckets</h2><ul>{items}</ul>{link_to_all}</section>"
+    ))
 }
 
-fn people(members: &[MemberView]) -> String {
-    let entry = |view: &MemberView| {
-        let address = Text(&view.member.address);
-        let state = view.member.state.name();
-        let notes = [
-            (view.is_self, " (this node)"),
-            (!view.member.relays().is_empty(), " (through a relay)"),
-        ];
-        let note: String = notes
-            .into_iter()
-            .filter_map(|(applies, note)| applies.then_some(note))
-            .collect();
-        format!(
-            "<li><a href=\"{address}/\" rel=\"noreferrer\">{address}</a><span>{} <b \
-             class=\"{state}\">{state}</b>{note}</span></li>",
-            view.member.id
-        )
-    };
-    let shown: String = members.iter().take(MEMBERS).map(entry).collect();
-    let all = format!(
-        "<p class=\"soft\">All {}: <a href=\"/-/members\">/-/members</a></p>",
-        members.len()
-    );
-    let rest = if members.len() > MEMBERS {
-        all.as_str()
+/// Renders the section with the first [`MEMBERS`] members.
+fn render_members(members: &[MemberView]) -> String {
+    let items: String = members.iter().take(MEMBERS).map(render_member).collect();
+    let link_to_all = if members.len() > MEMBERS {
+        let count = members.len();
+        format!("<p class=\"soft\">All {count}: <a href=\"/-/members\">/-/members</a></p>")
     } else {
-        ""
+        String::new()
     };
-    format!("<section class=\"card\"><h2>Members</h2><ul>{shown}</ul>{rest}</section>")
+    format!("<section class=\"card\"><h2>Members</h2><ul>{items}</ul>{link_to_all}</section>")
 }
 
-fn blob_list(blobs: &[BlobResponse]) -> String {
+/// Renders one member as a list item with its address, id and state.
+fn render_member(view: &MemberView) -> String {
+    let address = Text(&view.member.address);
+    let state = view.member.state.name();
+    let mut note = String::new();
+    if view.is_self {
+        note += " (this node)";
+    }
+    if !view.member.relays().is_empty() {
+        note += " (through a relay)";
+    }
+    format!(
+        "<li><a href=\"{address}/\" rel=\"noreferrer\">{address}</a><span>{} <b \
+         class=\"{state}\">{state}</b>{note}</span></li>",
+        view.member.id
+    )
+}
+
+/// Renders `blobs` as a list, each with its link, size, QR code and date.
+fn render_blob_list(blobs: &[BlobResponse]) -> String {
     if blobs.is_empty() {
         return "<p class=\"soft\">Nothing yet.</p>".to_owned();
     }
@@ -286,7 +297,7 @@ mod tests {
 
     /// Most bytes of the page's files as they are sent, which is compressed.
     const BUDGET: usize = 80_000;
-    /// The same for each folder that is loaded on demand.
+    /// Most bytes of each folder that is loaded on demand.
     const BUDGET_ON_DEMAND: usize = 32_000;
 
     #[test]

@@ -20,12 +20,12 @@ use gossip_cdn_service::auth::{Denial, Exposure, LinkOptions, Principal, Resourc
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::AnyKey;
 use crate::auth::{self, audit, freshness};
 use crate::body::JsonBody;
-use crate::errors::HttpError;
+use crate::errors::{HttpError, bad_query};
 use crate::links::base_url_of;
+use crate::{NO_STORE, uncached_json};
 
 /// For how long a link is valid by default, in seconds.
 pub(crate) const WEEK: u64 = 7 * 24 * 3600;
@@ -93,54 +93,45 @@ pub(crate) async fn create_link(
         name,
         seconds: seconds.unwrap_or(WEEK),
         password,
+        // By default, a link with an upload quota allows only uploads.
         may_read: read.unwrap_or(quota.is_none()),
         quota,
     };
     options.check()?;
+
     let right = if options.may_read {
         Right::Read
     } else {
         Right::Create
     };
-    let found = find_shared(
-        &request,
-        &service,
-        &ShareQuery {
-            blob,
-            bucket,
-            key,
-            seconds,
-        },
-        right,
-    )
-    .await?;
-    if options.password.is_some() && !found.is_private {
-        return Err(Error::Conflict(
-            "public",
-            "This is public, so a password would not protect it. Make it private first.".to_owned(),
-        )
-        .into());
+    let query = ShareQuery {
+        blob,
+        bucket,
+        key,
+        seconds,
+    };
+    let shareable = find_shareable(&request, &service, &query, right).await?;
+    if options.password.is_some() && !shareable.is_private {
+        let detail = "This is public, so a password would not protect it. Make it private first.";
+        return Err(Error::Conflict("public", detail.to_owned()).into());
     }
+
+    let path = shareable.path.clone();
     let (link, secret) =
-        Box::pin(service.create_link(&principal, &found.shared, found.path.clone(), options))
-            .await?;
-    let uploads = quota
-        .map(|bytes| format!(" for uploads of {bytes} bytes"))
-        .unwrap_or_default();
-    note(&request, |details| {
-        details.change = Some(format!(
-            "link {} until {}{uploads}",
-            link.id(),
-            rfc3339(link.until)
-        ))
-    });
-    let described = ShareResponse {
+        Box::pin(service.create_link(&principal, &shareable.shared, path, options)).await?;
+    let mut change = format!("link {} until {}", link.id(), rfc3339(link.until));
+    if let Some(bytes) = quota {
+        change += &format!(" for uploads of {bytes} bytes");
+    }
+    note(&request, |details| details.change = Some(change));
+
+    let response = ShareResponse {
         id: Some(link.id().to_string()),
-        ..found.describe(&request, &service, secret, link.until)
+        ..shareable.describe(&request, &service, secret, link.until)
     };
     Ok(HttpResponse::Created()
         .insert_header(NO_STORE)
-        .json(described))
+        .json(response))
 }
 
 /// Lists the stored links of this key, or all of them for a key with the admin right.
@@ -182,12 +173,10 @@ pub(crate) async fn list_links(
             quota: link.quota,
             used: link.used,
         });
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(LinksResponse {
-            links: links.collect(),
-            node: base_url_for_others(&service),
-        }))
+    Ok(uncached_json(LinksResponse {
+        links: links.collect(),
+        node: base_url_for_others(&service),
+    }))
 }
 
 /// Permanently revokes a stored link. This needs the key that created the link, or the admin right.
@@ -252,19 +241,18 @@ pub(crate) async fn share(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     audit(&request, Action::Admin);
-    let found = find_shared(&request, &service, &query, Right::Read).await?;
-    service.prepare_link(&found.shared).await?;
-    let token = service.sign_link(&principal, &found.shared, query.seconds.unwrap_or(WEEK))?;
-    note(&request, |details| {
-        details.change = Some(format!(
-            "link {} until {}",
-            token.id(),
-            rfc3339(token.claims.until)
-        ))
-    });
+    let shareable = find_shareable(&request, &service, &query, Right::Read).await?;
+    service.prepare_link(&shareable.shared).await?;
+    let seconds = query.seconds.unwrap_or(WEEK);
+    let token = service.sign_link(&principal, &shareable.shared, seconds)?;
+
+    let until = token.claims.until;
+    let change = format!("link {} until {}", token.id(), rfc3339(until));
+    note(&request, |details| details.change = Some(change));
+    let response = shareable.describe(&request, &service, token, until);
     Ok(HttpResponse::Created()
         .insert_header(NO_STORE)
-        .json(found.describe(&request, &service, token, token.claims.until)))
+        .json(response))
 }
 
 /// Permanently revokes the link with that token, of either kind. This needs the key that created
@@ -297,14 +285,12 @@ pub(crate) async fn unshare(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     audit(&request, Action::Admin);
-    let incomplete = |_| {
-        Error::Invalid(
-            "bad-link",
-            "This is not the token of a shared link. Check that you have copied all of it."
-                .to_owned(),
-        )
+    let Ok(link) = token.parse() else {
+        let detail =
+            "This is not the token of a shared link. Check that you have copied all of it.";
+        return Err(Error::Invalid("bad-link", detail.to_owned()).into());
     };
-    match token.parse().map_err(incomplete)? {
+    match link {
         LinkCredential::Signed(token) => {
             note(&request, |details| {
                 details.change = Some(format!("link {}", token.id()))
@@ -321,15 +307,17 @@ pub(crate) async fn unshare(
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Something that exists, and that the client may share.
+/// A file or a folder that exists, and that the client may share.
 struct Shareable {
     shared: Shared,
-    /// The path of its links.
+    /// The path in the URL of a link to it.
     path: String,
+    /// Whether a client needs a key or a link to read it.
     is_private: bool,
 }
 
 impl Shareable {
+    /// Describes the link with `token`, which is valid until `until`.
     fn describe(
         &self,
         request: &HttpRequest,
@@ -348,35 +336,36 @@ impl Shareable {
     }
 }
 
-async fn find_shared(
+/// Finds the file or folder that `query` names. Fails if it does not exist, or if the client's key
+/// lacks the right to share it.
+///
+/// A folder needs `folder_right`. A file always needs the read right, because only a reader may
+/// learn whether it exists.
+async fn find_shareable(
     request: &HttpRequest,
     service: &Service,
     query: &ShareQuery,
-    right: Right,
+    folder_right: Right,
 ) -> Result<Shareable, Error> {
     service.require_locked()?;
-    let (shared, resource) = target(service, query)?;
-    // Only a reader may learn whether a file exists.
-    let right = if matches!(shared, Shared::Blob(_)) {
-        Right::Read
-    } else {
-        right
+    let (shared, resource) = parse_target(service, query)?;
+    let right = match shared {
+        Shared::Blob(_) => Right::Read,
+        Shared::Folder { .. } => folder_right,
     };
+    let principal = auth::principal(request);
+    let exposure = service
+        .authorize_fresh(&principal, &freshness(request), right, resource)
+        .await?;
     // What is public today may be private tomorrow, so the key itself must have the right.
-    if service
-        .authorize_fresh(
-            &auth::principal(request),
-            &freshness(request),
-            right,
-            resource,
-        )
-        .await?
-        != Exposure::Private
-    {
+    let is_granted_by_key = exposure == Exposure::Private;
+    if !is_granted_by_key {
         return Err(Denial::Lacks(right).into());
     }
+
     let path = path_to(service, &shared).await?;
     note(request, |details| details.subject = Some(path.clone()));
+
     let has_public_files = match &shared {
         Shared::Folder { bucket, prefix } => service
             .buckets
@@ -384,14 +373,16 @@ async fn find_shared(
             .is_some_and(|bucket| bucket.config.is_public_key(prefix)),
         Shared::Blob(_) => false,
     };
+    let is_public =
+        has_public_files || service.allows(&Principal::Anonymous, Right::Read, resource);
     Ok(Shareable {
         shared,
         path,
-        is_private: !has_public_files
-            && !service.allows(&Principal::Anonymous, Right::Read, resource),
+        is_private: !is_public,
     })
 }
 
+/// Returns the URL of the shared link with `path` and `token`.
 fn url_of(request: &HttpRequest, service: &Service, path: &str, token: impl Display) -> String {
     format!(
         "{}{path}?{PARAMETER}={token}",
@@ -399,6 +390,8 @@ fn url_of(request: &HttpRequest, service: &Service, path: &str, token: impl Disp
     )
 }
 
+/// Returns the base URL at which other people can reach this node: its HTTPS URL if it has one, and
+/// otherwise its address.
 fn base_url_for_others(service: &Service) -> String {
     service
         .settings
@@ -408,70 +401,72 @@ fn base_url_for_others(service: &Service) -> String {
         .clone()
 }
 
-/// What the query names, and the resource that the client must be allowed to read.
-fn target<'a>(service: &Service, query: &'a ShareQuery) -> Result<(Shared, Resource<'a>), Error> {
+/// Returns what `query` asks to share, and the resource on which the client needs a right for that.
+fn parse_target<'a>(
+    service: &Service,
+    query: &'a ShareQuery,
+) -> Result<(Shared, Resource<'a>), Error> {
     let owner = service.buckets.owner;
     match (&query.blob, &query.bucket, &query.key) {
-        (Some(blob), None, None) => Ok(blob
-            .parse()
-            .map(|blob: BlobId| (Shared::Blob(blob), Resource::Blob(blob)))?),
+        (Some(blob), None, None) => {
+            let blob: BlobId = blob.parse()?;
+            Ok((Shared::Blob(blob), Resource::Blob(blob)))
+        }
         (None, Some(bucket), Some(key)) => {
             Object::new(bucket, key).validate().map_err(Error::Object)?;
-            Ok(if is_folder(key) {
-                (
-                    Shared::Folder {
-                        bucket: bucket.clone(),
-                        prefix: key.clone(),
-                    },
-                    Resource::Listing(owner, bucket, key),
-                )
+            if is_folder(key) {
+                let folder = Shared::Folder {
+                    bucket: bucket.clone(),
+                    prefix: key.clone(),
+                };
+                Ok((folder, Resource::Listing(owner, bucket, key)))
             } else {
-                (
-                    Shared::Blob(service.buckets.id(bucket, key)),
-                    Resource::Object(owner, bucket, key),
-                )
-            })
+                let blob = service.buckets.id(bucket, key);
+                Ok((Shared::Blob(blob), Resource::Object(owner, bucket, key)))
+            }
         }
-        _ => Err(Error::Invalid(
-            "bad-query",
-            "Specify what to share with either the blob parameter, or both bucket and key."
-                .to_owned(),
+        _ => Err(bad_query(
+            "Specify what to share with either the blob parameter, or both bucket and key.",
         )),
     }
 }
 
-/// The path of the link, which ends in the name of the file or folder. Fails if there is nothing to
-/// share.
+/// Returns the path of a link to `shared`, which ends in the name of the file or folder. Fails if
+/// the bucket or the file does not exist.
 async fn path_to(service: &Service, shared: &Shared) -> Result<String, Error> {
-    let blob = match shared {
-        Shared::Blob(blob) => *blob,
-        Shared::Folder { bucket, prefix } => {
-            return service
-                .buckets
-                .bucket(bucket)?
-                .map(|_| path_of(bucket, prefix))
-                .ok_or(Error::UnknownBucket);
-        }
-    };
+    match shared {
+        Shared::Blob(blob) => path_to_file(service, *blob).await,
+        Shared::Folder { bucket, prefix } => match service.buckets.bucket(bucket)? {
+            Some(_) => Ok(path_of(bucket, prefix)),
+            None => Err(Error::UnknownBucket),
+        },
+    }
+}
+
+/// Returns the path of a link to `blob`. Fails if the blob is unknown or deleted, or is an earlier
+/// version of an object.
+async fn path_to_file(service: &Service, blob: BlobId) -> Result<String, Error> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
-    let winner = record.winner().ok_or_else(|| {
-        let no_object = "There is no such object. To share a folder, end its name with a slash.";
+    let Some(winner) = record.winner() else {
         if blob.is_of_key() {
-            Error::NotFound("unknown-key", no_object.to_owned())
-        } else {
-            Error::UnknownBlob
+            let why = "There is no such object. To share a folder, end its name with a slash.";
+            return Err(Error::NotFound("unknown-key", why.to_owned()));
         }
-    })?;
+        return Err(Error::UnknownBlob);
+    };
     if winner.object().is_some_and(|object| object.is_archived) {
         let why = "This is an earlier version, but a link shows the current one. Upload it under \
                    another name, and share that.";
         return Err(Error::Conflict("earlier-version", why.to_owned()));
     }
-    // A version that lost against a delete can still be read.
-    record
+
+    // A version that lost against a concurrent delete can still be read, and so it can be shared.
+    let has_content = record
         .versions()
         .iter()
-        .find_map(|version| version.content.payload())
-        .ok_or(Error::Deleted(winner.id()))?;
+        .any(|version| version.content.payload().is_some());
+    if !has_content {
+        return Err(Error::Deleted(winner.id()));
+    }
     Ok(link_of("", blob, winner.content.payload()))
 }

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 pub use self::hosts::serve_visitor;
 use crate::auth;
 use crate::auth::may::Target as _;
-use crate::blobs::download::{self, DownloadQuery};
+use crate::blobs::download::{self, Download, DownloadQuery};
 use crate::blobs::holders::qr_code;
 use crate::key_path::KeyPath;
 use crate::syntax::accept;
@@ -47,40 +47,49 @@ pub(crate) struct FolderQuery {
     after: Option<String>,
 }
 
-/// Answers a `GET` or `HEAD` of a client that may read the bucket.
-pub(crate) async fn answer(
+/// Responds to a `GET` or `HEAD` of an object or a folder. The caller must have authorized the
+/// read.
+pub(crate) async fn respond(
     request: &HttpRequest,
     service: &Data<Service>,
     path: &KeyPath,
     policy: ContentPolicy,
 ) -> Result<HttpResponse, Error> {
-    let found = if is_folder(&path.key) {
-        folder(request, service, path, policy).await
+    let result = if is_folder(&path.key) {
+        serve_folder(request, service, path, policy).await
     } else {
-        file(request, service, path, policy).await
+        serve_file(request, service, path, policy).await
     };
-    let Err(error @ (Error::UnknownBlob | Error::Deleted(_))) = found else {
-        return found;
+    let not_found = match result {
+        Err(Error::UnknownBlob) => Error::UnknownKey,
+        Err(Error::Deleted(version)) => Error::Deleted(version),
+        result => return result,
     };
+
+    // The bucket's error page could leak a shared link in the URL to another server.
     let page = path.with_key("404.html".to_owned());
-    if auth::carried_link(request).is_none()
-        && auth::check(request, Right::Read, page.resource()).is_ok()
-        && let Some(page) =
-            download::whole(request, service, page.id(), policy, StatusCode::NOT_FOUND).await?
-    {
-        return Ok(page);
+    let may_send_page = auth::carried_link(request).is_none()
+        && auth::check(request, Right::Read, page.resource()).is_ok();
+    if may_send_page {
+        let status = StatusCode::NOT_FOUND;
+        if let Some(response) =
+            download::send_whole(request, service, page.id(), policy, status).await?
+        {
+            return Ok(response);
+        }
     }
-    if !has_folder(service, &path.with_key(String::new()))? {
-        return Err(Error::UnknownPath);
-    }
-    Err(if matches!(error, Error::UnknownBlob) {
-        Error::UnknownKey
+
+    let top_folder = path.with_key(String::new());
+    if has_folder(service, &top_folder)? {
+        Err(not_found)
     } else {
-        error
-    })
+        Err(Error::UnknownPath)
+    }
 }
 
-async fn file(
+/// Responds with the object at `path`. If there is no such object but a folder of that name, may
+/// redirect to the folder.
+async fn serve_file(
     request: &HttpRequest,
     service: &Service,
     path: &KeyPath,
@@ -90,25 +99,22 @@ async fn file(
     let blob = path.id();
     let winner = service.find_live(blob)?;
     if winner.is_none() {
+        // The object may appear during this barrier, so the following code looks it up again.
         service
             .barriers
             .after_miss(&auth::freshness(request), path.resource())
             .await?;
-        // To a program without a key, a URL without a query is one of S3, and a folder is no
-        // object.
-        let is_navigation = accept::form(request.headers()) == accept::Form::Html
-            || policy == ContentPolicy::Site
-            || request.uri().query().is_some();
-        if (is_navigation
-            || auth::principal(request).require_key().is_ok() && service.settings.is_locked)
+        if expects_folder_redirect(request, service, policy)
             && !has_object(service, path)?
             && has_folder(service, &path.with_key(format!("{}/", path.key)))?
         {
-            return Ok(add_slash(request));
+            return Ok(redirect_to_folder(request));
         }
     }
+
     let mut query: DownloadQuery = query_of(request);
-    // Pages write `app.css?version=2` to get past caches.
+    // Pages write `app.css?version=2` to get past caches, so ignore a value that is not a version
+    // id.
     query.version = query
         .version
         .filter(|version| version.parse::<VersionId>().is_ok());
@@ -116,10 +122,35 @@ async fn file(
         Some(winner) => winner,
         None => download::find(request, service, blob, &query).await?,
     };
-    download::send(request, service, (found, started), None, &query, policy).await
+    Download {
+        request,
+        service,
+        query: &query,
+        file_name: None,
+        policy,
+        started,
+    }
+    .send(found)
+    .await
 }
 
-async fn folder(
+/// Returns whether the client should be redirected from `/docs` to the folder `/docs/`.
+///
+/// A program that sends neither a key nor a query may be an anonymous S3 client. It expects a 404,
+/// because a folder is not an object.
+fn expects_folder_redirect(
+    request: &HttpRequest,
+    service: &Service,
+    policy: ContentPolicy,
+) -> bool {
+    let is_browser = accept::form(request.headers()) == accept::Form::Html;
+    let has_query = request.uri().query().is_some();
+    let has_key = service.settings.is_locked && auth::principal(request).require_key().is_ok();
+    is_browser || policy == ContentPolicy::Site || has_query || has_key
+}
+
+/// Responds with a folder's zip archive, QR code, `index.html` or file listing.
+async fn serve_folder(
     request: &HttpRequest,
     service: &Data<Service>,
     path: &KeyPath,
@@ -127,66 +158,64 @@ async fn folder(
 ) -> Result<HttpResponse, Error> {
     let FolderQuery { zip, qr, after } = query_of(request);
     let index = path.with_key(format!("{}index.html", path.key));
-    let may_list = || {
-        auth::check(
-            request,
-            Right::Read,
-            Resource::Listing(path.owner, &path.bucket, &path.key),
-        )
-    };
-    let look = || Ok::<_, Error>((has_folder(service, path)?, has_object(service, &index)?));
-    let (mut exists, mut has_index) = look()?;
-    let is_miss = !exists || !has_index && may_list().is_err();
-    if is_miss
-        && service
+    let listing = Resource::Listing(path.owner, &path.bucket, &path.key);
+    let is_site = policy == ContentPolicy::Site;
+
+    // If there is nothing to show, this node may be behind. Pass a read barrier, and look again.
+    let mut exists = has_folder(service, path)?;
+    let mut has_index = has_object(service, &index)?;
+    let has_content = exists && (has_index || auth::check(request, Right::Read, listing).is_ok());
+    if !has_content {
+        let freshness = auth::freshness(request);
+        if service
             .barriers
-            .after_miss(&auth::freshness(request), path.resource())
+            .after_miss(&freshness, path.resource())
             .await?
-    {
-        (exists, has_index) = look()?;
+        {
+            exists = has_folder(service, path)?;
+            has_index = has_object(service, &index)?;
+        }
     }
+
+    // A shared link opens its folder even while that is empty.
     if !exists && auth::principal(request).link().is_none() {
-        Err(Error::UnknownBlob)
-    } else if path.key.is_empty() && !request.path().ends_with('/') {
-        Ok(add_slash(request))
-    } else if zip.as_deref().is_some_and(is_set) {
-        may_list()?;
-        zip::answer(request, service, path).await
-    } else if qr.as_deref().is_some_and(is_set) && policy != ContentPolicy::Site {
-        if has_index {
-            auth::check(request, Right::Read, index.resource())
-        } else {
-            may_list()
-        }?;
-        qr_code(request, service, request.path())
-    } else if has_index && auth::carried_link(request).is_none() {
-        // With a shared link, the page's relative links would lack the token. Such a client gets
-        // the list instead.
-        auth::check(request, Right::Read, index.resource())?;
-        file(request, service, &index, policy).await
-    } else {
-        may_list()?;
-        // Under the name of a site, a query belongs to the page, so there are no thumbnails.
-        let has_gallery =
-            policy != ContentPolicy::Site && accept::form(request.headers()) == accept::Form::Html;
-        listing::answer(
-            request,
-            service,
-            path,
-            &after.unwrap_or_default(),
-            has_gallery,
-        )
-        .await
+        return Err(Error::UnknownBlob);
     }
+    if path.key.is_empty() && !request.path().ends_with('/') {
+        return Ok(redirect_to_folder(request));
+    }
+    if zip.as_deref().is_some_and(is_set) {
+        auth::check(request, Right::Read, listing)?;
+        return zip::respond(request, service, path).await;
+    }
+    if qr.as_deref().is_some_and(is_set) && !is_site {
+        let linked_page = if has_index { index.resource() } else { listing };
+        auth::check(request, Right::Read, linked_page)?;
+        return qr_code(request, service, request.path());
+    }
+    // With a shared link, the relative links of `index.html` would lack the token. Such a client
+    // gets the listing instead.
+    if has_index && auth::carried_link(request).is_none() {
+        auth::check(request, Right::Read, index.resource())?;
+        return serve_file(request, service, &index, policy).await;
+    }
+
+    auth::check(request, Right::Read, listing)?;
+    // Under the name of a site, a query belongs to the page, so there are no thumbnails.
+    let has_gallery = !is_site && accept::form(request.headers()) == accept::Form::Html;
+    let after = after.unwrap_or_default();
+    listing::respond(request, service, path, &after, has_gallery).await
 }
 
-/// A query that the node cannot read counts as empty, because it may be meant for a page's script.
+/// Parses the query string. A query that cannot be parsed counts as empty, because it may be meant
+/// for a page's script.
 fn query_of<T: DeserializeOwned + Default>(request: &HttpRequest) -> T {
     Query::from_query(request.query_string())
         .map(Query::into_inner)
         .unwrap_or_default()
 }
 
+/// Returns whether an object with the key of `path` exists.
 fn has_object(service: &Service, path: &KeyPath) -> Result<bool, Error> {
     Ok(service
         .buckets
@@ -195,6 +224,7 @@ fn has_object(service: &Service, path: &KeyPath) -> Result<bool, Error> {
         .is_some())
 }
 
+/// Returns whether the folder at `path` exists.
 fn has_folder(service: &Service, path: &KeyPath) -> Result<bool, Error> {
     Ok(service
         .buckets
@@ -202,9 +232,9 @@ fn has_folder(service: &Service, path: &KeyPath) -> Result<bool, Error> {
         .has_folder(&path.bucket, &path.key)?)
 }
 
-/// Sends the client to the folder. The address is relative, so no path such as `//example.org`
-/// leads to another host.
-fn add_slash(request: &HttpRequest) -> HttpResponse {
+/// Redirects to the same URL with a slash at the end of the path. The location is relative, so that
+/// a path such as `//example.org` cannot lead to another host.
+fn redirect_to_folder(request: &HttpRequest) -> HttpResponse {
     let query = request
         .uri()
         .query()

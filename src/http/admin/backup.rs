@@ -90,7 +90,7 @@ async fn read_hashes(mut body: Body, service: &Service) -> Result<Vec<ContentHas
     let mut rest = Vec::new();
     while let Some(chunk) = body.next().await {
         rest.extend_from_slice(
-            &chunk.map_err(|error| body::cut(error, service.settings.client_timeout))?,
+            &chunk.map_err(|error| body::read_error(error, service.settings.client_timeout))?,
         );
         let (whole, part) = rest.as_chunks();
         hashes.extend(whole.iter().copied().map(ContentHash));

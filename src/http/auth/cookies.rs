@@ -1,6 +1,8 @@
-//! The cookie with which a browser shows that it has sent the password of a link. Pictures and
-//! downloads cannot send a header. The cookie opens nothing without the link's token, so a request
-//! from another site gains nothing by it.
+//! The cookie with which a browser proves that it has already sent the password of a shared link.
+//!
+//! A cookie is needed because a page cannot add a header to the requests for pictures and
+//! downloads. The cookie opens nothing without the link's token, so a cross-site request gains
+//! nothing from it.
 
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
@@ -14,52 +16,55 @@ use super::carried_link;
 /// The value of `Set-Cookie` for the response to a request.
 struct NewCookie(HeaderValue);
 
-/// The proof for the link in a request's URL.
-pub(super) fn sent(request: &HttpRequest) -> Option<&str> {
-    let start = format!("link-{}=", secret_in(request)?.id());
-    let lines = request
+/// Returns the value of the cookie for the link in the request's URL, if the client has sent one.
+pub(super) fn sent_proof(request: &HttpRequest) -> Option<&str> {
+    let prefix = format!("link-{}=", stored_link_secret(request)?.id());
+    request
         .headers()
         .get_all(header::COOKIE)
-        .filter_map(|line| str::from_utf8(line.as_bytes()).ok());
-    lines
+        .filter_map(|line| str::from_utf8(line.as_bytes()).ok())
         .flat_map(|line| line.split(';'))
-        .find_map(|cookie| cookie.trim().strip_prefix(&start))
+        .find_map(|cookie| cookie.trim().strip_prefix(&prefix))
 }
 
-/// Notes that the client gets a proof, which lasts until its browser is closed. Its link has been
-/// verified.
+/// Creates the cookie for the request's link, and stores it in the request for [`set_cookie`]. The
+/// cookie lasts until the browser is closed.
+///
+/// The caller must have verified the link and its password.
 pub(super) fn issue(request: &HttpRequest, service: &Service) {
+    let Some(secret) = stored_link_secret(request) else {
+        return;
+    };
+    let Some(proof) = service.password_proof(secret) else {
+        return;
+    };
+
     let is_https =
         request.conn_data::<Encrypted>().is_some() || request.connection_info().scheme() == "https";
     let secure = if is_https { "; Secure" } else { "" };
-    if let Some(secret) = secret_in(request)
-        && let Some(proof) = service.password_proof(secret)
-        && let Ok(value) = format!(
-            "link-{}={}; Path=/; HttpOnly; SameSite=Lax{secure}",
-            secret.id(),
-            proof.reveal()
-        )
-        .try_into()
-    {
+    let cookie = format!(
+        "link-{}={}; Path=/; HttpOnly; SameSite=Lax{secure}",
+        secret.id(),
+        proof.reveal()
+    );
+    if let Ok(value) = HeaderValue::try_from(cookie) {
         request.extensions_mut().insert(NewCookie(value));
     }
 }
 
+/// Adds the cookie that [`issue`] has created, if any, and forbids caches to store the response.
 pub(super) fn set_cookie(request: &HttpRequest, response: &mut HttpResponse) {
     if let Some(NewCookie(value)) = request.extensions().get() {
-        response
-            .headers_mut()
-            .append(header::SET_COOKIE, value.clone());
-        response
-            .headers_mut()
-            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        let headers = response.headers_mut();
+        headers.append(header::SET_COOKIE, value.clone());
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
 }
 
-fn secret_in(request: &HttpRequest) -> Option<LinkSecret> {
-    if let LinkCredential::Stored(secret) = carried_link(request)? {
-        Some(secret)
-    } else {
-        None
+/// Returns the secret of the link in the request's URL, if it is a stored link.
+fn stored_link_secret(request: &HttpRequest) -> Option<LinkSecret> {
+    match carried_link(request)? {
+        LinkCredential::Stored(secret) => Some(secret),
+        LinkCredential::Signed(_) => None,
     }
 }

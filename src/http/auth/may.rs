@@ -38,7 +38,7 @@ pub(crate) trait Target: Sized {
     /// Takes the target from a request that has passed [`super::admit`].
     fn of(request: &HttpRequest) -> Result<Self, Error>;
 
-    /// The resource on which the client needs the right.
+    /// Returns the resource on which the client needs the right.
     fn resource(&self) -> Resource<'_>;
 }
 
@@ -52,39 +52,96 @@ pub(crate) struct NewInvitation;
 pub(crate) struct OwnerKeyExport;
 /// The bucket in `/-/buckets/{bucket}`, as a whole.
 pub(crate) struct WholeBucket(pub(crate) String);
-/// Any part of the bucket in `/-/buckets/{bucket}`.
+/// Any subset of the keys of the bucket in `/-/buckets/{bucket}`.
 pub(crate) struct PartOfBucket(pub(crate) String);
 
-macro_rules! targets {
-    ($($target:ty: |$request:pat_param| $of:expr, |$this:pat_param| $resource:expr;)*) => {$(
-        impl Target for $target {
-            fn of($request: &HttpRequest) -> Result<Self, Error> {
-                $of
-            }
+impl Target for WholeNode {
+    fn of(_: &HttpRequest) -> Result<Self, Error> {
+        Ok(Self)
+    }
 
-            fn resource(&self) -> Resource<'_> {
-                let $this = self;
-                $resource
-            }
-        }
-    )*};
+    fn resource(&self) -> Resource<'_> {
+        Resource::Node
+    }
 }
 
-targets! {
-    WholeNode: |_| Ok(Self), |_| Resource::Node;
-    Membership: |_| Ok(Self), |_| Resource::Membership;
-    NewInvitation: |_| Ok(Self), |_| Resource::Invitation;
-    OwnerKeyExport: |_| Ok(Self), |_| Resource::OwnerKey;
-    WholeBucket: |request| bucket_in(request).map(Self), |Self(name)| Resource::Bucket(name);
-    PartOfBucket: |request| bucket_in(request).map(Self), |Self(name)| Resource::PartOf(name);
-    BlobId: |request| parsed(request), |blob| Resource::Blob(*blob);
-    KeyPath: |request| parsed(request), |path| Resource::Object(path.owner, &path.bucket, &path.key);
+impl Target for Membership {
+    fn of(_: &HttpRequest) -> Result<Self, Error> {
+        Ok(Self)
+    }
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Membership
+    }
 }
 
+impl Target for NewInvitation {
+    fn of(_: &HttpRequest) -> Result<Self, Error> {
+        Ok(Self)
+    }
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Invitation
+    }
+}
+
+impl Target for OwnerKeyExport {
+    fn of(_: &HttpRequest) -> Result<Self, Error> {
+        Ok(Self)
+    }
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::OwnerKey
+    }
+}
+
+impl Target for WholeBucket {
+    fn of(request: &HttpRequest) -> Result<Self, Error> {
+        bucket_in(request).map(Self)
+    }
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Bucket(&self.0)
+    }
+}
+
+impl Target for PartOfBucket {
+    fn of(request: &HttpRequest) -> Result<Self, Error> {
+        bucket_in(request).map(Self)
+    }
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::PartOf(&self.0)
+    }
+}
+
+impl Target for BlobId {
+    fn of(request: &HttpRequest) -> Result<Self, Error> {
+        parsed(request)
+    }
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Blob(*self)
+    }
+}
+
+impl Target for KeyPath {
+    fn of(request: &HttpRequest) -> Result<Self, Error> {
+        parsed(request)
+    }
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Object(self.owner, &self.bucket, &self.key)
+    }
+}
+
+/// Returns the validated `{bucket}` parameter of the path.
 fn bucket_in(request: &HttpRequest) -> Result<String, Error> {
     bucket_name(request.match_info().query("bucket")).map(str::to_owned)
 }
 
+/// Returns the key or blob that [`super::admit`] has stored in the request. Fails if the path names
+/// none.
 fn parsed<T: Clone + 'static>(request: &HttpRequest) -> Result<T, Error> {
     request
         .extensions()
@@ -108,11 +165,13 @@ impl<const RIGHT: usize, T: Target + 'static> FromRequest for May<RIGHT, T> {
 }
 
 impl<const RIGHT: usize, T: Target> May<RIGHT, T> {
+    /// Takes the target from the request, and checks that the client has the right on it.
     async fn prove(request: &HttpRequest) -> Result<Self, Error> {
         let target = T::of(request)?;
         let right = Right::ALL[RIGHT];
-        // A write by GUID reads too, because only the record tells the bucket and the key.
-        if right == Right::Read || matches!(target.resource(), Resource::Blob(_)) {
+        // Even a write by GUID reads, because only the record has the bucket and the key.
+        let reads_record = right == Right::Read || matches!(target.resource(), Resource::Blob(_));
+        if reads_record {
             check_fresh(request, right, target.resource()).await?;
         } else {
             check(request, right, target.resource())?;
@@ -127,18 +186,16 @@ impl FromRequest for AnyKey {
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         let principal = principal(request);
+        if let Err(denial) = principal.require_key() {
+            return ready(Err(denial.into()));
+        }
         let exposure = if matches!(principal, Principal::Everybody) {
             Exposure::Public
         } else {
             Exposure::Private
         };
-        ready(
-            principal
-                .require_key()
-                .inspect(|()| allow(request, exposure))
-                .map(|()| Self(principal))
-                .map_err(HttpError::from),
-        )
+        allow(request, exposure);
+        ready(Ok(Self(principal)))
     }
 }
 

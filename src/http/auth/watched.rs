@@ -14,16 +14,18 @@ pub(crate) struct Watched<S> {
     /// The id of the key or session; `None` if the client needs none.
     key: Option<String>,
     service: Data<Service>,
-    /// The event that waits for the check. It stays here if the server drops the call meanwhile.
-    held: Option<Next>,
-    /// Whether the server has dropped a call that waited for an event, as it does for each
-    /// keep-alive.
+    /// The event that is sent after the next check of the key. It is stored here, so that it is not
+    /// lost if the server cancels `next` during that check.
+    pending: Option<Next>,
+    /// Whether the server has cancelled a call of `next` that waited for an event, as it does to
+    /// send each keep-alive.
     is_idle: bool,
     _permit: Permit,
 }
 
 impl<S> Watched<S> {
-    /// Watches the key of the request, if it has one. Fails if the client has too many streams.
+    /// Wraps `source`, so that it ends when the request's key is no longer valid. Fails if the
+    /// client has too many open streams.
     pub(crate) fn new(
         source: S,
         request: &HttpRequest,
@@ -36,7 +38,7 @@ impl<S> Watched<S> {
             source,
             key,
             service: service.clone(),
-            held: None,
+            pending: None,
             is_idle: false,
             _permit,
         })
@@ -48,25 +50,30 @@ impl<S: Source> Source for Watched<S> {
         let Some(key) = &self.key else {
             return self.source.next().await;
         };
+        // A stream without events checks its key after each keep-alive.
         if self.is_idle
-            && let Some(end) = end_of(&self.service, key).await
+            && let Some(end) = end_if_invalid(&self.service, key).await
         {
             return end;
         }
-        if self.held.is_none() {
+
+        if self.pending.is_none() {
+            // The flag stays set if this future is cancelled while it waits.
             self.is_idle = true;
-            self.held = Some(self.source.next().await);
+            self.pending = Some(self.source.next().await);
             self.is_idle = false;
         }
-        end_of(&self.service, key)
-            .await
-            .or_else(|| self.held.take())
-            .unwrap_or(Next::Over)
+
+        if let Some(end) = end_if_invalid(&self.service, key).await {
+            return end;
+        }
+        self.pending.take().unwrap_or(Next::Over)
     }
 }
 
-/// How a stream ends if its key is no longer valid.
-async fn end_of(service: &Service, key: &str) -> Option<Next> {
+/// Returns the item that ends the stream if `key` is no longer valid or cannot be checked, and
+/// `None` if it is valid.
+async fn end_if_invalid(service: &Service, key: &str) -> Option<Next> {
     match service.is_valid_key(key).await {
         Ok(true) => None,
         Ok(false) => Some(Next::Dropped(

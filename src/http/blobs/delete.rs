@@ -9,7 +9,7 @@ use gossip_cdn_service::{Error, Service};
 use crate::auth::may::{May, MayDelete};
 use crate::auth::principal;
 use crate::blobs::upload;
-use crate::errors::{HttpError, other_name};
+use crate::errors::{HttpError, file_name_mismatch};
 
 /// Deletes a blob.
 #[utoipa::path(
@@ -94,10 +94,12 @@ pub(crate) async fn delete_named(
     path: Path<(String, String)>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(remove(&request, &service, blob, Some(&path.1)).await?)
+    let (_id, file_name) = path.into_inner();
+    Ok(remove(&request, &service, blob, Some(&file_name)).await?)
 }
 
-/// Deletes a blob or an object by its GUID, if it has that file name.
+/// Deletes a blob or an object by its GUID. If the URL ends in a file name, `name` must match the
+/// stored one.
 async fn remove(
     request: &HttpRequest,
     service: &Service,
@@ -106,20 +108,22 @@ async fn remove(
 ) -> Result<HttpResponse, Error> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let payload = record.winner().and_then(|winner| winner.content.payload());
-    if payload
-        .zip(name)
-        .is_some_and(|(payload, name)| payload.file_name() != Some(name))
+    if let Some(name) = name
+        && let Some(payload) = payload
+        && payload.file_name() != Some(name)
     {
-        return Err(other_name());
+        return Err(file_name_mismatch());
     }
-    let bucket = record
-        .place()
-        .map(|(bucket, _)| bucket)
-        .filter(|_| !service.is_foreign_object(blob));
+
+    let bucket = match record.place() {
+        Some((bucket, _key)) if !service.is_foreign_object(blob) => Some(bucket),
+        Some(_) | None => None,
+    };
     remove_from(request, service, bucket, blob).await
 }
 
-/// Deletes a blob. `bucket` is its bucket, if it is an object of this node's owner.
+/// Deletes `blob` under the request's preconditions, and builds the response. `bucket` is the
+/// blob's bucket, if it is an object of this node's owner.
 pub(crate) async fn remove_from(
     request: &HttpRequest,
     service: &Service,
@@ -127,7 +131,7 @@ pub(crate) async fn remove_from(
     blob: BlobId,
 ) -> Result<HttpResponse, Error> {
     let author = principal(request);
-    let options = upload::options(request.headers(), None)?;
+    let options = upload::write_options(request.headers(), None)?;
     let written = match bucket {
         Some(bucket) => {
             service
@@ -137,11 +141,12 @@ pub(crate) async fn remove_from(
         }
         None => service.blobs.delete(&author, blob, &options).await?,
     };
-    if request
+
+    let waits_for_visibility = request
         .query_string()
         .split('&')
-        .any(|pair| pair.split('=').next() == Some("visible"))
-    {
+        .any(|pair| pair.split('=').next() == Some("visible"));
+    if waits_for_visibility {
         service.blobs.make_visible(blob).await;
     }
     Ok(HttpResponse::NoContent()

@@ -15,6 +15,7 @@
 //! [`gossip_cdn_service::read`] decides where the bytes come from.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
 use actix_web::guard::GuardContext;
@@ -28,7 +29,7 @@ use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::grant::link::LinkCredential;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
 use gossip_cdn_schema::links::{is_content_path, link};
-use gossip_cdn_schema::preconditions::{ReadOutcome, last_modified};
+use gossip_cdn_schema::preconditions::{Preconditions, ReadOutcome, last_modified};
 use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
@@ -43,17 +44,17 @@ use tokio::time::Instant;
 
 use crate::auth::may::{Anybody, May, MayRead};
 use crate::auth::{carried_link, freshness, link_query, principal};
-use crate::blobs::headers::{self, Subject, media_type, timing};
-use crate::errors::{HttpError, other_name, shared};
+use crate::blobs::headers::{self, Representation, media_type, timing};
+use crate::errors::{HttpError, file_name_mismatch, with_cors};
 use crate::syntax::byteranges::Framing;
 use crate::syntax::flags::is_set;
 use crate::syntax::{accept, digests, disposition};
 
-/// The bytes were here.
+/// The `Cache-Status` if this node already had the bytes.
 const HIT: &str = "gossip-cdn; hit";
-/// They were fetched, and are kept.
+/// The `Cache-Status` if this node fetches the bytes from another node, and stores them.
 const MISS: &str = "gossip-cdn; fwd=uri-miss; stored";
-/// They were fetched, but there is no room to keep them.
+/// The `Cache-Status` if this node fetches the bytes from another node without storing them.
 const PASSED_ON: &str = "gossip-cdn; fwd=uri-miss";
 
 /// The query of a download.
@@ -130,9 +131,9 @@ pub(crate) async fn download(
     query: Query<DownloadQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    serve(&request, &service, blob, None, &query, ContentPolicy::Blob)
+    serve(&request, &service, blob, None, &query)
         .await
-        .map_err(shared)
+        .map_err(with_cors)
 }
 
 /// Downloads a blob, using a URL that includes the file name.
@@ -166,19 +167,14 @@ pub(crate) async fn download_named(
     query: Query<DownloadQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    serve(
-        &request,
-        &service,
-        blob,
-        Some(&path.1),
-        &query,
-        ContentPolicy::Blob,
-    )
-    .await
-    .map_err(shared)
+    let (_id, file_name) = path.into_inner();
+    serve(&request, &service, blob, Some(&file_name), &query)
+        .await
+        .map_err(with_cors)
 }
 
-/// Keeps `/blobs/{id}/versions` and the like for their own routes.
+/// Returns whether the last segment of the path is a file name. `/blobs/{id}/versions` and similar
+/// paths have their own routes.
 fn names_a_file(request: &GuardContext<'_>) -> bool {
     is_content_path(request.head().uri.path())
 }
@@ -210,20 +206,22 @@ pub(crate) async fn index(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?;
-    let name = record
-        .as_ref()
-        .and_then(|record| record.winner()?.content.payload()?.file_name());
-    let name = name.ok_or(Error::UnknownBlob)?;
-    let link = link("", blob, Some(name));
+    let winner = record.as_ref().and_then(|record| record.winner());
+    let payload = winner.and_then(|winner| winner.content.payload());
+    let name = payload
+        .and_then(Payload::file_name)
+        .ok_or(Error::UnknownBlob)?;
+
     let folder = format!("/blobs/{blob}/");
-    let end = link.strip_prefix(&folder).ok_or(Error::UnknownBlob)?;
+    let file_path = link("", blob, Some(name));
+    let relative_path = file_path.strip_prefix(&folder).ok_or(Error::UnknownBlob)?;
     let query = link_query(&request)
         .map(|query| format!("?{}", Text(&query)))
         .unwrap_or_default();
     let page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>Index of \
          {folder}</title></head><body>\n<h1>Index of {folder}</h1>\n<a \
-         href=\"{end}{query}\">{}</a>\n</body></html>\n",
+         href=\"{relative_path}{query}\">{}</a>\n</body></html>\n",
         Text(name)
     );
     Ok(HttpResponse::Ok()
@@ -241,7 +239,7 @@ pub(crate) async fn index(
 )]
 #[options("/blobs/{id}")]
 pub(crate) async fn preflight(_may: Anybody) -> HttpResponse {
-    allowed()
+    preflight_response()
 }
 
 /// Handles the CORS preflight request for a URL that includes the file name.
@@ -255,11 +253,11 @@ pub(crate) async fn preflight(_may: Anybody) -> HttpResponse {
 )]
 #[options("/blobs/{id}/{name}")]
 pub(crate) async fn preflight_named(_may: Anybody) -> HttpResponse {
-    allowed()
+    preflight_response()
 }
 
-/// The answer to a preflight.
-pub(crate) fn allowed() -> HttpResponse {
+/// Builds the response to a CORS preflight request.
+pub(crate) fn preflight_response() -> HttpResponse {
     HttpResponse::NoContent()
         .insert_header((header::ALLOW, "GET, HEAD, PUT, DELETE, OPTIONS"))
         .insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"))
@@ -272,211 +270,287 @@ pub(crate) fn allowed() -> HttpResponse {
         .finish()
 }
 
-/// Why a request ends without reading the payload.
-enum Unread {
-    /// Its answer has no body.
-    Answered(HttpResponse),
-    Failed(Error),
-}
-
-impl From<Error> for Unread {
-    fn from(error: Error) -> Self {
-        Self::Failed(error)
-    }
-}
-
-/// Answers with the payload of a blob, if it has that file name.
+/// Looks up the version of `blob` that `query` selects, and responds with its content. If the URL
+/// ends in a file name, `file_name` must match the stored one.
 async fn serve(
     request: &HttpRequest,
     service: &Service,
     blob: BlobId,
-    name: Option<&str>,
+    file_name: Option<&str>,
     query: &DownloadQuery,
-    policy: ContentPolicy,
 ) -> Result<HttpResponse, Error> {
     let started = Instant::now();
     let found = find(request, service, blob, query).await?;
-    send(request, service, (found, started), name, query, policy).await
+    Download {
+        request,
+        service,
+        query,
+        file_name,
+        policy: ContentPolicy::Blob,
+        started,
+    }
+    .send(found)
+    .await
 }
 
-/// Finds the version that the query asks for. Waits a moment for an unknown blob, because its
-/// record may be on its way.
+/// Looks up the version of `blob` that `query` selects.
+///
+/// If the blob is unknown and the request has passed no read barrier, waits briefly, because the
+/// record may still be on its way to this node.
 pub(crate) async fn find(
     request: &HttpRequest,
     service: &Service,
     blob: BlobId,
     query: &DownloadQuery,
 ) -> Result<Found, Error> {
-    let wanted = query
+    let version = query
         .version
         .as_deref()
         .map(str::parse::<VersionId>)
         .transpose()?;
-    match service.find(blob, wanted) {
-        Err(Error::UnknownBlob)
-            if !freshness(request).has_passed_barrier()
-                && service.blobs.record(blob).await?.is_some() =>
-        {
-            service.find(blob, wanted)
-        }
-        found => found,
+    match service.find(blob, version) {
+        Err(Error::UnknownBlob) if !freshness(request).has_passed_barrier() => {}
+        result => return result,
+    }
+    match service.blobs.record(blob).await? {
+        Some(_) => service.find(blob, version),
+        None => Err(Error::UnknownBlob),
     }
 }
 
-/// Answers with the payload of a version, if it has that file name. The lookup of the version began
-/// at `started`.
-pub(crate) async fn send(
-    request: &HttpRequest,
-    service: &Service,
-    (found, started): (Found, Instant),
-    name: Option<&str>,
-    query: &DownloadQuery,
-    policy: ContentPolicy,
-) -> Result<HttpResponse, Error> {
-    let is_other_name =
-        |found: &Found| name.is_some_and(|name| found.payload.file_name() != Some(name));
-    if query.thumbnail.as_deref().is_some_and(is_set) && !is_other_name(&found) {
-        return Box::pin(super::thumbnail::answer(request, service, found)).await;
+/// A `GET` or `HEAD` request for the content of a file.
+pub(crate) struct Download<'a> {
+    pub(crate) request: &'a HttpRequest,
+    pub(crate) service: &'a Service,
+    pub(crate) query: &'a DownloadQuery,
+    /// The file name at the end of the URL, which must match the stored one.
+    pub(crate) file_name: Option<&'a str>,
+    pub(crate) policy: ContentPolicy,
+    /// When the lookup of the version began, for the `Server-Timing` header.
+    pub(crate) started: Instant,
+}
+
+/// What a download reads from one version.
+struct ReadPlan {
+    /// The requested byte ranges; empty if the client gets the whole content.
+    ranges: Vec<Range<u64>>,
+    /// How long it took to look up the version.
+    lookup_time: Duration,
+}
+
+/// Why a download ends without reading any content.
+enum EarlyExit {
+    /// The response has no body: it is a 304, or answers a `HEAD`.
+    Response(HttpResponse),
+    Failed(Error),
+}
+
+impl From<Error> for EarlyExit {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
     }
-    let now = service.now();
-    let preconditions = preconditions_of(request.headers());
-    #[expect(
-        clippy::result_large_err,
-        reason = "the error is a whole response, such as 304, which a box would slow down"
-    )]
-    let select = |found: &Found| {
-        service.authorize_version(&principal(request), found)?;
-        if is_other_name(found) {
-            return Err(other_name().into());
+}
+
+impl Download<'_> {
+    /// Responds with the content of the version `found`, as the request's preconditions and ranges
+    /// select it.
+    pub(crate) async fn send(&self, found: Found) -> Result<HttpResponse, Error> {
+        let Self {
+            request, service, ..
+        } = *self;
+        let wants_thumbnail = self.query.thumbnail.as_deref().is_some_and(is_set);
+        if wants_thumbnail && self.matches_file_name(&found) {
+            return Box::pin(super::thumbnail::respond(request, service, found)).await;
         }
-        match preconditions.of_read(&found.payload, found.written(), found.date(), now) {
-            ReadOutcome::Failed => return Err(Error::Precondition(Some(found.payload.hash)).into()),
-            ReadOutcome::NotModified => {
-                return Err(Unread::Answered(not_modified(subject_of(
-                    request, found, query, policy, now,
-                ))));
+
+        let now = service.now();
+        let preconditions = preconditions_of(request.headers());
+        // The service calls this again for the new version if `found` is overwritten and its bytes
+        // are gone.
+        #[expect(
+            clippy::result_large_err,
+            reason = "the error is a whole response, such as 304, which a box would slow down"
+        )]
+        let plan_read = |found: &Found| {
+            if let Some(response) = self.response_without_body(found, &preconditions, now)? {
+                return Err(EarlyExit::Response(response));
             }
-            ReadOutcome::Proceed => {}
-        }
-        if request.method() == Method::HEAD {
-            return Err(Unread::Answered(head(
-                request,
-                service,
-                subject_of(request, found, query, policy, now),
-                started,
-            )?));
-        }
-        let allows_range = preconditions.allows_range(&found.payload, &found.record, now);
-        let parts = if allows_range {
-            parts_of(request.headers(), &found.payload)?
-        } else {
-            Vec::new()
-        };
-        Ok((
-            parts.first().cloned().unwrap_or(0..found.payload.size),
-            (parts, started.elapsed()),
-        ))
-    };
-    let found = found.with(request.extensions_mut().remove());
-    let (found, (parts, looked_up), opened) = match service.read(found, select).await {
-        Ok(read) => read,
-        Err(Unread::Answered(answer)) => return Ok(answer),
-        Err(Unread::Failed(error)) => return Err(error),
-    };
-    let subject = subject_of(request, &found, query, policy, now);
-    let payload = &found.payload;
-
-    let mut answer = HttpResponse::build(if parts.is_empty() {
-        StatusCode::OK
-    } else {
-        StatusCode::PARTIAL_CONTENT
-    });
-    headers::describe(&mut answer, subject, cache_status(&opened));
-    answer_digest(&mut answer, request, payload);
-    answer.insert_header(timing(looked_up, started.elapsed()));
-    let sent = if parts.is_empty() {
-        payload.size
-    } else {
-        parts.iter().map(|part| part.end - part.start).sum()
-    };
-    service.blobs.counts.downloaded_bytes.inc_by(sent);
-    Ok(match &parts[..] {
-        [] => answer.body(body(&opened, 0..payload.size)),
-        [part] => {
-            let value = format!("bytes {}-{}/{}", part.start, part.end - 1, payload.size);
-            answer
-                .insert_header((header::CONTENT_RANGE, value))
-                .body(body(&opened, part.clone()))
-        }
-        _ => {
-            let framing = Framing::new(
-                payload,
-                media_type(payload).to_str().unwrap_or(BYTES),
-                parts,
-            );
-            answer.insert_header((header::CONTENT_TYPE, framing.media_type()));
-            answer.body(SizedStream::new(
-                framing.length(),
-                Box::pin(framing.body(move |part| opened.stream(part).boxed_local())),
+            let ranges = if preconditions.allows_range(&found.payload, &found.record, now) {
+                requested_ranges(request.headers(), &found.payload)?
+            } else {
+                Vec::new()
+            };
+            let first_range = ranges.first().cloned().unwrap_or(0..found.payload.size);
+            let lookup_time = self.started.elapsed();
+            Ok((
+                first_range,
+                ReadPlan {
+                    ranges,
+                    lookup_time,
+                },
             ))
+        };
+
+        let prefetch = request.extensions_mut().remove();
+        match service.read(found.with(prefetch), plan_read).await {
+            Ok((found, plan, opened)) => Ok(self.response_with_body(&found, plan, opened, now)),
+            Err(EarlyExit::Response(response)) => Ok(response),
+            Err(EarlyExit::Failed(error)) => Err(error),
         }
-    })
+    }
+
+    /// Returns whether the URL has no file name, or has the file name of `found`.
+    fn matches_file_name(&self, found: &Found) -> bool {
+        self.file_name
+            .is_none_or(|name| found.payload.file_name() == Some(name))
+    }
+
+    /// Checks the client's right, the file name and the preconditions against the version `found`.
+    ///
+    /// Returns the response if it is a 304 or answers a `HEAD`, and `None` if the content must be
+    /// read.
+    fn response_without_body(
+        &self,
+        found: &Found,
+        preconditions: &Preconditions,
+        now: WallTime,
+    ) -> Result<Option<HttpResponse>, Error> {
+        self.service
+            .authorize_version(&principal(self.request), found)?;
+        if !self.matches_file_name(found) {
+            return Err(file_name_mismatch());
+        }
+
+        match preconditions.of_read(&found.payload, found.written(), found.date(), now) {
+            ReadOutcome::Failed => Err(Error::Precondition(Some(found.payload.hash))),
+            ReadOutcome::NotModified => {
+                let mut response = HttpResponse::NotModified();
+                headers::add_cache_headers(&mut response, self.representation(found, now));
+                Ok(Some(response.finish()))
+            }
+            ReadOutcome::Proceed if self.request.method() == Method::HEAD => {
+                self.head_response(found, now).map(Some)
+            }
+            ReadOutcome::Proceed => Ok(None),
+        }
+    }
+
+    /// Builds the response to a `HEAD` request, without reading any content.
+    fn head_response(&self, found: &Found, now: WallTime) -> Result<HttpResponse, Error> {
+        let representation = self.representation(found, now);
+        let is_hit = self.service.blobs.is_stored_here(&found.payload)?;
+        let cache_status = HeaderValue::from_static(if is_hit { HIT } else { MISS });
+
+        let mut response = HttpResponse::Ok();
+        headers::add_content_headers(&mut response, representation, cache_status);
+        add_legacy_digest(&mut response, self.request, &found.payload);
+        response.insert_header(timing(self.started.elapsed(), self.started.elapsed()));
+
+        // Even for a `HEAD`, actix-web reads the body to its end and discards it
+        // (findings/actix-web-head-makes-the-body.sh). So this body has the full length, but no
+        // bytes.
+        let no_bytes = stream::empty::<std::io::Result<Bytes>>();
+        Ok(response.body(SizedStream::new(found.payload.size, no_bytes)))
+    }
+
+    /// Builds the 200 or 206 response that streams the content from `opened`.
+    fn response_with_body(
+        &self,
+        found: &Found,
+        plan: ReadPlan,
+        opened: Opened,
+        now: WallTime,
+    ) -> HttpResponse {
+        let ReadPlan {
+            ranges,
+            lookup_time,
+        } = plan;
+        let payload = &found.payload;
+        let (status, content_bytes) = if ranges.is_empty() {
+            (StatusCode::OK, payload.size)
+        } else {
+            let bytes = ranges.iter().map(|range| range.end - range.start).sum();
+            (StatusCode::PARTIAL_CONTENT, bytes)
+        };
+
+        let mut response = HttpResponse::build(status);
+        let representation = self.representation(found, now);
+        headers::add_content_headers(&mut response, representation, cache_status(&opened));
+        add_legacy_digest(&mut response, self.request, payload);
+        response.insert_header(timing(lookup_time, self.started.elapsed()));
+        self.service
+            .blobs
+            .counts
+            .downloaded_bytes
+            .inc_by(content_bytes);
+
+        match &ranges[..] {
+            [] => response.body(body_of(&opened, 0..payload.size)),
+            [range] => {
+                let content_range =
+                    format!("bytes {}-{}/{}", range.start, range.end - 1, payload.size);
+                response.insert_header((header::CONTENT_RANGE, content_range));
+                response.body(body_of(&opened, range.clone()))
+            }
+            _ => {
+                let media_type = media_type(payload);
+                let framing = Framing::new(payload, media_type.to_str().unwrap_or(BYTES), ranges);
+                response.insert_header((header::CONTENT_TYPE, framing.media_type()));
+                let length = framing.length();
+                let chunks = framing.body(move |range| opened.stream(range).boxed_local());
+                response.body(SizedStream::new(length, Box::pin(chunks)))
+            }
+        }
+    }
+
+    /// Gathers what the response headers say about the version `found`.
+    fn representation<'a>(&self, found: &'a Found, now: WallTime) -> Representation<'a> {
+        let representation = Representation {
+            blob: found.blob,
+            version: found.version,
+            modified: last_modified(found.date(), now),
+            payload: &found.payload,
+            is_version_requested: self.query.version.is_some(),
+            must_save: self.query.download.as_deref().is_some_and(is_set),
+            in_browser: accept::form(self.request.headers()) == accept::Form::Html,
+            has_conflict: found.record.versions().len() > 1,
+            policy: self.policy,
+        };
+        protect_link(self.request, representation)
+    }
 }
 
-fn subject_of<'a>(
+/// If the URL contains a shared link, makes browsers save any content that could read the link or
+/// leak it to another server.
+fn protect_link<'a>(
     request: &HttpRequest,
-    found: &'a Found,
-    query: &DownloadQuery,
-    policy: ContentPolicy,
-    now: WallTime,
-) -> Subject<'a> {
-    let Found {
-        blob,
-        version,
-        ref payload,
-        ref record,
-        ..
-    } = *found;
-    let subject = Subject {
-        blob,
-        version,
-        modified: last_modified(found.date(), now),
-        payload,
-        pinned: query.version.is_some(),
-        save: query.download.as_deref().is_some_and(is_set),
-        in_browser: accept::form(request.headers()) == accept::Form::Html,
-        conflict: record.versions().len() > 1,
-        policy,
-    };
-    protect_link(request, subject)
-}
-
-/// Keeps a payload from learning or passing on the shared link in the URL, if there is one.
-fn protect_link<'a>(request: &HttpRequest, subject: Subject<'a>) -> Subject<'a> {
+    representation: Representation<'a>,
+) -> Representation<'a> {
     let Some(link) = carried_link(request) else {
-        return subject;
+        return representation;
     };
-    let media_type = &subject.payload.media_type;
     let opens_one_file = match link {
         LinkCredential::Signed(link) => link.claims.folder.is_none(),
         LinkCredential::Stored(_) => principal(request)
             .link()
             .is_some_and(|link| matches!(link.shared, Shared::Blob(_))),
     };
+
+    let media_type = &representation.payload.media_type;
+    let is_passive = disposition::is_passive(media_type, representation.in_browser);
     // A PDF can have scripts and links. That is harmless only if the shared link opens nothing but
     // this file.
-    let may_open = disposition::is_passive(media_type, subject.in_browser)
-        && (opens_one_file || !disposition::is_pdf(media_type));
-    Subject {
-        save: subject.save || !may_open,
+    let is_risky_pdf = !opens_one_file && disposition::is_pdf(media_type);
+    Representation {
+        must_save: representation.must_save || !is_passive || is_risky_pdf,
         policy: ContentPolicy::Blob,
-        ..subject
+        ..representation
     }
 }
 
-/// Answers with that status and the payload of a blob, whatever ranges and conditions say; `None`
-/// if the blob has no payload.
-pub(crate) async fn whole(
+/// Responds with `status` and the whole content of `blob`, ignoring ranges and preconditions. This
+/// serves pages such as `404.html`. Returns `None` if the blob is unknown or deleted.
+pub(crate) async fn send_whole(
     request: &HttpRequest,
     service: &Service,
     blob: BlobId,
@@ -487,39 +561,32 @@ pub(crate) async fn whole(
         return Ok(None);
     };
     service.authorize_version(&principal(request), &found)?;
-    let Found {
-        version,
-        ref payload,
-        ..
-    } = found;
-    let modified = last_modified(found.date(), service.now());
-    let subject = Subject {
+
+    let representation = Representation {
         blob,
-        version,
-        modified,
-        payload,
-        pinned: false,
-        save: false,
+        version: found.version,
+        modified: last_modified(found.date(), service.now()),
+        payload: &found.payload,
+        is_version_requested: false,
+        must_save: false,
         in_browser: false,
-        conflict: false,
+        has_conflict: false,
         policy,
     };
-    let mut answer = HttpResponse::build(status);
-    headers::describe(
-        &mut answer,
-        protect_link(request, subject),
-        cache_status(&opened),
-    );
-    let sent = if request.method() == Method::HEAD {
+    let representation = protect_link(request, representation);
+    let mut builder = HttpResponse::build(status);
+    headers::add_content_headers(&mut builder, representation, cache_status(&opened));
+
+    let size = found.payload.size;
+    let bytes_to_read = if request.method() == Method::HEAD {
         0
     } else {
-        payload.size
+        size
     };
-    let mut answer = answer.body(SizedStream::new(
-        payload.size,
-        Box::pin(opened.stream(0..sent)),
-    ));
-    // A client would take these for facts about the key that it asked for.
+    let chunks = Box::pin(opened.stream(0..bytes_to_read));
+    let mut response = builder.body(SizedStream::new(size, chunks));
+
+    // These headers describe `blob`, but a client would apply them to the URL that it requested.
     for name in [
         "accept-ranges",
         "blob",
@@ -528,47 +595,44 @@ pub(crate) async fn whole(
         "last-modified",
         "version",
     ] {
-        answer.headers_mut().remove(name);
+        response.headers_mut().remove(name);
     }
-    Ok(Some(answer))
+    Ok(Some(response))
 }
 
-/// Adds the older digest field, for clients that do not know `Repr-Digest`.
-fn answer_digest(answer: &mut HttpResponseBuilder, request: &HttpRequest, payload: &Payload) {
-    if let Some(sha256) = payload
-        .sha256
-        .filter(|_| request.headers().contains_key("Want-Digest"))
+/// Adds the `Digest` header, which preceded `Repr-Digest`, if the client asks for it.
+fn add_legacy_digest(response: &mut HttpResponseBuilder, request: &HttpRequest, payload: &Payload) {
+    if let Some(sha256) = &payload.sha256
+        && request.headers().contains_key("Want-Digest")
     {
-        answer.insert_header(("Digest", digests::older(&sha256)));
+        response.insert_header(("Digest", digests::legacy_value(sha256)));
     }
 }
 
-/// The requested parts; none if the client gets the whole.
-fn parts_of(headers: &HeaderMap, payload: &Payload) -> Result<Vec<Range<u64>>, Error> {
+/// Returns the byte ranges that the `Range` header selects. An empty list means that the client
+/// gets the whole content.
+fn requested_ranges(headers: &HeaderMap, payload: &Payload) -> Result<Vec<Range<u64>>, Error> {
     let Some(value) = headers
         .get(header::RANGE)
         .and_then(|value| value.to_str().ok())
     else {
         return Ok(Vec::new());
     };
+    let has_content_encoding = payload
+        .object()
+        .is_some_and(|object| object.headers.contains_key("content-encoding"));
     match select(value, payload.size) {
         Selection::Whole => Ok(Vec::new()),
-        Selection::Part(part) => Ok(vec![part]),
-        // The client would apply the coding to the frame around the parts.
-        Selection::Parts(_)
-            if payload
-                .object()
-                .is_some_and(|object| object.headers.contains_key("content-encoding")) =>
-        {
-            Ok(Vec::new())
-        }
-        Selection::Parts(parts) => Ok(parts),
+        Selection::Part(range) => Ok(vec![range]),
+        // The client would try to decode the multipart framing, which is not encoded.
+        Selection::Parts(_) if has_content_encoding => Ok(Vec::new()),
+        Selection::Parts(ranges) => Ok(ranges),
         Selection::Unsatisfiable => Err(Error::Range(payload.size)),
     }
 }
 
-/// How the request was handled (RFC 9211). If the bytes are passed on while they arrive, also names
-/// the peer that sends them.
+/// Returns the value of `Cache-Status` (RFC 9211). If the bytes are still arriving from a peer, the
+/// value names that peer.
 fn cache_status(opened: &Opened) -> HeaderValue {
     if opened.is_hit {
         return HeaderValue::from_static(HIT);
@@ -576,46 +640,20 @@ fn cache_status(opened: &Opened) -> HeaderValue {
     if !opened.is_kept() {
         return HeaderValue::from_static(PASSED_ON);
     }
-    let from = opened
-        .holder()
-        .and_then(|holder| HeaderValue::from_str(&format!("{MISS}; detail=\"{holder}\"")).ok());
-    from.unwrap_or(HeaderValue::from_static(MISS))
-}
-
-fn body(opened: &Opened, part: Range<u64>) -> BoxBody {
-    // The framework may copy a body that it gets in one piece, so only small ones go that way.
-    match opened.at_once(&part) {
-        Some(bytes) => bytes.boxed(),
-        None => SizedStream::new(part.end - part.start, Box::pin(opened.stream(part))).boxed(),
+    if let Some(holder) = opened.holder()
+        && let Ok(value) = HeaderValue::from_str(&format!("{MISS}; detail=\"{holder}\""))
+    {
+        return value;
     }
+    HeaderValue::from_static(MISS)
 }
 
-fn not_modified(subject: Subject<'_>) -> HttpResponse {
-    let mut answer = HttpResponse::NotModified();
-    headers::validate(&mut answer, subject);
-    answer.finish()
-}
-
-fn head(
-    request: &HttpRequest,
-    service: &Service,
-    subject: Subject<'_>,
-    started: Instant,
-) -> Result<HttpResponse, Error> {
-    let hit = service.blobs.is_stored_here(subject.payload)?;
-    let mut answer = HttpResponse::Ok();
-    headers::describe(
-        &mut answer,
-        subject,
-        HeaderValue::from_static(if hit { HIT } else { MISS }),
-    );
-    answer_digest(&mut answer, request, subject.payload);
-    answer.insert_header(timing(started.elapsed(), started.elapsed()));
-    // Announces the length without reading any byte. For a `HEAD` too, actix-web reads the body to
-    // its end and throws it away (findings/actix-web-head-makes-the-body.sh), so this body is
-    // empty.
-    Ok(answer.body(SizedStream::new(
-        subject.payload.size,
-        stream::empty::<std::io::Result<Bytes>>(),
-    )))
+/// Returns a response body with the bytes of `range`.
+fn body_of(opened: &Opened, range: Range<u64>) -> BoxBody {
+    // actix-web may copy a body that it gets as one buffer, so only small bodies are passed that
+    // way.
+    match opened.at_once(&range) {
+        Some(bytes) => bytes.boxed(),
+        None => SizedStream::new(range.end - range.start, Box::pin(opened.stream(range))).boxed(),
+    }
 }

@@ -22,56 +22,51 @@ use gossip_cdn_service::objects::served_headers;
 
 use crate::errors::EXPOSED;
 use crate::syntax::digests;
-use crate::syntax::disposition::{self, readable};
+use crate::syntax::disposition::{self, as_plain_text};
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 const BLOB: HeaderName = HeaderName::from_static("blob");
 const VERSION: HeaderName = HeaderName::from_static("version");
 
-/// What the headers describe.
+/// The version of a file that a response describes, and how the client has asked for it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Subject<'a> {
+pub(crate) struct Representation<'a> {
     pub(crate) blob: BlobId,
     pub(crate) version: VersionId,
-    /// The date that the client gets.
+    /// The value of `Last-Modified`.
     pub(crate) modified: SystemTime,
     pub(crate) payload: &'a Payload,
-    /// The client asked for this version by name, so the answer never changes.
-    pub(crate) pinned: bool,
-    /// The browser should save it, whatever its type.
-    pub(crate) save: bool,
-    /// Somebody opened the link in a browser.
+    /// Whether the client has asked for this version by its id, so that the response never changes.
+    pub(crate) is_version_requested: bool,
+    /// Whether a browser must save the file instead of displaying it, whatever its type.
+    pub(crate) must_save: bool,
+    /// Whether the client is a browser that navigates to the file.
     pub(crate) in_browser: bool,
-    /// Concurrent versions exist.
-    pub(crate) conflict: bool,
+    /// Whether the file has concurrent versions.
+    pub(crate) has_conflict: bool,
     pub(crate) policy: ContentPolicy,
 }
 
-/// Adds the headers that a 304 needs (RFC 9110 section 15.4.5) and every answer has.
-pub(crate) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
-    let Subject {
-        version,
-        modified,
-        payload,
-        pinned,
-        save,
-        ..
-    } = subject;
-    let lasting = const { HeaderValue::from_static("public, max-age=31536000, immutable") };
-    // A bucket may become private, so caches have to ask about its objects.
-    let cached = if pinned && payload.object().is_none() {
-        lasting
+/// Adds the headers that every download has, even a 304 (RFC 9110 section 15.4.5): the validators,
+/// the caching rules and the CORS headers.
+pub(crate) fn add_cache_headers(
+    response: &mut HttpResponseBuilder,
+    representation: Representation<'_>,
+) {
+    let payload = representation.payload;
+    // A bucket may become private, so caches must always revalidate its objects.
+    let is_immutable = representation.is_version_requested && payload.object().is_none();
+    let cache_control = if is_immutable {
+        const { HeaderValue::from_static("public, max-age=31536000, immutable") }
     } else {
         const { HeaderValue::from_static("no-cache") }
     };
-    answer
+    let modified = httpdate::HttpDate::from(representation.modified);
+    response
         .insert_header((header::ETAG, gossip_cdn_schema::headers::etag_of(payload)))
-        .insert_header((
-            header::LAST_MODIFIED,
-            value(httpdate::HttpDate::from(modified)),
-        ))
-        .insert_header((header::CACHE_CONTROL, cached))
-        .insert_header((VERSION, value(version)))
+        .insert_header((header::LAST_MODIFIED, header_value(modified)))
+        .insert_header((header::CACHE_CONTROL, cache_control))
+        .insert_header((VERSION, header_value(representation.version)))
         .insert_header((
             header::ACCESS_CONTROL_ALLOW_ORIGIN,
             const { HeaderValue::from_static("*") },
@@ -80,52 +75,42 @@ pub(crate) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
             header::ACCESS_CONTROL_EXPOSE_HEADERS,
             const { HeaderValue::from_static(EXPOSED) },
         ));
-    if !save && readable(&payload.media_type).is_some() {
-        answer.insert_header((header::VARY, const { HeaderValue::from_static("Accept") }));
+
+    // Browsers get some text types as `text/plain`, so the response depends on `Accept`.
+    if !representation.must_save && as_plain_text(&payload.media_type).is_some() {
+        response.insert_header((header::VARY, const { HeaderValue::from_static("Accept") }));
     }
-    kept(answer, payload, |name| {
+    add_stored_headers(response, payload, |name| {
         matches!(name, "cache-control" | "expires")
     });
 }
 
-/// Adds the headers of an answer that carries the payload.
-pub(crate) fn describe(
-    answer: &mut HttpResponseBuilder,
-    subject: Subject<'_>,
+/// Adds all headers of a response that has the file's content, including those of
+/// [`add_cache_headers`].
+pub(crate) fn add_content_headers(
+    response: &mut HttpResponseBuilder,
+    representation: Representation<'_>,
     cache_status: HeaderValue,
 ) {
-    let Subject {
+    let Representation {
         blob,
         payload,
-        save,
-        in_browser,
-        conflict,
         policy,
         ..
-    } = subject;
-    validate(answer, subject);
-    kept(answer, payload, |_| true);
+    } = representation;
+    add_cache_headers(response, representation);
+    add_stored_headers(response, payload, |_| true);
     if payload.object().is_some() {
-        answer.insert_header((BLOB, value(blob)));
+        response.insert_header((BLOB, header_value(blob)));
     }
     if let Some(policy) = policy.header(&payload.media_type) {
-        answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
+        response.insert_header((header::CONTENT_SECURITY_POLICY, policy));
     }
-    let readable = if in_browser && !save {
-        readable(&payload.media_type)
-    } else {
-        None
-    };
-    let readable = readable.and_then(|text| HeaderValue::try_from(text).ok());
-    answer
-        .insert_header((
-            header::CONTENT_TYPE,
-            readable.unwrap_or_else(|| media_type(payload)),
-        ))
-        .insert_header((
-            header::CONTENT_DISPOSITION,
-            disposition::of_payload(policy, payload, save),
-        ))
+
+    let disposition = disposition::of_payload(policy, payload, representation.must_save);
+    response
+        .insert_header((header::CONTENT_TYPE, content_type(representation)))
+        .insert_header((header::CONTENT_DISPOSITION, disposition))
         .insert_header((
             header::ACCEPT_RANGES,
             const { HeaderValue::from_static("bytes") },
@@ -140,65 +125,83 @@ pub(crate) fn describe(
         ))
         .insert_header((header::CACHE_STATUS, cache_status));
     if let Some(sha256) = &payload.sha256 {
-        answer.insert_header((digests::REPR_DIGEST, digests::value(sha256)));
+        response.insert_header((digests::REPR_DIGEST, digests::value(sha256)));
     }
+
     if policy == ContentPolicy::Site {
-        answer
-            .extensions_mut()
-            .insert(Content::of_payload(payload.verified_hash(), payload.size));
-    } else if conflict {
-        // The link leads to the versions.
-        answer.insert_header((
-            header::LINK,
-            value(format_args!(
-                "</blobs/{blob}/versions>; rel=\"version-history\""
-            )),
+        // The hash identifies the content when the site's response is compressed.
+        let content = Content::of_payload(payload.verified_hash(), payload.size);
+        response.extensions_mut().insert(content);
+    } else if representation.has_conflict {
+        let link = header_value(format_args!(
+            "</blobs/{blob}/versions>; rel=\"version-history\""
         ));
+        response.insert_header((header::LINK, link));
     }
 }
 
-/// Adds the wanted ones of the headers that an object keeps.
-fn kept(answer: &mut HttpResponseBuilder, payload: &Payload, is_wanted: fn(&str) -> bool) {
-    for (name, text) in payload
-        .object()
-        .into_iter()
-        .flat_map(served_headers)
-        .filter(|(name, _)| is_wanted(name))
-    {
-        if let (Ok(name), Ok(text)) = (HeaderName::try_from(name), HeaderValue::try_from(text)) {
-            answer.insert_header((name, text));
+/// Adds the headers that were stored with an object, if `is_wanted` accepts their names. A blob
+/// outside buckets has no stored headers.
+fn add_stored_headers(
+    response: &mut HttpResponseBuilder,
+    payload: &Payload,
+    is_wanted: fn(&str) -> bool,
+) {
+    let Some(object) = payload.object() else {
+        return;
+    };
+    for (name, text) in served_headers(object) {
+        if is_wanted(name)
+            && let Ok(name) = HeaderName::try_from(name)
+            && let Ok(value) = HeaderValue::try_from(text)
+        {
+            response.insert_header((name, value));
         }
     }
 }
 
-/// The media type as it was stored. If a peer's record has one that no header can carry, the type
-/// of any bytes.
+/// Returns the value of `Content-Type`: the stored media type, or `text/plain` if a browser would
+/// otherwise not display the text.
+fn content_type(representation: Representation<'_>) -> HeaderValue {
+    if representation.in_browser
+        && !representation.must_save
+        && let Some(plain_text) = as_plain_text(&representation.payload.media_type)
+        && let Ok(value) = HeaderValue::try_from(plain_text)
+    {
+        return value;
+    }
+    media_type(representation.payload)
+}
+
+/// Returns the stored media type. Falls back to `application/octet-stream` if a peer's record has a
+/// type that is not a valid header value.
 pub(crate) fn media_type(payload: &Payload) -> HeaderValue {
     HeaderValue::from_str(&payload.media_type).unwrap_or(HeaderValue::from_static(BYTES))
 }
 
-/// A header value from text that is always valid.
-fn value(shown: impl Display) -> HeaderValue {
+/// Formats `value` as a header value. The callers' values are always valid; an invalid one would
+/// give an empty header.
+fn header_value(value: impl Display) -> HeaderValue {
     let mut text = String::with_capacity(64);
-    write!(text, "{shown}")
-        .ok()
-        .and_then(|()| HeaderValue::try_from(text).ok())
-        .unwrap_or(HeaderValue::from_static(""))
+    if write!(text, "{value}").is_err() {
+        return HeaderValue::from_static("");
+    }
+    HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""))
 }
 
-/// `Server-Timing`: how long it took to look up the record, and then the payload.
-pub(crate) fn timing(record: Duration, all: Duration) -> (HeaderName, HeaderValue) {
-    let payload = all.saturating_sub(record).as_micros();
-    let record = record.as_micros();
-    let millis = |micros: u128| (micros / 1000, micros % 1000);
-    let (record, of_record) = millis(record);
-    let (payload, of_payload) = millis(payload);
-    (
-        SERVER_TIMING,
-        value(format_args!(
-            "record;dur={record}.{of_record:03}, payload;dur={payload}.{of_payload:03}"
-        )),
-    )
+/// Returns the `Server-Timing` header. It shows, in milliseconds, how long the lookup of the record
+/// took, and how much of `total` was then spent on opening the payload.
+pub(crate) fn timing(lookup: Duration, total: Duration) -> (HeaderName, HeaderValue) {
+    let record_micros = lookup.as_micros();
+    let payload_micros = total.saturating_sub(lookup).as_micros();
+    let value = header_value(format_args!(
+        "record;dur={}.{:03}, payload;dur={}.{:03}",
+        record_micros / 1000,
+        record_micros % 1000,
+        payload_micros / 1000,
+        payload_micros % 1000,
+    ));
+    (SERVER_TIMING, value)
 }
 
 #[cfg(test)]

@@ -10,13 +10,13 @@ use gossip_cdn_service::{Error, Service};
 use qrcode::QrCode;
 use qrcode::render::svg;
 
-use crate::NO_STORE;
 use crate::auth::link_query;
 use crate::auth::may::{May, MayRead};
 use crate::blobs::download::StaleQuery;
 use crate::errors::HttpError;
 use crate::generated;
 use crate::links::base_url_of;
+use crate::uncached_json;
 
 /// Lists the nodes that store the current version of a blob.
 #[utoipa::path(
@@ -38,16 +38,14 @@ use crate::links::base_url_of;
 )]
 #[get("/blobs/{id}/holders")]
 pub(crate) async fn holders(
+    // The response names members, so the client also needs the read right on the node, which no
+    // shared link gives.
     _may: MayRead,
     May(blob): MayRead<BlobId>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    // The response names members, so the client also needs the read right on the node, which no
-    // shared link gives.
-    let blob = live(&service, blob).await?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(service.holders(blob).await?))
+    check_live(&service, blob).await?;
+    Ok(uncached_json(service.holders(blob).await?))
 }
 
 /// Returns the blob's URL as a QR code.
@@ -82,12 +80,12 @@ pub(crate) async fn qr(
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let blob = live(&service, blob).await?;
+    check_live(&service, blob).await?;
     Ok(qr_code(&request, &service, &link("", blob, None))?)
 }
 
-/// Answers with the QR code of a path at this node, including the token of the request's shared
-/// link.
+/// Responds with a QR code for the URL of `path` at this node. The URL includes the token of the
+/// request's shared link, if it used one.
 pub(crate) fn qr_code(
     request: &HttpRequest,
     service: &Service,
@@ -97,14 +95,12 @@ pub(crate) fn qr_code(
     let query = link_query(request)
         .map(|query| format!("?{query}"))
         .unwrap_or_default();
-    let too_long = |_| {
-        Error::Invalid(
-            "long-link",
-            "This link is too long for a QR code.".to_owned(),
-        )
+    let url = base_url_of(request, &service.settings) + path + &query;
+
+    let Ok(code) = QrCode::new(url) else {
+        let detail = "This link is too long for a QR code.";
+        return Err(Error::Invalid("long-link", detail.to_owned()));
     };
-    let code =
-        QrCode::new(base_url_of(request, &service.settings) + path + &query).map_err(too_long)?;
     let image = code
         .render::<svg::Color<'_>>()
         .min_dimensions(256, 256)
@@ -120,13 +116,12 @@ pub(crate) fn qr_code(
         .body(image))
 }
 
-/// The id of a blob, if it is live.
-async fn live(service: &Service, blob: BlobId) -> Result<BlobId, Error> {
+/// Fails if `blob` is unknown or deleted.
+async fn check_live(service: &Service, blob: BlobId) -> Result<(), Error> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let winner = record.winner().ok_or(Error::UnknownBlob)?;
-    if winner.content.payload().is_some() {
-        Ok(blob)
-    } else {
-        Err(Error::Deleted(winner.id()))
+    match winner.content.payload() {
+        Some(_) => Ok(()),
+        None => Err(Error::Deleted(winner.id())),
     }
 }

@@ -8,13 +8,13 @@ use gossip_cdn_store::{ListQuery, Order, Which};
 use serde::Deserialize;
 
 use crate::auth::may::MayRead;
-use crate::errors::HttpError;
+use crate::errors::{HttpError, bad_query};
 use crate::links::base_url_of;
 use crate::syntax::flags::is_set;
 
-/// Entries of a page by default.
-const LIMIT: usize = 100;
-/// Most entries of a page; a higher limit is lowered to this.
+/// The default number of entries in a page.
+const DEFAULT_LIMIT: usize = 100;
+/// The maximum number of entries in a page. A higher limit is lowered to this.
 const MAX_LIMIT: usize = 1000;
 
 /// The query of a list.
@@ -59,9 +59,10 @@ pub(crate) async fn list(
     params: Query<ListParams>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let is_counted = params.copies.as_deref().is_some_and(is_set);
-    let query = query(params.into_inner())?;
+    let wants_copies = params.copies.as_deref().is_some_and(is_set);
+    let query = parse_query(params.into_inner())?;
     let page = service.list_blobs(&query)?;
+
     let base_url = base_url_of(&request, &service.settings);
     let now = service.now();
     let mut blobs: Vec<_> = page
@@ -69,13 +70,11 @@ pub(crate) async fn list(
         .iter()
         .filter_map(|(blob, record)| BlobResponse::of_record(&base_url, *blob, record, now))
         .collect();
-    if is_counted {
+    if wants_copies {
         let counts = service.count_copies(&page).await?;
-        for (blob, count) in blobs
-            .iter_mut()
-            .filter(|blob| blob.size.is_some())
-            .zip(counts)
-        {
+        // There is a count for each blob that has content, which a deleted one does not.
+        let blobs_with_content = blobs.iter_mut().filter(|blob| blob.size.is_some());
+        for (blob, count) in blobs_with_content.zip(counts) {
             blob.copies = Some(count);
         }
     }
@@ -87,18 +86,19 @@ pub(crate) async fn list(
         }))
 }
 
-fn query(params: ListParams) -> Result<ListQuery, Error> {
-    let bad = |detail: &str| Err(Error::Invalid("bad-query", detail.to_owned()));
-    let set = |flag: &Option<String>| flag.as_deref().is_some_and(is_set);
-    let which = match (set(&params.deleted), set(&params.conflicts)) {
+/// Validates the query parameters, and converts them to a query for the store.
+fn parse_query(params: ListParams) -> Result<ListQuery, Error> {
+    let lists_deleted = params.deleted.as_deref().is_some_and(is_set);
+    let lists_conflicts = params.conflicts.as_deref().is_some_and(is_set);
+    let which = match (lists_deleted, lists_conflicts) {
         (false, false) => Which::Live,
         (true, false) => Which::Deleted,
         (false, true) => Which::Conflicts,
         (true, true) => {
-            return bad(
+            return Err(bad_query(
                 "`deleted` and `conflicts` cannot be combined; the list of conflicts already \
                  includes deleted blobs.",
-            );
+            ));
         }
     };
     let order = match params.order.as_deref() {
@@ -106,13 +106,16 @@ fn query(params: ListParams) -> Result<ListQuery, Error> {
         None | Some("newest") => Order::Newest,
         Some("name") => Order::Name,
         Some("id") => Order::Id,
-        Some(_) => return bad("`order` must be `newest`, `name` or `id`."),
+        Some(_) => return Err(bad_query("`order` must be `newest`, `name` or `id`.")),
     };
+
     if params.name.is_some() && order != Order::Name {
-        return bad("`name` can only be used with order=name.");
+        return Err(bad_query("`name` can only be used with order=name."));
     }
     if which != Which::Live && order != Order::Newest {
-        return bad("Deleted blobs and conflicts can only be listed newest first.");
+        return Err(bad_query(
+            "Deleted blobs and conflicts can only be listed newest first.",
+        ));
     }
     Ok(ListQuery {
         order,
@@ -123,13 +126,10 @@ fn query(params: ListParams) -> Result<ListQuery, Error> {
     })
 }
 
-/// How many entries a page has if the client asks for so many.
+/// Returns the page size for the `limit` parameter, after applying its default and its maximum.
 pub(crate) fn page_limit(limit: Option<usize>) -> Result<usize, Error> {
-    match limit.unwrap_or(LIMIT) {
-        0 => Err(Error::Invalid(
-            "bad-query",
-            "`limit` must be at least 1.".to_owned(),
-        )),
+    match limit.unwrap_or(DEFAULT_LIMIT) {
+        0 => Err(bad_query("`limit` must be at least 1.")),
         limit => Ok(limit.min(MAX_LIMIT)),
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_prefix_means_the_order_of_names_and_no_other() {
         let named = |order: Option<&str>| {
-            query(ListParams {
+            parse_query(ListParams {
                 name: Some("a".to_owned()),
                 order: order.map(ToOwned::to_owned),
                 ..ListParams::default()
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn limits_are_cut_and_zero_is_refused() {
         let limit = |limit| {
-            query(ListParams {
+            parse_query(ListParams {
                 limit,
                 ..ListParams::default()
             })
@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(limit(Some(5000)), Some(1000));
         assert_eq!(limit(Some(0)), None);
         assert!(
-            query(ListParams {
+            parse_query(ListParams {
                 order: Some("size".to_owned()),
                 ..ListParams::default()
             })

@@ -1,7 +1,7 @@
 //! Answers a download that has `?thumbnail`. [`gossip_cdn_service::read::thumbnails`] finds the
 //! picture.
 
-use actix_web::http::header;
+use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_schema::headers::entity_tag;
@@ -14,38 +14,35 @@ use gossip_cdn_service::{Error, Service};
 
 use crate::auth::principal;
 
-/// Answers with the thumbnail of a version that the client may read.
-pub(super) async fn answer(
+/// Responds with the thumbnail of the version `found`, or with 304 if the client already has it.
+pub(super) async fn respond(
     request: &HttpRequest,
     service: &Service,
     found: Found,
 ) -> Result<HttpResponse, Error> {
-    let none = || Error::NotFound("no-thumbnail", "This file has no thumbnail.".to_owned());
-    let Thumbnail { media_type, bytes } = service
-        .thumbnail(&principal(request), found)
-        .await?
-        .ok_or_else(none)?;
+    let thumbnail = service.thumbnail(&principal(request), found).await?;
+    let Some(Thumbnail { media_type, bytes }) = thumbnail else {
+        let detail = "This file has no thumbnail.";
+        return Err(Error::NotFound("no-thumbnail", detail.to_owned()));
+    };
+
     let tag = entity_tag(&ContentHash::of(&bytes));
-    let is_known = match preconditions_of(request.headers()).of_response(Some(&tag), None) {
-        ReadOutcome::Proceed => false,
-        ReadOutcome::NotModified => true,
+    let status = match preconditions_of(request.headers()).of_response(Some(&tag), None) {
+        ReadOutcome::Proceed => StatusCode::OK,
+        ReadOutcome::NotModified => StatusCode::NOT_MODIFIED,
         ReadOutcome::Failed => return Err(Error::Precondition(None)),
     };
-    let mut answer = if is_known {
-        HttpResponse::NotModified()
-    } else {
-        HttpResponse::Ok()
-    };
-    answer
+
+    let mut response = HttpResponse::build(status);
+    response
         .insert_header((header::ETAG, tag))
-        .insert_header((header::CACHE_CONTROL, "no-cache"));
-    answer.insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"));
+        .insert_header((header::CACHE_CONTROL, "no-cache"))
+        .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"));
     if let Some(policy) = ContentPolicy::Blob.header(media_type) {
-        answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
+        response.insert_header((header::CONTENT_SECURITY_POLICY, policy));
     }
-    Ok(if is_known {
-        answer.finish()
-    } else {
-        answer.content_type(media_type).body(bytes)
-    })
+    if status == StatusCode::NOT_MODIFIED {
+        return Ok(response.finish());
+    }
+    Ok(response.content_type(media_type).body(bytes))
 }

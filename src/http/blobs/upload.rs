@@ -5,57 +5,50 @@
 //! 2. If an upload replaces a blob and specifies neither a file name nor a media type, the new
 //!    version keeps the name and type of the previous version.
 
+mod form;
+mod response;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_multipart::{Field, Multipart};
 use actix_web::http::header::{self, ContentDisposition, HeaderMap};
 use actix_web::web::{Data, Path, Payload, Query};
-use actix_web::{FromRequest, HttpMessage as _, HttpRequest, HttpResponse, dev, post, put};
-use futures_util::future::{LocalBoxFuture, join_all};
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use actix_web::{FromRequest, HttpRequest, HttpResponse, dev, post, put};
+use futures_util::StreamExt as _;
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::io::Written;
-use gossip_cdn_protocol::model::grant::link::PARAMETER;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::{Blob, MAX_TEXT, PayloadKind};
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, Sha256Digest, VersionId, wire};
 use gossip_cdn_schema::blobs::BlobResponse;
-use gossip_cdn_schema::headers::{ONE_COPY, essence};
+use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::keys::base_name;
-use gossip_cdn_schema::links::{link, link_of};
 use gossip_cdn_schema::time::Span;
-use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::preconditions::preconditions_of;
 use gossip_cdn_server::request::client_of;
-use gossip_cdn_service::auth::{Denial, Principal, Resource, Shared};
+use gossip_cdn_service::auth::{Denial, Resource};
 use gossip_cdn_service::blobs::{Arrived, Copies, Shape, WriteOptions};
 use gossip_cdn_service::buckets::RequiredBucket;
-use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
-use gossip_cdn_service::quota::UploadMeter;
+use gossip_cdn_service::media::{TypeDetector, bad_media_type};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::auth;
 use crate::auth::may::{May, MayCreate};
-use crate::body::content_md5;
-use crate::errors::refuse_upload;
-use crate::links::base_url_of;
+use crate::errors::{bad_query, refuse_upload};
+use crate::syntax::digests;
 use crate::syntax::disposition::clean_name;
-use crate::syntax::{accept, digests};
-use crate::{NO_STORE, body, page, shares};
+use crate::{auth, body};
 
 /// The path of [`put_named`].
 pub(crate) const NAMED: &str = "/{file_name}";
 
-/// Most files in one form.
-const MAX_FILES: usize = 1000;
-/// Longest that an upload waits for copies.
+/// The longest time that an upload may wait for copies.
 const MAX_WAIT: Duration = Duration::from_secs(3600);
-/// How long it waits by default.
-const WAIT: f64 = 10.0;
+/// How long an upload waits for copies by default.
+const DEFAULT_WAIT_SECONDS: f64 = 10.0;
 
 /// The query of an upload.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -84,68 +77,80 @@ pub(crate) struct UploadQuery {
 }
 
 impl UploadQuery {
-    /// Whether a blob outside buckets becomes public. `before` is the payload that it replaces.
-    fn is_public(&self, service: &Service, before: Option<&PayloadRecord>) -> Result<bool, Error> {
+    /// Returns whether a blob outside buckets becomes public. `replaced` is the payload that the
+    /// upload replaces, if any.
+    fn is_public(
+        &self,
+        service: &Service,
+        replaced: Option<&PayloadRecord>,
+    ) -> Result<bool, Error> {
         match self.public.as_deref() {
-            None => Ok(before.map_or(service.settings.public_blobs, |before| {
-                before.is_public_blob()
-            })),
             Some("" | "true" | "1") => Ok(true),
             Some("false" | "0") => Ok(false),
-            Some(_) => Err(Error::Invalid(
-                "bad-query",
-                "The public parameter must be true or false.".to_owned(),
-            )),
+            Some(_) => Err(bad_query("The public parameter must be true or false.")),
+            None => match replaced {
+                Some(replaced) => Ok(replaced.is_public_blob()),
+                None => Ok(service.settings.public_blobs),
+            },
         }
     }
 
-    /// When a blob that is uploaded now expires.
+    /// Returns when a blob that is uploaded at `now` expires, or `None` if it never does.
     fn expires(&self, now: WallTime) -> Result<Option<WallTime>, Error> {
-        let span = |text: &str| {
-            text.parse()
-                .ok()
-                .and_then(|Span(span)| u64::try_from(span.as_millis()).ok())
-                .filter(|millis| *millis > 0)
+        let Some(text) = &self.expires else {
+            return Ok(None);
         };
-        let bad = || {
-            Error::Invalid(
-                "bad-query",
-                "`expires` must be a duration such as 7d or 12h.".to_owned(),
-            )
-        };
-        self.expires
-            .as_deref()
-            .map(|text| {
-                span(text)
-                    .map(|millis| WallTime(now.0.saturating_add(millis)))
-                    .ok_or_else(bad)
-            })
-            .transpose()
+        if let Ok(Span(lifetime)) = text.parse()
+            && let Ok(millis) = u64::try_from(lifetime.as_millis())
+            && millis > 0
+        {
+            return Ok(Some(WallTime(now.0.saturating_add(millis))));
+        }
+        Err(bad_query("`expires` must be a duration such as 7d or 12h."))
     }
 
+    /// Validates `copies` and `timeout`. Returns `None` if the client has not asked for a number of
+    /// copies.
     fn copies(&self) -> Result<Option<Copies>, Error> {
-        if self
-            .copies
-            .is_some_and(|wanted| !(1..=wire::MAX_MEMBERS).contains(&wanted))
+        if let Some(copies) = self.copies
+            && !(1..=wire::MAX_MEMBERS).contains(&copies)
         {
-            return Err(Error::Invalid(
-                "bad-query",
-                format!("`copies` must be a number from 1 to {}.", wire::MAX_MEMBERS),
+            let detail = format!("`copies` must be a number from 1 to {}.", wire::MAX_MEMBERS);
+            return Err(bad_query(detail));
+        }
+        let seconds = self.timeout.unwrap_or(DEFAULT_WAIT_SECONDS);
+        let timeout = match Duration::try_from_secs_f64(seconds) {
+            Ok(timeout) if timeout <= MAX_WAIT => timeout,
+            Ok(_) | Err(_) => {
+                let max_seconds = MAX_WAIT.as_secs();
+                let detail = format!("`timeout` must be between 0 and {max_seconds} seconds.");
+                return Err(bad_query(detail));
+            }
+        };
+        Ok(self.copies.map(|wanted| Copies { wanted, timeout }))
+    }
+
+    /// Rejects parameters that do not apply to `target`, or that conflict with `from_version`.
+    fn check_applies_to(&self, target: &Target) -> Result<(), Error> {
+        let uploads_loose_blob = target.object.is_none() && self.from_version.is_none();
+        if self.public.is_some() && !uploads_loose_blob {
+            return Err(bad_query(
+                "The public parameter works only when uploading a blob outside buckets. For \
+                 objects, use `gossip-cdn bucket public`.",
             ));
         }
-        let timeout = Duration::try_from_secs_f64(self.timeout.unwrap_or(WAIT))
-            .ok()
-            .filter(|timeout| *timeout <= MAX_WAIT);
-        let timeout = timeout.ok_or_else(|| {
-            Error::Invalid(
-                "bad-query",
-                format!(
-                    "`timeout` must be between 0 and {} seconds.",
-                    MAX_WAIT.as_secs()
-                ),
-            )
-        })?;
-        Ok(self.copies.map(|wanted| Copies { wanted, timeout }))
+        if self.expires.is_some() && !uploads_loose_blob {
+            return Err(bad_query(
+                "The expires parameter works only when uploading a blob outside buckets. For \
+                 objects, use a lifecycle rule.",
+            ));
+        }
+        if self.name.is_some() && self.from_version.is_some() {
+            return Err(bad_query(
+                "`from_version` keeps the name of that version, so it cannot have `name`.",
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -162,16 +167,16 @@ impl FromRequest for Upload {
     type Future = LocalBoxFuture<'static, actix_web::Result<Self>>;
 
     fn from_request(request: &HttpRequest, payload: &mut dev::Payload) -> Self::Future {
-        let parts = <(HttpRequest, Query<UploadQuery>, Data<Service>, Payload)>::from_request(
-            request, payload,
-        );
+        type Extractors = (HttpRequest, Query<UploadQuery>, Data<Service>, Payload);
+        let extraction = Extractors::from_request(request, payload);
         Box::pin(async move {
-            let (request, query, service, payload) = parts.await?;
+            let (request, query, service, payload) = extraction.await?;
+            let body = Body::new(&request, payload, service.settings.client_timeout);
             Ok(Self {
-                body: Body::new(&request, payload, service.settings.client_timeout),
                 request,
                 query,
                 service,
+                body,
             })
         })
     }
@@ -180,21 +185,22 @@ impl FromRequest for Upload {
 impl Upload {
     /// Stores the raw body, or restores the version that the query names.
     pub(crate) async fn store(self, target: Target) -> HttpResponse {
-        raw(&self, target)
+        store_raw(&self, target)
             .await
             .unwrap_or_else(|error| self.refuse(error))
     }
 
+    /// Responds with `error`, without reading the rest of the body.
     pub(crate) fn refuse(self, error: Error) -> HttpResponse {
         refuse_upload(&self.request, error, self.body)
     }
 
+    /// Returns how many copies the client waits for. Fails if the network cannot keep that many.
     async fn copies(&self) -> Result<Option<Copies>, Error> {
         let copies = self.query.copies()?;
-        self.service
-            .check_copies(copies.map_or(1, |copies| copies.wanted))
-            .await
-            .map(|()| copies)
+        let count = copies.map_or(1, |copies| copies.wanted);
+        self.service.check_copies(count).await?;
+        Ok(copies)
     }
 }
 
@@ -212,12 +218,11 @@ pub(crate) async fn put_named(_may: MayCreate, name: Path<String>, upload: Uploa
                       to create one with that name.";
         return upload.refuse(Error::Invalid("own-path", detail.to_owned()));
     }
-    upload
-        .store(Target {
-            name: Some(name.into_inner()),
-            ..Target::default()
-        })
-        .await
+    let target = Target {
+        name: Some(name.into_inner()),
+        ..Target::default()
+    };
+    upload.store(target).await
 }
 
 /// Creates a blob without a file name. `curl -T - http://node/` sends this request.
@@ -246,7 +251,7 @@ pub(crate) async fn post(_may: MayCreate, upload: Upload) -> HttpResponse {
     let declared = content_type(upload.request.headers()).unwrap_or_default();
     let is_form = declared.is_some_and(|text| essence(text) == "multipart/form-data");
     if is_form {
-        form(&upload)
+        form::store(&upload)
             .await
             .unwrap_or_else(|error| upload.refuse(error))
     } else {
@@ -297,12 +302,11 @@ pub(crate) async fn post(_may: MayCreate, upload: Upload) -> HttpResponse {
 )]
 #[put("/blobs/{id}")]
 pub(crate) async fn put(May(blob): MayCreate<BlobId>, upload: Upload) -> HttpResponse {
-    upload
-        .store(Target {
-            blob: Some(blob),
-            ..Target::default()
-        })
-        .await
+    let target = Target {
+        blob: Some(blob),
+        ..Target::default()
+    };
+    upload.store(target).await
 }
 
 /// Creates or replaces a blob, and sets its file name from the URL.
@@ -334,16 +338,16 @@ pub(crate) async fn replace_named(
     path: Path<(String, String)>,
     upload: Upload,
 ) -> HttpResponse {
-    upload
-        .store(Target {
-            blob: Some(blob),
-            name: Some(path.into_inner().1),
-            object: None,
-        })
-        .await
+    let (_id, file_name) = path.into_inner();
+    let target = Target {
+        blob: Some(blob),
+        name: Some(file_name),
+        object: None,
+    };
+    upload.store(target).await
 }
 
-/// The answers to an upload of new blobs, for the OpenAPI description.
+/// The responses to an upload of new blobs, for the OpenAPI description.
 #[derive(utoipa::IntoResponses)]
 #[expect(dead_code, reason = "it only documents the responses for OpenAPI")]
 enum Uploaded {
@@ -359,17 +363,20 @@ enum Uploaded {
     Problem,
 }
 
-/// The blob that a raw body becomes.
+/// Where a raw body is stored.
 #[derive(Default)]
 pub(crate) struct Target {
+    /// The blob to create or replace; `None` for a new blob with a random GUID.
     pub(crate) blob: Option<BlobId>,
-    /// The name in the path.
+    /// The file name in the path.
     pub(crate) name: Option<String>,
-    /// Its key and headers, if it goes into a bucket.
+    /// The bucket, key and headers, if the upload goes into a bucket.
     pub(crate) object: Option<Arc<Object>>,
 }
 
-async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
+/// Stores the request body as one blob or object. With `from_version`, restores that version
+/// instead.
+async fn store_raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     let Upload {
         request,
         query,
@@ -378,272 +385,142 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     } = upload;
     let headers = request.headers();
     let copies = upload.copies().await?;
-    if query.public.is_some() && (target.object.is_some() || query.from_version.is_some()) {
-        let detail = "The public parameter works only when uploading a blob outside buckets. For \
-                      objects, use `gossip-cdn bucket public`.";
-        return Err(Error::Invalid("bad-query", detail.to_owned()));
-    }
-    if query.expires.is_some() && (target.object.is_some() || query.from_version.is_some()) {
-        let detail = "The expires parameter works only when uploading a blob outside buckets. For \
-                      objects, use a lifecycle rule.";
-        return Err(Error::Invalid("bad-query", detail.to_owned()));
-    }
-    if query.name.is_some() && query.from_version.is_some() {
-        return Err(Error::Invalid(
-            "bad-query",
-            "`from_version` keeps the name of that version, so it cannot have `name`.".to_owned(),
-        ));
-    }
+    query.check_applies_to(&target)?;
     if let Some(version) = &query.from_version {
-        if let (Some(blob), None) = (target.blob, &target.name) {
-            return restore(upload, blob, version, copies).await;
-        }
-        return Err(Error::Invalid(
-            "bad-query",
-            "`from_version` can only be used with PUT /blobs/{id}.".to_owned(),
-        ));
+        let (Some(blob), None) = (target.blob, &target.name) else {
+            return Err(bad_query(
+                "`from_version` can only be used with PUT /blobs/{id}.",
+            ));
+        };
+        return restore(upload, blob, version, copies).await;
     }
+
+    // Reject what can be rejected before the body is read.
     refuse_partial(headers)?;
     let expires = query.expires(service.now())?;
-    let options = options(headers, copies)?;
+    let options = write_options(headers, copies)?;
     service.blobs.check_condition(target.blob, &options).await?;
-    let expected = digests::expected(headers).map_err(bad_digest)?;
-    let given = target
-        .name
-        .or_else(|| query.name.clone())
-        .or_else(|| header_name(headers));
-    // curl declares everything that is not a file as a form.
-    let declared =
-        content_type(headers)?.filter(|text| essence(text) != "application/x-www-form-urlencoded");
-    let before = target
-        .blob
-        .map(|blob| service.blobs.current_payload(blob))
-        .transpose()?
-        .flatten();
-    let before = before.as_ref();
-    // A client that cannot read a blob must not learn its name, or publish what others will write
-    // to it.
-    let is_blind =
-        target.blob.is_some() && target.object.is_none() && !auth::may_read_target(request);
-    if is_blind && query.public.is_some() && query.is_public(service, None)? {
-        return Err(Denial::Lacks(Right::Read).into());
-    }
-    let (kind, mut detector) = if let Some(object) = &target.object {
-        (
-            PayloadKind::Object(Arc::clone(object)),
-            TypeDetector::new(declared, Some(base_name(&object.key)))?,
-        )
-    } else {
-        refuse_coding(headers)?;
-        let (file_name, detector) = named(
-            file_name(given.as_deref())?,
-            declared,
-            before.filter(|_| !is_blind),
-        )?;
-        (
-            PayloadKind::Blob(Blob {
-                file_name,
-                is_public: query.is_public(service, before)?,
-                expires,
-            }),
-            detector,
-        )
-    };
+    let expected_digests = digests::expected(headers).map_err(bad_digest)?;
+    let (kind, mut detector) = metadata_of(upload, &target, expires)?;
     let author = auth::principal(request);
-
-    let length = body::content_length(headers).unwrap_or_default();
-    service.blobs.check_size(length)?;
+    let object = target.object.as_deref();
+    let length = body::content_length(headers);
+    service.blobs.check_size(length.unwrap_or(0))?;
     let quotas = &service.blobs.quotas;
-    let mut meter = quotas
-        .meter(&author, body::content_length(headers), || {
-            Some(quotas.demand_of(target.object.as_deref()?))
-        })
+    let bucket_demand = || object.map(|object| quotas.demand_of(object));
+    let mut meter = quotas.meter(&author, length, bucket_demand).await?;
+
+    // Receive the body.
+    let permit = service
+        .blobs
+        .admit(client_of(request), length.unwrap_or(0))
         .await?;
-    let permit = service.blobs.admit(client_of(request), length).await?;
     let client_timeout = service.settings.client_timeout;
-    let bytes = body
-        .clone()
-        .map_err(|error| body::cut(error, client_timeout))
-        .inspect_ok(|bytes| detector.read(bytes));
-    let write = service.blobs.target(
-        target.blob,
-        target.object.as_ref().map(|object| object.bucket.as_str()),
-        &options,
-    )?;
+    let chunks = body.clone().map(|chunk| {
+        let chunk = chunk.map_err(|error| body::read_error(error, client_timeout))?;
+        detector.read(&chunk);
+        meter.take(chunk)
+    });
+    let bucket = object.map(|object| object.bucket.as_str());
+    let destination = service.blobs.target(target.blob, bucket, &options)?;
     let kept = service
         .blobs
-        .receive(
-            write,
-            target.object.as_deref(),
-            Shape::DigestedFile,
-            bytes.map(|chunk| meter.take(chunk?)),
-        )
+        .receive(destination, object, Shape::DigestedFile, chunks)
         .await?;
     drop(permit);
-    check_digest(&expected, kept.sha256)?;
-    let bucket = target
-        .object
-        .is_some()
-        .then(|| RequiredBucket::CreatedBy(author.clone()));
+    check_digest(&expected_digests, kept.sha256)?;
+
+    // Write the version that makes the content visible.
     let arrived = Arrived {
         kept,
         media_type: detector.media_type(),
         kind,
         author,
     };
-    let written = match bucket {
-        Some(bucket) => vec![service.buckets.put(arrived, options, bucket).await?],
-        None => publish(upload, target.blob, vec![arrived], options).await?,
+    let written = if object.is_some() {
+        let required = RequiredBucket::CreatedBy(arrived.author.clone());
+        vec![service.buckets.put(arrived, options, required).await?]
+    } else {
+        publish(upload, target.blob, vec![arrived], options).await?
     };
-    answer(upload, &written).await
+    response::respond(upload, &written).await
 }
 
-async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
+/// Determines the metadata of a raw upload, and the detector that derives its media type from its
+/// name and content.
+fn metadata_of(
+    upload: &Upload,
+    target: &Target,
+    expires: Option<WallTime>,
+) -> Result<(PayloadKind, TypeDetector), Error> {
     let Upload {
         request,
         query,
         service,
-        body,
+        ..
     } = upload;
     let headers = request.headers();
-    let copies = upload.copies().await?;
-    refuse_partial(headers)?;
+    // curl declares everything that is not a file as a form.
+    let declared_type =
+        content_type(headers)?.filter(|text| essence(text) != "application/x-www-form-urlencoded");
+    let replaced = match target.blob {
+        Some(blob) => service.blobs.current_payload(blob)?,
+        None => None,
+    };
+    if let Some(object) = &target.object {
+        let detector = TypeDetector::new(declared_type, Some(base_name(&object.key)))?;
+        return Ok((PayloadKind::Object(Arc::clone(object)), detector));
+    }
+
+    // A client that cannot read a blob must not learn its name, or publish what others will write
+    // to it.
+    let is_write_only = target.blob.is_some() && !auth::may_read_target(request);
+    if is_write_only && query.public.is_some() && query.is_public(service, None)? {
+        return Err(Denial::Lacks(Right::Read).into());
+    }
+    let inherits_from = if is_write_only {
+        None
+    } else {
+        replaced.as_ref()
+    };
+
     refuse_coding(headers)?;
-    let expires = query.expires(service.now())?;
-    let options = options(headers, copies)?;
-    service.blobs.check_condition(None, &options).await?;
-    let expected = digests::expected(headers).map_err(bad_digest)?;
-    let client_timeout = service.settings.client_timeout;
-    let unnamed = Blob {
-        file_name: None,
-        is_public: query.is_public(service, None)?,
+    let given_name = target
+        .name
+        .clone()
+        .or_else(|| query.name.clone())
+        .or_else(|| header_name(headers));
+    let new_name = file_name(given_name.as_deref())?;
+    let (file_name, detector) = name_and_type(new_name, declared_type, inherits_from)?;
+    let blob = Blob {
+        file_name,
+        is_public: query.is_public(service, replaced.as_ref())?,
         expires,
     };
-    let author = auth::principal(request);
-    // The length of a form is more than that of its files.
-    let mut meter = service.blobs.quotas.meter(&author, None, || None).await?;
-    let permit = service
-        .blobs
-        .admit(
-            client_of(request),
-            body::content_length(headers).unwrap_or_default(),
-        )
-        .await?;
-
-    let mut body = if expected.is_empty() {
-        body.clone()
-    } else {
-        body.clone().digested()
-    };
-    let arrived = files(
-        service,
-        Multipart::new(headers, body.clone()),
-        &mut meter,
-        (&unnamed, &options),
-        &author,
-    )
-    .await?;
-    body::finish(&mut body, client_timeout).await?;
-    check_digest(&expected, body.digest())?;
-    drop(permit);
-    if arrived.is_empty() {
-        return Err(Error::Invalid(
-            "no-file",
-            "The form contains no file. At least one part must have a file name.".to_owned(),
-        ));
-    }
-    let written = publish(upload, None, arrived, options).await?;
-    answer(upload, &written).await
+    Ok((PayloadKind::Blob(blob), detector))
 }
 
-/// Publishes blobs. Their lifetime begins now, because the upload may have been long, or the time
-/// unknown at its start.
+/// Writes the versions of uploaded blobs outside buckets, which makes them visible.
+///
+/// Their expiry is computed again from the present time, because the upload may have taken long, or
+/// the time may have been unknown when it began.
 async fn publish(
     upload: &Upload,
     blob: Option<BlobId>,
-    mut arrived: Vec<Arrived>,
+    mut files: Vec<Arrived>,
     options: WriteOptions,
 ) -> Result<Vec<Written>, Error> {
     let expires = upload.query.expires(upload.service.now())?;
-    for each in &mut arrived {
-        if let PayloadKind::Blob(blob) = &mut each.kind {
-            blob.expires = expires;
+    for file in &mut files {
+        if let PayloadKind::Blob(metadata) = &mut file.kind {
+            metadata.expires = expires;
         }
     }
-    upload.service.blobs.publish(blob, arrived, options).await
+    upload.service.blobs.publish(blob, files, options).await
 }
 
-/// Receives every file of a form; other fields are read and dropped. Each file gets the fields of
-/// `unnamed`.
-async fn files(
-    service: &Service,
-    mut form: Multipart,
-    meter: &mut UploadMeter,
-    (unnamed, options): (&Blob, &WriteOptions),
-    author: &Principal,
-) -> Result<Vec<Arrived>, Error> {
-    let client_timeout = service.settings.client_timeout;
-    let mut arrived = Vec::new();
-    while let Some(mut field) = form
-        .try_next()
-        .await
-        .map_err(|error| body::bad_form(error, client_timeout))?
-    {
-        let Some(given) = part_name(&field) else {
-            while field
-                .try_next()
-                .await
-                .map_err(|error| body::bad_form(error, client_timeout))?
-                .is_some()
-            {}
-            continue;
-        };
-        if arrived.len() == MAX_FILES {
-            return Err(Error::Invalid(
-                "too-many-files",
-                format!("A form may have at most {MAX_FILES} files."),
-            ));
-        }
-        let expected = digests::expected(field.headers()).map_err(bad_digest)?;
-        let file_name = file_name(Some(&given))?;
-        // Browsers send this type for a file whose type they do not know.
-        let declared = content_type(field.headers())?.filter(|text| essence(text) != BYTES);
-        let mut detector = TypeDetector::new(declared, file_name.as_deref())?;
-        let md5 = content_md5::expected(field.headers())?;
-        let bytes = content_md5::verified(&mut field, md5)
-            .map_err(|error| body::bad_form(error, client_timeout))
-            .inspect_ok(|bytes| detector.read(bytes));
-        let kept = service
-            .blobs
-            .receive(
-                service.blobs.target(None, None, options)?,
-                None,
-                Shape::DigestedFile,
-                bytes.map(|chunk| meter.take(chunk?)),
-            )
-            .await?;
-        check_digest(&expected, kept.sha256)?;
-        let kind = PayloadKind::Blob(Blob {
-            file_name,
-            ..unnamed.clone()
-        });
-        arrived.push(Arrived {
-            kept,
-            media_type: detector.media_type(),
-            kind,
-            author: author.clone(),
-        });
-    }
-    Ok(arrived)
-}
-
-/// The file name of a part; `None` if it is no file. If nothing was chosen in a field, browsers
-/// send an empty name.
-fn part_name(field: &Field) -> Option<String> {
-    let disposition = field.content_disposition()?;
-    disposition_name(disposition).filter(|name| !name.is_empty())
-}
-
+/// Handles `from_version`: writes a new version of `blob` with the content and metadata of
+/// `version`.
 async fn restore(
     upload: &Upload,
     blob: BlobId,
@@ -654,163 +531,62 @@ async fn restore(
         request, service, ..
     } = upload;
     let mut body = upload.body.clone();
+    auth::check(request, Right::Write, Resource::Blob(blob))?;
     // The response describes the restored version, which the client has not sent.
-    [Right::Write, Right::Read]
-        .into_iter()
-        .try_for_each(|right| auth::check(request, right, Resource::Blob(blob)))?;
+    auth::check(request, Right::Read, Resource::Blob(blob))?;
     let version = version.parse::<VersionId>()?;
     service.authorize_rewrite(&auth::principal(request), blob, version)?;
-    let options = options(request.headers(), copies)?;
-    let client_timeout = service.settings.client_timeout;
+    let options = write_options(request.headers(), copies)?;
+
     while let Some(chunk) = body.next().await {
-        if !chunk
-            .map_err(|error| body::cut(error, client_timeout))?
-            .is_empty()
-        {
-            return Err(Error::Invalid(
-                "unexpected-body",
-                "`from_version` copies an existing version, so the request must not have a body."
-                    .to_owned(),
-            ));
+        let chunk =
+            chunk.map_err(|error| body::read_error(error, service.settings.client_timeout))?;
+        if !chunk.is_empty() {
+            let detail =
+                "`from_version` copies an existing version, so the request must not have a body.";
+            return Err(Error::Invalid("unexpected-body", detail.to_owned()));
         }
     }
+
     let written = service
         .blobs
         .restore(auth::principal(request), blob, version, &options)
         .await?;
-    answer(upload, &[written]).await
+    response::respond(upload, &[written]).await
 }
 
-async fn answer(
-    Upload {
-        request,
-        query,
-        service,
-        ..
-    }: &Upload,
-    written: &[Written],
-) -> Result<HttpResponse, Error> {
-    if query.visible.is_some() {
-        join_all(
-            written
-                .iter()
-                .map(|written| service.blobs.make_visible(written.blob)),
-        )
-        .await;
-    }
-    let base_url = base_url_of(request, &service.settings);
-    let described = written
-        .iter()
-        .map(|written| describe(request, service, &base_url, written, query))
-        .collect::<Result<Vec<_>, _>>()?;
-    let mut answer = if written
-        .iter()
-        .any(|written| Some(written.copies) < query.copies)
-    {
-        HttpResponse::Accepted()
-    } else if written.iter().all(|written| written.replaced) {
-        HttpResponse::Ok()
-    } else {
-        HttpResponse::Created()
-    };
-    answer
-        .insert_header((header::VARY, "Accept"))
-        .insert_header(NO_STORE);
-    if written.iter().any(|written| written.copies == 1) {
-        answer.insert_header(ONE_COPY);
-    }
-    if let [written] = written {
-        let location = if written.blob.is_of_key() {
-            link_of(&base_url, written.blob, written.payload.as_ref())
-        } else {
-            link(&base_url, written.blob, None)
-        };
-        answer
-            .insert_header((header::LOCATION, location))
-            .insert_header(("Version", written.version.to_string()));
-        if let Some(payload) = &written.payload {
-            answer.insert_header((header::ETAG, gossip_cdn_schema::headers::etag_of(payload)));
-        }
-    }
-    Ok(match (accept::form(request.headers()), &described[..]) {
-        (accept::Form::Json, [blob]) => answer.json(blob),
-        (accept::Form::Json, blobs) => answer.json(blobs),
-        (accept::Form::Html, blobs) => page::uploaded(answer, blobs),
-        (accept::Form::Link, blobs) => answer.content_type("text/plain; charset=utf-8").body(
-            blobs
-                .iter()
-                .map(|blob| format!("{}\n", blob.url))
-                .collect::<String>(),
-        ),
-    })
-}
-
-/// Describes a written blob. A private blob outside buckets gets a shared link, so that a browser
-/// can open it.
-fn describe(
-    request: &HttpRequest,
-    service: &Service,
-    base_url: &str,
-    written: &Written,
-    query: &UploadQuery,
-) -> Result<BlobResponse, Error> {
-    let mut described = BlobResponse::new(
-        base_url,
-        written.blob,
-        written.version,
-        written.payload.as_ref(),
-        service.now(),
-    );
-    // The restored settings of a bucket have no payload either.
-    described.deleted = false;
-    described.copies = query.copies.map(|_| written.copies);
-    let is_private = service.settings.is_locked
-        && written
-            .payload
-            .as_ref()
-            .is_some_and(|payload| payload.object().is_none() && !payload.is_public_blob());
-    // If the client chose the GUID, the link could open what others write to it.
-    if is_private && (!request.extensions().contains::<BlobId>() || auth::may_read_target(request))
-    {
-        let token = service.sign_link(
-            &auth::principal(request),
-            &Shared::Blob(written.blob),
-            shares::WEEK,
-        )?;
-        (described.url, described.until) = (
-            format!("{}?{PARAMETER}={token}", described.url),
-            Some(rfc3339(token.claims.until)),
-        );
-    }
-    Ok(described)
-}
-
-/// The options of a write: its preconditions, and the name of the request if it has one.
-pub(crate) fn options(headers: &HeaderMap, copies: Option<Copies>) -> Result<WriteOptions, Error> {
+/// Builds the options of a write from the request's preconditions and its `Idempotency-Key`.
+pub(crate) fn write_options(
+    headers: &HeaderMap,
+    copies: Option<Copies>,
+) -> Result<WriteOptions, Error> {
     let condition = preconditions_of(headers)
         .of_write()
         .map_err(|error| Error::Invalid("bad-precondition", error.to_string()))?;
-    let bad_name = || {
-        Error::Invalid(
-            "bad-idempotency-key",
-            "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned(),
-        )
-    };
-    let name = headers.get("idempotency-key").map(|name| {
-        name.to_str()
-            .ok()
-            .filter(|name| !name.is_empty())
-            .ok_or_else(bad_name)
-    });
     Ok(WriteOptions {
         condition,
-        name: name.transpose()?.map(str::to_owned),
+        name: idempotency_key(headers)?,
         copies,
         ..WriteOptions::default()
     })
 }
 
-/// Refuses a body that is not a whole payload.
+/// Returns the value of `Idempotency-Key`, if the request has one. Fails if it is empty or not
+/// ASCII.
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Error> {
+    let Some(value) = headers.get("idempotency-key") else {
+        return Ok(None);
+    };
+    match value.to_str() {
+        Ok(key) if !key.is_empty() => Ok(Some(key.to_owned())),
+        Ok(_) | Err(_) => Err(Error::Invalid(
+            "bad-idempotency-key",
+            "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned(),
+        )),
+    }
+}
+
+/// Rejects a request whose headers say that its body is only a fragment of a file.
 pub(crate) fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
     if headers.contains_key("tus-resumable") {
         return Err(Error::Invalid(
@@ -821,8 +597,8 @@ pub(crate) fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
         ));
     }
     if headers.contains_key(header::CONTENT_RANGE) {
-        // RFC 9110 section 14.5: a server without partial writes must not take a part for the
-        // whole.
+        // RFC 9110 section 14.5: a server without partial writes must not store a range as if it
+        // were the whole file.
         return Err(Error::Invalid(
             "partial-upload",
             "Content-Range is not supported; upload the whole file in one request.".to_owned(),
@@ -831,21 +607,19 @@ pub(crate) fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a content coding, which only an object can keep.
+/// Rejects any `Content-Encoding` except `identity`, because only objects can store that header.
 fn refuse_coding(headers: &HeaderMap) -> Result<(), Error> {
-    let codings = headers
-        .get_all(header::CONTENT_ENCODING)
-        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    if codings
-        .into_iter()
-        .all(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"identity"))
-    {
-        Ok(())
-    } else {
-        Err(Error::ContentCoding)
+    for value in headers.get_all(header::CONTENT_ENCODING) {
+        for coding in value.as_bytes().split(|byte| *byte == b',') {
+            if !coding.trim_ascii().eq_ignore_ascii_case(b"identity") {
+                return Err(Error::ContentCoding);
+            }
+        }
     }
+    Ok(())
 }
 
+/// Returns the value of `Content-Type`, or `None` if it is missing or empty.
 pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Error> {
     let Some(value) = headers.get(header::CONTENT_TYPE) else {
         return Ok(None);
@@ -854,8 +628,14 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Error> {
     Ok(if text.is_empty() { None } else { Some(text) })
 }
 
-fn check_digest(expected: &digests::Expected, found: Option<Sha256Digest>) -> Result<(), Error> {
-    if found.map_or(expected.is_empty(), |found| expected.is_met_by(found)) {
+/// Checks the digests that the client has sent against the digest of the received bytes. `actual`
+/// is `None` if no digest was computed, which is acceptable only if the client has sent none.
+fn check_digest(expected: &digests::Expected, actual: Option<Sha256Digest>) -> Result<(), Error> {
+    let is_met = match actual {
+        Some(actual) => expected.is_met_by(actual),
+        None => expected.is_empty(),
+    };
+    if is_met {
         Ok(())
     } else {
         Err(Error::Digest("SHA-256 digest".to_owned()))
@@ -869,28 +649,27 @@ fn bad_digest(digests::MalformedDigest(field): digests::MalformedDigest) -> Erro
     )
 }
 
-/// The name and type of a raw body. Those that the request does not give stay as they were, but a
-/// new name brings its own type.
-fn named(
-    name: Option<String>,
-    declared: Option<&str>,
-    before: Option<&PayloadRecord>,
+/// Returns the file name of an uploaded blob, and the detector of its media type.
+///
+/// Without a new name, the blob keeps the name of the payload that it replaces. It keeps that
+/// payload's type only if the request gives neither a name nor a type.
+fn name_and_type(
+    new_name: Option<String>,
+    declared_type: Option<&str>,
+    replaced: Option<&PayloadRecord>,
 ) -> Result<(Option<String>, TypeDetector), Error> {
-    Ok(match before {
-        Some(before) if name.is_none() && declared.is_none() => (
-            before.file_name().map(str::to_owned),
-            TypeDetector::kept(&before.media_type, before.file_name()),
-        ),
-        before => {
-            let detector = TypeDetector::new(declared, name.as_deref())?;
-            (
-                name.or_else(|| before?.file_name().map(str::to_owned)),
-                detector,
-            )
+    let old_name = replaced.and_then(PayloadRecord::file_name);
+    let detector = match replaced {
+        Some(replaced) if new_name.is_none() && declared_type.is_none() => {
+            TypeDetector::kept(&replaced.media_type, old_name)
         }
-    })
+        Some(_) | None => TypeDetector::new(declared_type, new_name.as_deref())?,
+    };
+    let name = new_name.or_else(|| old_name.map(str::to_owned));
+    Ok((name, detector))
 }
 
+/// Sanitizes the file name that a client has given. Fails if it is too long.
 fn file_name(given: Option<&str>) -> Result<Option<String>, Error> {
     let name = given.and_then(clean_name);
     if name.as_ref().is_some_and(|name| name.len() > MAX_TEXT) {
@@ -902,16 +681,23 @@ fn file_name(given: Option<&str>) -> Result<Option<String>, Error> {
     Ok(name)
 }
 
-/// The name in the request's own `Content-Disposition`; `None` if it cannot be read.
+/// Returns the file name in the request's `Content-Disposition`, or `None` if that header is
+/// missing or malformed.
 fn header_name(headers: &HeaderMap) -> Option<String> {
-    disposition_name(&ContentDisposition::from_raw(headers.get(header::CONTENT_DISPOSITION)?).ok()?)
+    let value = headers.get(header::CONTENT_DISPOSITION)?;
+    let disposition = ContentDisposition::from_raw(value).ok()?;
+    disposition_name(&disposition)
 }
 
+/// Returns the file name in `disposition`. Prefers the extended parameter `filename*` if it is
+/// valid UTF-8.
 fn disposition_name(disposition: &ContentDisposition) -> Option<String> {
-    let extended = disposition
-        .get_filename_ext()
-        .and_then(|name| String::from_utf8(name.value.clone()).ok());
-    extended.or_else(|| disposition.get_filename().map(ToOwned::to_owned))
+    if let Some(extended) = disposition.get_filename_ext()
+        && let Ok(name) = String::from_utf8(extended.value.clone())
+    {
+        return Some(name);
+    }
+    disposition.get_filename().map(ToOwned::to_owned)
 }
 
 #[cfg(test)]
@@ -940,7 +726,7 @@ mod tests {
         });
         let before = PayloadRecord::new(block.into(), "video/webm".into(), kind);
         let of = |name: Option<&str>, declared| {
-            let (name, detector) = named(name.map(Into::into), declared, Some(&before))
+            let (name, detector) = name_and_type(name.map(Into::into), declared, Some(&before))
                 .ok()
                 .unwrap();
             (name.unwrap(), detector.media_type())

@@ -42,13 +42,17 @@ pub(crate) async fn versions(
 ) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let winner = record.winner().ok_or(Error::UnknownBlob)?;
-    let named = winner
-        .content
-        .payload()
-        .filter(|_| !service.is_foreign_object(blob));
+    // A path with a bucket and a key would name an object of this node's owner, so another owner's
+    // object is described only by its GUID.
+    let own_payload = match winner.content.payload() {
+        Some(payload) if !service.is_foreign_object(blob) => Some(payload),
+        Some(_) | None => None,
+    };
+    let acl = own_payload.and_then(|payload| payload.object()?.acl);
     let now = service.now();
-    // The names and addresses of the nodes are not for the readers of a public file or a shared
-    // link.
+
+    // The readers of a public file or a shared link must not learn the names and addresses of the
+    // nodes.
     let label = |node: NodeId| {
         if may_see_members.is_some() {
             service.label_of(node)
@@ -56,17 +60,16 @@ pub(crate) async fn versions(
             node.to_string()
         }
     };
-    let answer = Versions {
+
+    let response = Versions {
         id: blob.to_string(),
-        url: link_of(&base_url_of(&request, &service.settings), blob, named),
+        url: link_of(&base_url_of(&request, &service.settings), blob, own_payload),
         winner: winner.id().to_string(),
         reason: explain(&record, label),
         names: names_in(&record, label),
         public: !service.settings.is_locked
             || service.allows(&Principal::Anonymous, Right::Read, Resource::Blob(blob)),
-        acl: named
-            .and_then(|payload| payload.object()?.acl)
-            .map(|acl| acl.name().to_owned()),
+        acl: acl.map(|acl| acl.name().to_owned()),
         versions: record
             .versions()
             .iter()
@@ -75,5 +78,5 @@ pub(crate) async fn versions(
     };
     Ok(HttpResponse::Ok()
         .insert_header(("Cache-Control", "no-cache"))
-        .json(answer))
+        .json(response))
 }

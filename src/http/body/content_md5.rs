@@ -4,6 +4,7 @@
 //! that was cut off. So it holds for every route that reads a body.
 
 use std::io;
+use std::task::{Poll, ready};
 
 use actix_web::HttpMessage as _;
 use actix_web::dev::{Payload, ServiceRequest};
@@ -29,7 +30,8 @@ pub(crate) fn guard(request: &mut ServiceRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// The digest in the `Content-MD5` of a request, or of a part of a form.
+/// Returns the digest in the `Content-MD5` of a request or of a form field, or `None` if there is
+/// no such header. Fails if the header is malformed or repeated.
 pub(crate) fn expected(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Error> {
     let mut values = headers.get_all("content-md5");
     let Some(value) = values.next() else {
@@ -54,23 +56,32 @@ pub(crate) fn verified<E: From<PayloadError>>(
     mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     expected: Option<[u8; 16]>,
 ) -> impl Stream<Item = Result<Bytes, E>> + Unpin {
+    // The hasher is `None` if no digest is expected, or once the digest has been checked.
     let mut hasher = expected.map(|_| Md5::new());
     stream::poll_fn(move |context| {
-        chunks.poll_next_unpin(context).map(|next| {
-            let Some(chunk) = next else {
-                let found: [u8; 16] = hasher.take()?.finalize().into();
-                return (Some(found) != expected)
-                    .then(|| Err(PayloadError::Io(io::Error::other(Mismatch)).into()));
-            };
+        if let Some(chunk) = ready!(chunks.poll_next_unpin(context)) {
             if let (Ok(bytes), Some(hasher)) = (&chunk, &mut hasher) {
                 hasher.update(bytes);
             }
-            Some(chunk)
-        })
+            return Poll::Ready(Some(chunk));
+        }
+
+        // The body has ended.
+        if let (Some(hasher), Some(expected)) = (hasher.take(), expected) {
+            let actual: [u8; 16] = hasher.finalize().into();
+            if actual != expected {
+                let error = PayloadError::Io(io::Error::other(Mismatch));
+                return Poll::Ready(Some(Err(error.into())));
+            }
+        }
+        Poll::Ready(None)
     })
 }
 
-/// Whether this is the error that [`verified`] adds.
+/// Returns whether `error` is the one that [`verified`] adds.
 pub(super) fn is_mismatch(error: &PayloadError) -> bool {
-    matches!(error, PayloadError::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<Mismatch>()))
+    let PayloadError::Io(error) = error else {
+        return false;
+    };
+    error.get_ref().is_some_and(|inner| inner.is::<Mismatch>())
 }

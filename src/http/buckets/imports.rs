@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::auth::may::{AnyKey, May, MayAdmin, WholeBucket};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
-use crate::{NO_STORE, auth};
+use crate::{auth, uncached_json};
 
 /// Where a page begins.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -46,6 +46,7 @@ pub(crate) async fn list_imports(
         .await?;
     buckets
         .retain(|bucket| service.allows(&principal, Right::Admin, Resource::Bucket(&bucket.name)));
+
     let mut response = ImportsResponse {
         imports: BTreeMap::new(),
         buckets: BTreeMap::new(),
@@ -59,11 +60,11 @@ pub(crate) async fn list_imports(
                 ignores_acls: config.ignores_acls,
             },
         );
-        response
-            .imports
-            .extend(config.import.map(|state| (name, state)));
+        if let Some(state) = config.import {
+            response.imports.insert(name, state);
+        }
     }
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(response))
+    Ok(uncached_json(response))
 }
 
 /// Begins, continues or ends the import into a bucket.
@@ -115,5 +116,5 @@ pub(crate) async fn compare(
             query.version,
         )
         .await?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(page))
+    Ok(uncached_json(page))
 }

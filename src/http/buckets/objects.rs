@@ -14,6 +14,7 @@ use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::{Error, Service, objects};
 
 use crate::auth::may::{Anybody, May, MayCreate, MayDelete, MayRead, Target as _};
+use crate::blobs::delete::remove_from;
 use crate::blobs::download::{self, DownloadQuery, StaleQuery};
 use crate::blobs::upload::{Target, Upload, UploadQuery};
 use crate::errors::{self, HttpError};
@@ -23,7 +24,7 @@ use crate::site::{self, FolderQuery};
 /// The path of these routes in the OpenAPI description.
 pub(crate) const KEYED: &str = "/{bucket}/{key}";
 
-/// The parts of that path.
+/// The parameters in the path of an object.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 #[expect(
@@ -38,6 +39,7 @@ struct KeyParams {
     key: String,
 }
 
+/// Returns whether the path of the request leads into a bucket.
 fn names_a_key(request: &GuardContext<'_>) -> bool {
     request.req_data().contains::<KeyPath>()
 }
@@ -90,7 +92,7 @@ pub(crate) async fn read_object(
     read(may, request, service).await
 }
 
-/// The same for `/BUCKET` without a slash.
+/// Returns the route for a `GET` or `HEAD` of `/BUCKET` without a trailing slash.
 pub(crate) fn read_bucket() -> Route {
     web::route()
         .guard(guard::Any(guard::Get()).or(guard::Head()))
@@ -98,14 +100,15 @@ pub(crate) fn read_bucket() -> Route {
         .to(read)
 }
 
+/// Responds with the object or folder that the path names.
 async fn read(
     May(path): MayRead<KeyPath>,
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    site::answer(&request, &service, &path, ContentPolicy::Sandbox)
+    site::respond(&request, &service, &path, ContentPolicy::Sandbox)
         .await
-        .map_err(errors::shared)
+        .map_err(errors::with_cors)
 }
 
 /// Handles the CORS preflight request, which allows cross-origin conditional and range requests.
@@ -116,7 +119,7 @@ async fn read(
 )]
 #[options("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
-    download::allowed()
+    download::preflight_response()
 }
 
 /// Creates or replaces an object. The bucket is created if it does not exist.
@@ -167,18 +170,16 @@ pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
 )]
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) -> HttpResponse {
-    match object(&path, upload.request.headers()) {
-        Ok(object) => {
-            upload
-                .store(Target {
-                    blob: Some(path.id()),
-                    name: None,
-                    object: Some(Arc::new(object)),
-                })
-                .await
-        }
-        Err(error) => upload.refuse(error),
-    }
+    let object = match object_metadata(&path, upload.request.headers()) {
+        Ok(object) => object,
+        Err(error) => return upload.refuse(error),
+    };
+    let target = Target {
+        blob: Some(path.id()),
+        name: None,
+        object: Some(Arc::new(object)),
+    };
+    upload.store(target).await
 }
 
 /// Deletes an object.
@@ -221,43 +222,33 @@ pub(crate) async fn delete_object(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     if path.key.is_empty() {
-        return Err(Error::Invalid(
-            "no-key",
-            format!(
-                "Missing key. To remove the bucket, use DELETE /-/buckets/{}.",
-                path.bucket
-            ),
-        )
-        .into());
+        let bucket = &path.bucket;
+        let detail = format!("Missing key. To remove the bucket, use DELETE /-/buckets/{bucket}.");
+        return Err(Error::Invalid("no-key", detail).into());
     }
     if !service.barriers.is_strong(path.resource())? {
-        // The record of a new object may be on its way.
+        // Wait for the record of a new object, which may still be on its way to this node.
         service.blobs.record(path.id()).await?;
     }
-    let answer =
-        crate::blobs::delete::remove_from(&request, &service, Some(&path.bucket), path.id()).await;
-    answer.map_err(|error| {
-        HttpError::from(if matches!(error, Error::UnknownBlob) {
-            Error::UnknownKey
-        } else {
-            error
-        })
-    })
+
+    match remove_from(&request, &service, Some(&path.bucket), path.id()).await {
+        Ok(response) => Ok(response),
+        Err(Error::UnknownBlob) => Err(Error::UnknownKey.into()),
+        Err(error) => Err(error.into()),
+    }
 }
 
-/// The object that an upload describes.
-pub(crate) fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Error> {
+/// Builds the metadata of an uploaded object from its path and the request headers. Fails if the
+/// path names a folder.
+pub(crate) fn object_metadata(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Error> {
     if is_folder(&path.key) {
         return Err(Error::Invalid(
             "no-key",
             "The path refers to a folder. Add a file name to the end of the path.".to_owned(),
         ));
     }
-    objects::describe(
-        &path.bucket,
-        &path.key,
-        headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_bytes())),
-    )
+    let header_lines = headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_bytes()));
+    objects::describe(&path.bucket, &path.key, header_lines)
 }

@@ -1,4 +1,4 @@
-//! The native API's part of versioning: the setting that keeps versions, their list, and restores.
+//! Versioning in the native API: the setting that keeps versions, their list, and restores.
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post};
@@ -14,10 +14,11 @@ use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
 
+use super::bad_settings;
 use crate::auth::may::{AnyKey, May, MayCreate, MayDelete, MayRead, PartOfBucket};
 use crate::blobs::list::page_limit;
-use crate::errors::HttpError;
-use crate::{NO_STORE, auth};
+use crate::errors::{HttpError, bad_query};
+use crate::{auth, uncached_json};
 
 /// Which versions to list.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -79,62 +80,53 @@ pub(crate) async fn list_versions(
         Resource::Listing(service.buckets.owner, &name, prefix),
     )?;
     service.buckets.find(&freshness, &name).await?;
+
     let query = KeyQuery {
         prefix,
         delimiter: "",
         after,
         limit: page_limit(*limit)?,
     };
+    let after_version = after_version.as_deref().map(version_id).transpose()?;
     let page = service
         .buckets
-        .versions(
-            &freshness,
-            &name,
-            query,
-            after_version.as_deref().map(version_id).transpose()?,
-        )
+        .versions(&freshness, &name, query, after_version)
         .await?;
-    let describe = |(
-        ListedObject {
-            key,
-            date,
-            size,
-            id,
-            is_marker,
-            ..
-        },
-        latest,
-    )| {
-        let blob = service
-            .buckets
-            .version(&name, &key, id)?
-            .filter(|_| !is_marker)
-            .map(|(blob, _)| blob.to_string());
-        Ok(ObjectVersionResponse {
-            id: blob,
-            key,
-            version: id.to_string(),
-            latest,
-            size,
-            created: written(date.time, service.now()),
-        })
+
+    let mut versions = Vec::new();
+    for (object, is_latest) in page.versions {
+        versions.push(describe_version(&service, &name, object, is_latest)?);
+    }
+    let (next, next_version) = match page.next {
+        Some((key, version)) => (Some(key), version.map(|id| id.to_string())),
+        None => (None, None),
     };
-    let versions = page
-        .versions
-        .into_iter()
-        .map(describe)
-        .collect::<Result<_, Error>>()?;
-    let (next, next_version) = page
-        .next
-        .map(|(key, id)| (key, id.map(|id| id.to_string())))
-        .unzip();
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(ObjectVersionsResponse {
-            versions,
-            next,
-            next_version: next_version.flatten(),
-        }))
+    Ok(uncached_json(ObjectVersionsResponse {
+        versions,
+        next,
+        next_version,
+    }))
+}
+
+/// Converts a version or a delete marker in `bucket` to its JSON form. Only a version gets a GUID.
+fn describe_version(
+    service: &Service,
+    bucket: &str,
+    object: ListedObject,
+    is_latest: bool,
+) -> Result<ObjectVersionResponse, Error> {
+    let guid = match service.buckets.version(bucket, &object.key, object.id)? {
+        Some((blob, _version)) if !object.is_marker => Some(blob.to_string()),
+        Some(_) | None => None,
+    };
+    Ok(ObjectVersionResponse {
+        id: guid,
+        key: object.key,
+        version: object.id.to_string(),
+        latest: is_latest,
+        size: object.size,
+        created: written(object.date.time, service.now()),
+    })
 }
 
 /// Makes an earlier version of an object the current one again. All versions stay.
@@ -165,29 +157,19 @@ pub(crate) async fn restore_version(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     if query.key.is_empty() || query.key.contains('\0') {
-        return Err(Error::Invalid(
-            "bad-query",
-            "`key` cannot be empty, or contain a zero byte.".to_owned(),
-        )
-        .into());
+        return Err(bad_query("`key` cannot be empty, or contain a zero byte.").into());
     }
+    let principal = auth::principal(&request);
+    let version = version_id(&query.version)?;
     service
-        .restore_version(
-            &auth::principal(&request),
-            &name,
-            &query.key,
-            version_id(&query.version)?,
-        )
+        .restore_version(&principal, &name, &query.key, version)
         .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
 fn version_id(text: &str) -> Result<ObjectVersionId, Error> {
     text.parse().map_err(|_| {
-        Error::Invalid(
-            "bad-query",
-            "This is not the id of a version. Take it from the list of versions.".to_owned(),
-        )
+        bad_query("This is not the id of a version. Take it from the list of versions.")
     })
 }
 
@@ -232,15 +214,13 @@ pub(crate) async fn restore_folder(
     query: Query<RestoreQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let bad = || {
-        Error::Invalid(
-            "bad-query",
-            "`at` must be a time in the past, such as 2026-12-24T17:00:00Z.".to_owned(),
-        )
+    let at = match parse_rfc3339(&query.at) {
+        Some(at) if at <= service.now() => at,
+        Some(_) | None => {
+            let detail = "`at` must be a time in the past, such as 2026-12-24T17:00:00Z.";
+            return Err(bad_query(detail).into());
+        }
     };
-    let at = parse_rfc3339(&query.at)
-        .filter(|at| *at <= service.now())
-        .ok_or_else(bad)?;
     let Reverted {
         restored,
         deleted,
@@ -261,47 +241,55 @@ pub(crate) async fn restore_folder(
     }))
 }
 
-/// Applies the setting `keep_versions`: versioning, and the lifecycle rule that goes with it.
-pub(super) fn keep(config: &mut BucketConfig, text: &str) -> Result<(), Error> {
+/// Applies the setting `keep_versions`, which controls both versioning and the lifecycle rule that
+/// deletes replaced versions.
+pub(super) fn set_keep_versions(config: &mut BucketConfig, text: &str) -> Result<(), Error> {
     if text == "off" {
-        config.versioning = config.versioning.map(|_| Versioning::Suspended);
+        // As in S3, versioning that was once enabled can only be suspended.
+        if config.versioning.is_some() {
+            config.versioning = Some(Versioning::Suspended);
+        }
         return Ok(());
     }
-    let days = days_in(text).map(Into::into);
-    if days.is_none() && text != "forever" {
-        return Err(Error::Invalid(
-            "bad-settings",
-            "keep_versions must be a number of days such as 30d, forever, or off.".to_owned(),
-        ));
-    }
+
+    let days = match parse_days(text) {
+        Some(days) => Some(u32::from(days)),
+        None if text == "forever" => None,
+        None => {
+            return Err(bad_settings(
+                "keep_versions must be a number of days such as 30d, forever, or off.",
+            ));
+        }
+    };
     config.lifecycle.keep_versions(days);
     config.versioning = Some(Versioning::Enabled);
     Ok(())
 }
 
-/// The value of that setting.
-pub(super) fn kept(config: &BucketConfig) -> String {
+/// Returns the current value of the setting `keep_versions`.
+pub(super) fn format_keep_versions(config: &BucketConfig) -> String {
+    if !config.keeps_versions() {
+        return "off".to_owned();
+    }
     match config.lifecycle.kept_days() {
-        _ if !config.keeps_versions() => "off".to_owned(),
         Some(days) => format!("{days}d"),
         None => "forever".to_owned(),
     }
 }
 
-/// Parses the setting `max_retention` into days.
-pub(super) fn max_retention(text: &str) -> Result<Option<u16>, Error> {
-    match days_in(text) {
+/// Parses the setting `max_retention` into days. Returns `None` for no limit.
+pub(super) fn parse_max_retention(text: &str) -> Result<Option<u16>, Error> {
+    match parse_days(text) {
         Some(days) => Ok(Some(days)),
         None if text == "none" => Ok(None),
-        None => Err(Error::Invalid(
-            "bad-settings",
-            "max_retention must be a number of days such as 90d, or none.".to_owned(),
+        None => Err(bad_settings(
+            "max_retention must be a number of days such as 90d, or none.",
         )),
     }
 }
 
 /// Parses a period such as `30d`, of at most a hundred years.
-fn days_in(text: &str) -> Option<u16> {
+fn parse_days(text: &str) -> Option<u16> {
     text.strip_suffix('d')?
         .parse()
         .ok()

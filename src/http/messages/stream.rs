@@ -67,19 +67,17 @@ pub(crate) async fn follow(
     service: Data<Service>,
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
-    let seen = request
+    let last_event_id = request
         .headers()
         .get("last-event-id")
         .and_then(|value| value.to_str().ok());
-    let follower = service
-        .follow_messages(seen.or(start.after.as_deref()))
-        .await?;
-    Ok(state
-        .streams
-        .open(Watched::new(MessageEvents(follower), &request, &service)?))
+    let cursor = last_event_id.or(start.after.as_deref());
+    let follower = service.follow_messages(cursor).await?;
+    let source = Watched::new(MessageEvents(follower), &request, &service)?;
+    Ok(state.streams.open(source))
 }
 
-/// An event for each message.
+/// A source that yields one server-sent event for each delivered message.
 struct MessageEvents(Follower);
 
 impl Source for MessageEvents {

@@ -1,5 +1,6 @@
-//! What the holder of an upload link can reach: a `PUT` below its folder, and a page with a form.
-//! These have the paths of objects, so OpenAPI describes them there.
+//! The routes for a client with an upload link: a `PUT` below the link's folder, and a page with an
+//! upload form. They share their paths with the routes of objects, whose OpenAPI description covers
+//! them.
 
 use actix_web::guard::{GuardContext, fn_guard};
 use actix_web::http::header;
@@ -19,18 +20,18 @@ use crate::auth::may::Target as _;
 use crate::blobs::holders::qr_code;
 use crate::blobs::upload::refuse_partial;
 use crate::buckets::objects;
-use crate::errors::{HttpError, refuse_upload};
+use crate::errors::{HttpError, bad_query, refuse_upload};
 use crate::key_path::KeyPath;
 use crate::syntax::digests;
 use crate::{NO_STORE, auth, body};
 
-/// The place on a folder's page where its script puts the form.
+/// The section of a folder's page that the script replaces with an upload form.
 pub(crate) const FORM: &str = "<section id=\"add\" class=\"card\"><p>To add files, enable \
                                JavaScript. With curl, put the file's name before the question \
                                mark of this link, and use <code>curl -T FILE \
                                LINK</code>.</p></section>";
 
-/// The route of all uploads by a link.
+/// Returns the route for `PUT` requests that were authenticated by an upload link.
 pub(crate) fn upload_route() -> Route {
     let has_link = |request: &GuardContext<'_>| {
         request
@@ -41,23 +42,25 @@ pub(crate) fn upload_route() -> Route {
     web::put().guard(fn_guard(has_link)).to(upload)
 }
 
-/// The route of a folder whose link allows nothing but uploads.
+/// Returns the route for the page of a folder whose link allows only uploads.
 pub(crate) fn form_route() -> Route {
-    let is_blind = |request: &GuardContext<'_>| {
-        let data = request.req_data();
-        let is_folder = data
-            .get::<KeyPath>()
-            .is_some_and(|path| is_folder(&path.key));
-        is_folder
-            && request.head().method.is_safe()
-            && data
-                .get()
-                .and_then(Principal::link)
-                .is_some_and(|link| !link.may_read)
-    };
-    web::route().guard(fn_guard(is_blind)).to(form)
+    web::route()
+        .guard(fn_guard(opens_upload_only_folder))
+        .to(form)
 }
 
+/// Returns whether the request reads a folder, with a link that does not allow reading its files.
+fn opens_upload_only_folder(request: &GuardContext<'_>) -> bool {
+    let data = request.req_data();
+    let names_folder = data
+        .get::<KeyPath>()
+        .is_some_and(|path| is_folder(&path.key));
+    let link = data.get::<Principal>().and_then(Principal::link);
+    let is_upload_only = link.is_some_and(|link| !link.may_read);
+    request.head().method.is_safe() && names_folder && is_upload_only
+}
+
+/// Handles a `PUT` with an upload link.
 async fn upload(request: HttpRequest, service: Data<Service>, payload: Payload) -> HttpResponse {
     let body = Body::new(&request, payload, service.settings.client_timeout);
     Box::pin(store(&request, &service, body.clone()))
@@ -65,7 +68,8 @@ async fn upload(request: HttpRequest, service: Data<Service>, payload: Payload) 
         .unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
-/// Answers with the name that the file has got.
+/// Stores a file that is uploaded with a link, and responds with the name under which it was
+/// stored.
 async fn store(
     request: &HttpRequest,
     service: &Service,
@@ -75,21 +79,25 @@ async fn store(
     let author = auth::principal(request);
     let headers = request.headers();
     refuse_partial(headers)?;
-    let has_digest = !digests::expected(headers).is_ok_and(|expected| expected.is_empty());
-    if request.query_string().contains('&')
-        || preconditions_of(headers).must_be_evaluated(false)
-        || has_digest
-    {
-        return Err(Error::Invalid(
-            "bad-query",
-            "An upload by a link takes no further parameter, precondition or digest.".to_owned(),
+    // The link's token is the only parameter allowed.
+    let has_other_parameters = request.query_string().contains('&');
+    let is_read = false;
+    let has_precondition = preconditions_of(headers).must_be_evaluated(is_read);
+    let has_digest = match digests::expected(headers) {
+        Ok(expected) => !expected.is_empty(),
+        Err(_malformed) => true,
+    };
+    if has_other_parameters || has_precondition || has_digest {
+        return Err(bad_query(
+            "An upload by a link takes no further parameter, precondition or digest.",
         ));
     }
-    let chunks = body.map_err(|error| body::cut(error, service.settings.client_timeout));
+
+    let chunks = body.map_err(|error| body::read_error(error, service.settings.client_timeout));
     let key = service
         .upload_by_link(
             (&author, client_of(request)),
-            objects::object(&path, headers)?,
+            objects::object_metadata(&path, headers)?,
             body::content_length(headers),
             chunks,
         )
@@ -102,26 +110,28 @@ async fn store(
         .body(format!("{name}\n")))
 }
 
+/// Responds with a page that has only an upload form, or with the QR code of its link for `?qr`.
 async fn form(request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     auth::allow(&request, Exposure::Private);
-    if request
+    let wants_qr_code = request
         .query_string()
         .split('&')
-        .any(|parameter| parameter == "qr")
-    {
+        .any(|parameter| parameter == "qr");
+    if wants_qr_code {
         return Ok(qr_code(&request, &service, request.path())?);
     }
-    let title = &format!("Send files to {}", KeyPath::of(&request)?.folder_name());
-    let body = &format!(
+
+    let title = format!("Send files to {}", KeyPath::of(&request)?.folder_name());
+    let body = format!(
         "<h1>{}</h1><p class=\"lead\">This link does not show what you or others have \
          sent.</p>{FORM}",
-        Text(title)
+        Text(&title)
     );
-    Ok(Page {
-        title,
+    let page = Page {
+        title: &title,
         script: Some("shared/folder.js"),
-        body,
+        body: &body,
         ..Page::default()
-    }
-    .respond(Assets(&[]), HttpResponse::Ok()))
+    };
+    Ok(page.respond(Assets(&[]), HttpResponse::Ok()))
 }

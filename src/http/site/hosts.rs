@@ -1,5 +1,5 @@
-//! The bucket of a site, as its visitors get it. [`gossip_cdn_sites`] decides which requests come
-//! here.
+//! Serves the files of a site's bucket to its visitors. [`gossip_cdn_sites`] decides which requests
+//! come here.
 //!
 //! 1. The query belongs to the page. Only the list of a folder, which is no page of the site, reads
 //!    it.
@@ -7,6 +7,7 @@
 //!    barrier and looks again.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use actix_web::http::header;
 use actix_web::http::{Method, StatusCode};
@@ -28,7 +29,8 @@ use gossip_cdn_sites::{Files, Sites, Visit, apply_file_rules, redirect, with_ask
 use tokio::time::Instant;
 
 use crate::auth::may::Target as _;
-use crate::blobs::download::{self, DownloadQuery};
+use crate::blobs::download::{self, Download, DownloadQuery};
+use crate::errors::HttpError;
 use crate::key_path::KeyPath;
 use crate::{auth, errors, operations, page};
 
@@ -43,6 +45,8 @@ pub fn serve_visitor<'a>(
     Box::pin(serve_visitor_unboxed(request, body, name, sites, worker))
 }
 
+/// Does the work of [`serve_visitor`]: lets the site handle the request, and counts the bytes for
+/// its bucket.
 async fn serve_visitor_unboxed(
     request: &HttpRequest,
     body: Payload,
@@ -55,26 +59,28 @@ async fn serve_visitor_unboxed(
         Err(error) => return HttpResponse::from_error(errors::problem(&error)),
     };
     note(request, |details| {
-        details.kind = operations::on_file("site", request.method())
+        details.kind = operations::file_request_kind("site", request.method())
     });
-    let answer = Visit {
+
+    let files = SiteBucket {
+        request,
+        service,
+        name,
+    };
+    let visit = Visit {
         sites,
         service,
         worker,
         request,
         name,
-        files: SiteBucket {
-            request,
-            service,
-            name,
-        },
-    }
-    .serve(body)
-    .await;
-    operations::count_bytes(request, answer.status());
-    answer
+        files,
+    };
+    let response = visit.serve(body).await;
+    operations::count_bytes(request, response.status());
+    response
 }
 
+/// The bucket of a site, for the request of one visitor.
 struct SiteBucket<'a> {
     request: &'a HttpRequest,
     service: &'a Data<Service>,
@@ -83,14 +89,16 @@ struct SiteBucket<'a> {
 
 impl Files for SiteBucket<'_> {
     fn problem(&self, error: Error) -> Problem {
-        errors::shared(error).0
+        let HttpError(problem) = errors::with_cors(error);
+        problem
     }
 
     fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error> {
         note(self.request, |details| {
-            details.kind = operations::on_file("cache", self.request.method())
+            details.kind = operations::file_request_kind("cache", self.request.method())
         });
-        // The request of a proxy rule has been admitted for its release.
+        // A request that a proxy rule forwards was already admitted for its release, and has a
+        // principal.
         if !self.request.extensions().contains::<Principal>() {
             auth::admit_visitor(self.request, self.service)?;
         }
@@ -104,47 +112,42 @@ impl Files for SiteBucket<'_> {
 
     fn admit_for_release(&self, series: Series) -> Result<(), Error> {
         auth::admit_visitor(self.request, self.service)?;
-        // The site opens its files as a shared link would.
-        self.request.extensions_mut().insert(Principal::reader_of(
-            Shared::Folder {
-                bucket: self.name.record.name.clone(),
-                prefix: series.files(),
-            },
-            None,
-        ));
+        // The visitor may read the files of the series, as if it had a shared link to their folder.
+        let folder = Shared::Folder {
+            bucket: self.name.record.name.clone(),
+            prefix: series.files(),
+        };
+        let reader = Principal::reader_of(folder, None);
+        self.request.extensions_mut().insert(reader);
         auth::allow(self.request, Exposure::Public);
         Ok(())
     }
 
     fn without_file(&self) -> Option<Result<HttpResponse, Problem>> {
         match *self.request.method() {
-            // Lists and problems need their style.
-            Method::GET | Method::HEAD => self
-                .request
-                .path()
-                .strip_prefix("/-/assets/")
-                .map(|name| page::ASSETS.answer(self.request, name)),
-            Method::OPTIONS => Some(Ok(download::allowed())),
+            Method::GET | Method::HEAD => {
+                // Folder listings and error pages need the node's style sheet.
+                let asset = self.request.path().strip_prefix("/-/assets/")?;
+                Some(page::ASSETS.answer(self.request, asset))
+            }
+            Method::OPTIONS => Some(Ok(download::preflight_response())),
             _ => {
                 let why = "This path serves files, and is read-only. Send write requests to the \
                            node's own address.";
-                Some(Err(Problem::new(
-                    StatusCode::METHOD_NOT_ALLOWED,
-                    "method-not-allowed",
-                    why,
-                )
-                .header("Allow", "GET, HEAD, OPTIONS")))
+                let problem =
+                    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", why);
+                Some(Err(problem.header("Allow", "GET, HEAD, OPTIONS")))
             }
         }
     }
 
     async fn plain(&self) -> HttpResponse {
-        let mut answer = self
-            .answer_as_it_is()
+        let mut response = self
+            .serve_plain_bucket()
             .await
             .unwrap_or_else(|error| HttpResponse::from_error(self.problem(error)));
-        auth::finish(self.request, &mut answer);
-        answer
+        auth::finish(self.request, &mut response);
+        response
     }
 
     async fn object(&self, key: String, status: u16) -> Result<HttpResponse, Error> {
@@ -154,30 +157,38 @@ impl Files for SiteBucket<'_> {
             key,
         };
         self.request.extensions_mut().insert(path.clone());
-        let mut answer = self.send(&path, status, false).await?;
-        // These describe the object, which no visitor can name.
+        let mut response = self.send_object(&path, status, Dates::Unreliable).await?;
+        // These headers describe the stored object, whose key visitors never see.
         for name in ["blob", "content-disposition", "last-modified", "version"] {
-            answer.headers_mut().remove(name);
+            response.headers_mut().remove(name);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
+/// Whether the date of an object can show that a client's cached copy is current.
+#[derive(PartialEq, Eq)]
+enum Dates {
+    Reliable,
+    /// The object belongs to a release. After a rollback, the current file has an older date than
+    /// the one that it replaced.
+    Unreliable,
+}
+
 impl SiteBucket<'_> {
-    async fn answer_as_it_is(&self) -> Result<HttpResponse, Error> {
+    /// Serves a site that has no releases directly from the objects of its bucket, and applies the
+    /// bucket's rules for redirects and headers.
+    async fn serve_plain_bucket(&self) -> Result<HttpResponse, Error> {
         let Self {
             request,
             service,
             name,
         } = *self;
-        let path = &KeyPath::new(
-            service.buckets.owner,
-            &name.record.name,
-            request.path().strip_prefix('/').unwrap_or_default(),
-        )?;
+        let escaped_key = request.path().strip_prefix('/').unwrap_or_default();
+        let path = &KeyPath::new(service.buckets.owner, &name.record.name, escaped_key)?;
         auth::admit(request, service, Some(path.clone()), None).await?;
         if !service.settings.is_locked {
-            // The visitors of a site have no credentials, even where nobody needs any.
+            // The visitors of a site read as anonymous clients, even on an open node.
             request
                 .extensions_mut()
                 .insert(Rc::new(Freshness::anonymous()));
@@ -186,52 +197,23 @@ impl SiteBucket<'_> {
             // No rules apply, because a redirect or a header could pass the link on to another
             // server.
             auth::check_fresh(request, Right::Read, path.resource()).await?;
-            return super::answer(request, service, path, ContentPolicy::Site).await;
+            return super::respond(request, service, path, ContentPolicy::Site).await;
         }
-        let principal = auth::principal(request);
-        let freshness = auth::freshness(request);
-        service
-            .barriers
-            .before_read(&freshness, path.resource())
-            .await?;
-        let may_read = |key: &str| {
-            service.allows(
-                &principal,
-                Right::Read,
-                Resource::Object(path.owner, &path.bucket, key),
-            )
-        };
-        let has_file = |key: &str| {
-            super::has_object(service, &path.with_key(key.into())).is_ok_and(|has| has)
-                && may_read(key)
-        };
-        let route_by = |rules: &Rules| {
-            with_asked(request, &name.host, |asked| {
-                rules.redirects.route(asked, has_file, |_| false)
-            })
-        };
-        let mut rules = service.rules(&path.bucket, may_read).await?;
-        let mut route = route_by(&rules);
-        if !matches!(route, Route::File(_))
-            && service
-                .barriers
-                .after_miss(&freshness, path.resource())
-                .await?
-        {
-            rules = service.rules(&path.bucket, may_read).await?;
-            route = route_by(&rules);
-        }
-        let target = if let Route::File(key) | Route::Rewrite(key, _) = &route {
-            path.with_key(key.clone())
-        } else {
-            path.clone()
+
+        let (rules, route) = self.find_route(path).await?;
+        let target = match &route {
+            Route::File(key) | Route::Rewrite(key, _) => path.with_key(key.clone()),
+            Route::Redirect(..) | Route::Proxy(_) | Route::NotFound => path.clone(),
         };
         auth::check_fresh(request, Right::Read, target.resource()).await?;
-        let mut answer = match &route {
+
+        let mut response = match &route {
             Route::Redirect(location, status) => redirect(location, *status),
-            Route::File(_) => self.send(&target, 200, true).await?,
-            Route::Rewrite(_, status) => self.send(&target, *status, true).await?,
-            Route::NotFound => super::answer(request, service, path, ContentPolicy::Site).await?,
+            Route::File(_) => self.send_object(&target, 200, Dates::Reliable).await?,
+            Route::Rewrite(_, status) => {
+                self.send_object(&target, *status, Dates::Reliable).await?
+            }
+            Route::NotFound => super::respond(request, service, path, ContentPolicy::Site).await?,
             Route::Proxy(_) => {
                 return Err(Error::internal(
                     "a plain bucket cannot have a proxy rule; give its site a rule with an origin",
@@ -239,40 +221,90 @@ impl SiteBucket<'_> {
             }
         };
         with_asked(request, &name.host, |asked| {
-            apply_file_rules(&mut answer, &rules, asked, &route)
+            apply_file_rules(&mut response, &rules, asked, &route)
         });
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Answers with an object. Without `has_dates`, only its entity tag can confirm a client's
-    /// copy: after a rollback, the newer file has the older date.
-    async fn send(
+    /// Loads the rules of a plain bucket, and returns them with the route that they choose for
+    /// `path`.
+    ///
+    /// If the path does not lead to its own file, this node may be behind. So the lookup is
+    /// repeated after a read barrier.
+    async fn find_route(&self, path: &KeyPath) -> Result<(Arc<Rules>, Route), Error> {
+        let barriers = &self.service.barriers;
+        let freshness = auth::freshness(self.request);
+        barriers.before_read(&freshness, path.resource()).await?;
+
+        let (rules, route) = self.find_local_route(path).await?;
+        let is_own_file = matches!(route, Route::File(_));
+        if !is_own_file && barriers.after_miss(&freshness, path.resource()).await? {
+            return self.find_local_route(path).await;
+        }
+        Ok((rules, route))
+    }
+
+    /// Loads the rules and chooses the route for `path`, from this node's current state. Files that
+    /// the visitor may not read count as missing.
+    async fn find_local_route(&self, path: &KeyPath) -> Result<(Arc<Rules>, Route), Error> {
+        let Self {
+            request,
+            service,
+            name,
+        } = *self;
+        let principal = auth::principal(request);
+        let may_read = |key: &str| {
+            let object = Resource::Object(path.owner, &path.bucket, key);
+            service.allows(&principal, Right::Read, object)
+        };
+        let rules = service.rules(&path.bucket, may_read).await?;
+
+        let has_file = |key: &str| {
+            let exists = super::has_object(service, &path.with_key(key.into())).unwrap_or(false);
+            exists && may_read(key)
+        };
+        // Only a release can carry files over from an earlier one.
+        let is_carried = |_key: &str| false;
+        let route = with_asked(request, &name.host, |asked| {
+            rules.redirects.route(asked, has_file, is_carried)
+        });
+        Ok((rules, route))
+    }
+
+    /// Responds with `status` and the object at `path`.
+    ///
+    /// Ranges and preconditions are ignored unless the status is 200. They are also ignored if the
+    /// client validates its copy only by a date, and `dates` are unreliable.
+    async fn send_object(
         &self,
         path: &KeyPath,
         status: u16,
-        has_dates: bool,
+        dates: Dates,
     ) -> Result<HttpResponse, Error> {
-        let &Self {
+        let Self {
             request, service, ..
-        } = self;
+        } = *self;
+        let policy = ContentPolicy::Site;
         let status = StatusCode::from_u16(status).map_err(Error::internal)?;
-        let has = |name| request.headers().contains_key(name);
-        let asks_by_date =
-            has(header::IF_MODIFIED_SINCE) && !has(header::IF_NONE_MATCH) && !has(header::IF_MATCH);
-        if status != StatusCode::OK || asks_by_date && !has_dates {
-            return download::whole(request, service, path.id(), ContentPolicy::Site, status)
-                .await?
-                .ok_or(Error::UnknownBlob);
+        let headers = request.headers();
+        let has_entity_tag =
+            headers.contains_key(header::IF_NONE_MATCH) || headers.contains_key(header::IF_MATCH);
+        let validates_by_date = headers.contains_key(header::IF_MODIFIED_SINCE) && !has_entity_tag;
+        if status != StatusCode::OK || (validates_by_date && dates == Dates::Unreliable) {
+            let response =
+                download::send_whole(request, service, path.id(), policy, status).await?;
+            return response.ok_or(Error::UnknownBlob);
         }
-        let found = (service.find(path.id(), None)?, Instant::now());
-        download::send(
+
+        let found = service.find(path.id(), None)?;
+        let download = Download {
             request,
             service,
-            found,
-            None,
-            &DownloadQuery::default(),
-            ContentPolicy::Site,
-        )
-        .await
+            query: &DownloadQuery::default(),
+            file_name: None,
+            policy,
+            started: Instant::now(),
+        };
+        download.send(found).await
     }
 }

@@ -6,50 +6,54 @@
 
 use actix_web::http::header::{self, HeaderMap};
 
-/// The form of an answer. If a client prefers several equally, it gets the last of them.
+/// The format of a response. If a client prefers several equally, the later variant wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Form {
     /// The link and a newline.
     Link,
     /// A page with the links.
     Html,
-    /// The description.
+    /// A JSON description.
     Json,
 }
 
-/// The form that the client names and prefers; the link if it names none.
+/// Returns the format with the highest quality value in the `Accept` header, or [`Form::Link`] if
+/// the header names none. Wildcards are ignored.
 pub(crate) fn form(headers: &HeaderMap) -> Form {
-    let mut best = (0, Form::Link);
-    let named = headers
+    let media_ranges = headers
         .get_all(header::ACCEPT)
         .filter_map(|line| line.to_str().ok())
         .flat_map(|line| line.split(','));
-    for element in named {
-        let mut parts = element.split(';').map(str::trim);
-        let form = match parts
-            .next()
-            .unwrap_or_default()
-            .to_ascii_lowercase()
-            .as_str()
-        {
-            "application/json" => Form::Json,
-            "text/html" => Form::Html,
-            "text/plain" => Form::Link,
-            _ => continue,
-        };
-        let quality = parts
-            .find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")))
-            .map_or(1000, thousandths);
-        if quality > 0 {
-            best = best.max((quality, form));
-        }
-    }
-    best.1
+    // The pairs compare by quality first, and the order of `Form` breaks a tie.
+    let best = media_ranges.filter_map(parse_media_range).max();
+    best.map_or(Form::Link, |(_quality, form)| form)
 }
 
-/// A quality value in thousandths; 0 if it cannot be read.
+/// Parses one element of `Accept`, such as `text/html;q=0.9`, into its quality in thousandths and
+/// its format. Returns `None` for another media type, or if the client refuses the type with `q=0`.
+fn parse_media_range(element: &str) -> Option<(u32, Form)> {
+    let mut fields = element.split(';').map(str::trim);
+    let media_type = fields.next()?.to_ascii_lowercase();
+    let form = match media_type.as_str() {
+        "application/json" => Form::Json,
+        "text/html" => Form::Html,
+        "text/plain" => Form::Link,
+        _ => return None,
+    };
+    let quality = fields
+        .find_map(|field| {
+            field
+                .strip_prefix("q=")
+                .or_else(|| field.strip_prefix("Q="))
+        })
+        .map_or(1000, thousandths);
+    (quality > 0).then_some((quality, form))
+}
+
+/// Parses a quality value into thousandths, so `0.9` gives 900. Returns 0 if it is malformed.
 fn thousandths(text: &str) -> u32 {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    // Pad or cut the fraction to exactly three digits.
     let digits: String = fraction.chars().chain("000".chars()).take(3).collect();
     match (whole.trim(), digits.parse::<u32>()) {
         ("1", _) => 1000,

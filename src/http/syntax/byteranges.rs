@@ -11,54 +11,54 @@ use actix_web::web::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_protocol::Payload;
 
-/// Separates the parts of one answer.
+/// The boundaries and headers around the ranges in a `multipart/byteranges` body.
 pub(crate) struct Framing {
     boundary: String,
-    /// Each part, with the bytes that stand before it.
-    parts: Vec<(Bytes, Range<u64>)>,
-    end: Bytes,
+    /// Each range, preceded by its boundary and headers.
+    ranges: Vec<(Bytes, Range<u64>)>,
+    closing_boundary: Bytes,
 }
 
 impl Framing {
-    /// The framing of these parts of `payload`; `media_type` is what a header says of it.
-    pub(crate) fn new(payload: &Payload, media_type: &str, parts: Vec<Range<u64>>) -> Self {
+    /// Creates the framing for `ranges` of `payload`. `media_type` is the `Content-Type` of each
+    /// range.
+    pub(crate) fn new(payload: &Payload, media_type: &str, ranges: Vec<Range<u64>>) -> Self {
         let boundary: String = payload.hash.to_string().chars().take(32).collect();
-        let head = |part: &Range<u64>| {
-            let first = part.start;
-            let last = part.end.saturating_sub(1);
-            format!(
+        let mut framed_ranges = Vec::with_capacity(ranges.len());
+        for range in ranges {
+            let first = range.start;
+            let last = range.end.saturating_sub(1);
+            let head = format!(
                 "\r\n--{boundary}\r\nContent-Type: {media_type}\r\nContent-Range: bytes \
                  {first}-{last}/{}\r\n\r\n",
                 payload.size
-            )
-        };
-        let parts = parts
-            .into_iter()
-            .map(|part| (Bytes::from(head(&part)), part))
-            .collect();
-        let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));
+            );
+            framed_ranges.push((Bytes::from(head), range));
+        }
+        let closing_boundary = Bytes::from(format!("\r\n--{boundary}--\r\n"));
         Self {
             boundary,
-            parts,
-            end,
+            ranges: framed_ranges,
+            closing_boundary,
         }
     }
 
-    /// The answer's media type.
+    /// Returns the `Content-Type` of the response.
     pub(crate) fn media_type(&self) -> String {
         format!("multipart/byteranges; boundary={}", self.boundary)
     }
 
-    /// The answer's length in bytes.
+    /// Returns the length of the whole body, in bytes.
     pub(crate) fn length(&self) -> u64 {
-        let parts = self
-            .parts
-            .iter()
-            .map(|(head, part)| head.len() as u64 + (part.end - part.start));
-        parts.sum::<u64>() + self.end.len() as u64
+        let mut length = self.closing_boundary.len() as u64;
+        for (head, range) in &self.ranges {
+            length += head.len() as u64 + (range.end - range.start);
+        }
+        length
     }
 
-    /// The answer's body. `open` streams one part, and is called once the parts before it are sent.
+    /// Returns the body as a stream. `open` streams the content of one range, and is called only
+    /// after the earlier ranges have been sent.
     pub(crate) fn body<S>(
         self,
         open: impl Fn(Range<u64>) -> S + 'static,
@@ -66,10 +66,10 @@ impl Framing {
     where
         S: Stream<Item = io::Result<Bytes>>,
     {
-        let once = |bytes| stream::iter([Ok(bytes)]);
-        stream::iter(self.parts)
-            .flat_map(move |(head, part)| once(head).chain(open(part)))
-            .chain(once(self.end))
+        let single_chunk = |bytes| stream::iter([Ok(bytes)]);
+        stream::iter(self.ranges)
+            .flat_map(move |(head, range)| single_chunk(head).chain(open(range)))
+            .chain(single_chunk(self.closing_boundary))
     }
 }
 

@@ -11,74 +11,81 @@ use gossip_cdn_protocol::Sha256Digest;
 pub(crate) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
 pub(crate) const REPR_DIGEST: HeaderName = HeaderName::from_static("repr-digest");
 
-/// A digest field whose `sha-256` is not a byte sequence of 32 bytes.
+/// The error for a header whose `sha-256` is not a byte sequence of 32 bytes. It contains the name
+/// of the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MalformedDigest(pub(crate) &'static str);
 
-/// The digests that an upload must have: those of both fields, at most two.
+/// The digests that an upload must have: at most one from each of the two headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Expected(Vec<Sha256Digest>);
 
 impl Expected {
-    /// Whether the client sent no digest.
+    /// Returns whether the client sent no digest.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether the upload has all of these digests.
-    pub(crate) fn is_met_by(&self, found: Sha256Digest) -> bool {
-        self.0.iter().all(|expected| *expected == found)
+    /// Returns whether `actual` equals every expected digest.
+    pub(crate) fn is_met_by(&self, actual: Sha256Digest) -> bool {
+        self.0.iter().all(|expected| *expected == actual)
     }
 }
 
-/// Reads both fields.
+/// Returns the SHA-256 digests in `Content-Digest` and `Repr-Digest`.
 pub(crate) fn expected(headers: &HeaderMap) -> Result<Expected, MalformedDigest> {
     let mut digests = Vec::new();
-    for (name, shown) in [
+    for (name, display_name) in [
         (CONTENT_DIGEST, "Content-Digest"),
         (REPR_DIGEST, "Repr-Digest"),
     ] {
-        let mut last = None;
-        for line in headers.get_all(&name) {
-            let line = line.to_str().map_err(|_| MalformedDigest(shown))?;
-            // If a key comes twice, the last value counts (RFC 9651 section 3.2).
-            last = sha256_of(line)
-                .map_err(|()| MalformedDigest(shown))?
-                .or(last);
+        if let Some(digest) = sha256_in(headers, &name, MalformedDigest(display_name))? {
+            digests.push(digest);
         }
-        digests.extend(last);
     }
     Ok(Expected(digests))
 }
 
-fn sha256_of(line: &str) -> Result<Option<Sha256Digest>, ()> {
-    let mut found = None;
-    // Base64 has neither commas nor semicolons, so it is safe to split there.
-    for member in line.split(',') {
-        let (key, value) = member.split_once('=').unwrap_or((member, ""));
-        if key.trim() != "sha-256" {
-            continue;
+/// Returns the `sha-256` digest in the header `name`, if it has one. Fails with `malformed` if the
+/// header cannot be parsed.
+fn sha256_in(
+    headers: &HeaderMap,
+    name: &HeaderName,
+    malformed: MalformedDigest,
+) -> Result<Option<Sha256Digest>, MalformedDigest> {
+    let mut digest = None;
+    for line in headers.get_all(name) {
+        let line = line.to_str().map_err(|_| malformed)?;
+        // Base64 has no commas, so it is safe to split there.
+        for member in line.split(',') {
+            let (algorithm, value) = member.split_once('=').unwrap_or((member, ""));
+            if algorithm.trim() == "sha-256" {
+                // If an algorithm occurs twice, the last value counts (RFC 9651 section 3.2).
+                digest = Some(parse_digest(value).ok_or(malformed)?);
+            }
         }
-        let item = value.split(';').next().unwrap_or_default().trim();
-        let encoded = item
-            .strip_prefix(':')
-            .and_then(|item| item.strip_suffix(':'))
-            .ok_or(())?;
-        let bytes = STANDARD.decode(encoded).map_err(|_| ())?;
-        found = Some(Sha256Digest(bytes.try_into().map_err(|_| ())?));
     }
-    Ok(found)
+    Ok(digest)
 }
 
-/// The value of `Repr-Digest` for a payload.
+/// Parses a value of the form `:BASE64:` that encodes 32 bytes. Parameters after a semicolon are
+/// ignored.
+fn parse_digest(value: &str) -> Option<Sha256Digest> {
+    let item = value.split(';').next()?.trim();
+    let encoded = item.strip_prefix(':')?.strip_suffix(':')?;
+    let bytes = STANDARD.decode(encoded).ok()?;
+    Some(Sha256Digest(bytes.try_into().ok()?))
+}
+
+/// Formats `digest` as the value of `Repr-Digest`.
 pub(crate) fn value(digest: &Sha256Digest) -> HeaderValue {
     HeaderValue::try_from(format!("sha-256=:{}:", STANDARD.encode(digest.0)))
         .unwrap_or(HeaderValue::from_static(""))
 }
 
-/// The value of `Digest` for a payload: the predecessor of `Repr-Digest` (RFC 3230). aria2 asks for
-/// it and verifies the payload with it.
-pub(crate) fn older(digest: &Sha256Digest) -> HeaderValue {
+/// Formats `digest` as the value of `Digest` (RFC 3230), the predecessor of `Repr-Digest`. aria2
+/// asks for that header, and verifies the download with it.
+pub(crate) fn legacy_value(digest: &Sha256Digest) -> HeaderValue {
     HeaderValue::try_from(format!("SHA-256={}", STANDARD.encode(digest.0)))
         .unwrap_or(HeaderValue::from_static(""))
 }

@@ -56,11 +56,11 @@ const INLINE: &[&str] = &[
     "video/x-matroska",
 ];
 
-/// Texts that can contain something for a browser to run.
-const ACTIVE: &[&str] = &["html", "xml", "xsl"];
+/// The subtypes of `text/` that can contain scripts.
+const ACTIVE_TEXT: &[&str] = &["html", "xml", "xsl"];
 
-/// Texts that a browser hands on to another program.
-const HANDED_ON: &[&str] = &["calendar", "vcard", "x-vcard"];
+/// The subtypes of `text/` that a browser opens in another program.
+const EXTERNAL_TEXT: &[&str] = &["calendar", "vcard", "x-vcard"];
 
 /// The characters that RFC 8187 allows in an extended value.
 const EXTENDED: &AsciiSet = &NON_ALPHANUMERIC
@@ -77,127 +77,138 @@ const EXTENDED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'|')
     .remove(b'~');
 
-/// A name without folders, control characters and direction overrides; `None` if nothing is left.
+/// Removes folders, control characters and direction overrides from a file name. Returns `None` if
+/// no usable name is left.
 pub(crate) fn clean_name(name: &str) -> Option<String> {
-    // Some clients send whole paths, of either kind.
-    let last = name.rsplit(['/', '\\']).next().unwrap_or_default();
-    let kept: String = last
+    // Some clients send whole Unix or Windows paths.
+    let last_segment = name.rsplit(['/', '\\']).next().unwrap_or_default();
+    let printable: String = last_segment
         .chars()
         .filter(|c| !c.is_control() && !is_layout_control(*c))
         .collect();
-    let kept = kept.trim();
-    if kept.is_empty() || kept == "." || kept == ".." {
-        None
-    } else {
-        Some(kept.to_owned())
+    match printable.trim() {
+        "" | "." | ".." => None,
+        cleaned => Some(cleaned.to_owned()),
     }
 }
 
-/// Characters that change the direction of the text around them, or end the line.
+/// Returns whether `c` is an invisible character that changes the layout of the text around it.
 fn is_layout_control(c: char) -> bool {
-    matches!(c, '\u{061C}' | '\u{200E}' | '\u{200F}' | '\u{2028}'..='\u{202E}' | '\u{2066}'..='\u{2069}' | '\u{FEFF}')
+    let is_direction_mark = matches!(c, '\u{061C}' | '\u{200E}' | '\u{200F}');
+    let is_direction_override = matches!(c, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}');
+    let is_line_break = matches!(c, '\u{2028}' | '\u{2029}');
+    let is_byte_order_mark = c == '\u{FEFF}';
+    is_direction_mark || is_direction_override || is_line_break || is_byte_order_mark
 }
 
-/// Whether a media type may be opened in the browser.
+/// Returns whether a browser may display a file of `media_type`, instead of saving it.
 pub(crate) fn is_inline(media_type: &str) -> bool {
     let essence = essence(media_type);
     match essence.strip_prefix("text/") {
-        Some(kind) => !ACTIVE.contains(&kind),
+        Some(kind) => !ACTIVE_TEXT.contains(&kind),
         None => INLINE.contains(&&*essence),
     }
 }
 
-/// Whether a payload reaches the client as plain text, or with a type in [`INLINE`]. Unlike
-/// [`is_inline`], this trusts no other type of text.
+/// Returns whether a file of `media_type` reaches the client as plain text, or with a type in
+/// [`INLINE`]. Unlike [`is_inline`], this trusts no other type of text.
 pub(crate) fn is_passive(media_type: &str, in_browser: bool) -> bool {
+    // A browser uses the last type of a list, which could be any type.
+    if media_type.contains(',') {
+        return false;
+    }
     let essence = essence(media_type);
-    let is_plain_text = essence == "text/plain" || in_browser && readable(media_type).is_some();
-    // A browser takes the last type of a list.
-    !media_type.contains(',') && (is_plain_text || INLINE.contains(&&*essence))
+    let is_sent_as_plain_text = in_browser && as_plain_text(media_type).is_some();
+    essence == "text/plain" || is_sent_as_plain_text || INLINE.contains(&&*essence)
 }
 
-/// Whether that is the type of a PDF.
+/// Returns whether `media_type` is that of a PDF.
 pub(crate) fn is_pdf(media_type: &str) -> bool {
     essence(media_type) == "application/pdf"
 }
 
-/// The type with which every browser shows a text that is not of that type already; `None` if
-/// nothing needs to change.
-pub(crate) fn readable(media_type: &str) -> Option<String> {
+/// Converts a text type such as `text/csv` to `text/plain` with the same parameters, which every
+/// browser displays. Returns `None` if the type must stay as it is.
+pub(crate) fn as_plain_text(media_type: &str) -> Option<String> {
     let essence = essence(media_type);
-    essence
-        .strip_prefix("text/")
-        .filter(|kind| *kind != "plain" && !ACTIVE.contains(kind) && !HANDED_ON.contains(kind))?;
-    let parameters = media_type
-        .split_once(';')
-        .map_or(String::new(), |(_, parameters)| format!(";{parameters}"));
-    Some(["text/plain", &parameters].concat())
+    let subtype = essence.strip_prefix("text/")?;
+    if subtype == "plain" || ACTIVE_TEXT.contains(&subtype) || EXTERNAL_TEXT.contains(&subtype) {
+        return None;
+    }
+    match media_type.split_once(';') {
+        Some((_, parameters)) => Some(format!("text/plain;{parameters}")),
+        None => Some("text/plain".to_owned()),
+    }
 }
 
-/// The `Content-Disposition` of a payload.
+/// Builds the `Content-Disposition` of a file. A browser saves the file if `must_save` is true, or
+/// if its type is not safe to display.
 pub(crate) fn content_disposition(
     media_type: &str,
     file_name: Option<&str>,
-    download: bool,
+    must_save: bool,
 ) -> HeaderValue {
-    let kind = if download || !is_inline(media_type) {
+    let kind = if must_save || !is_inline(media_type) {
         "attachment"
     } else {
         "inline"
     };
-    let fallback = HeaderValue::from_static(if kind == "inline" {
-        "inline"
-    } else {
-        "attachment"
-    });
+    let without_name = HeaderValue::from_static(kind);
     let Some(name) = file_name.and_then(clean_name) else {
-        return fallback;
+        return without_name;
     };
+
     let mut text = [kind, "; filename=\"", &ascii_name(&name), "\""].concat();
-    // Browsers read percent signs and quotes differently in the plain form.
+    // `filename*` has the exact name. It is also needed for percent signs and quotes, because
+    // browsers disagree on their meaning in `filename`.
     if !name.is_ascii() || name.contains(['%', '"', '\\']) {
         text.push_str("; filename*=UTF-8''");
         text.extend(utf8_percent_encode(&name, EXTENDED));
     }
-    HeaderValue::from_str(&text).unwrap_or(fallback)
+    HeaderValue::from_str(&text).unwrap_or(without_name)
 }
 
-/// The name for clients that know only ASCII.
+/// Returns `name` for the plain `filename` parameter. Every character that is not printable ASCII,
+/// or that would need escaping, becomes `_`.
 fn ascii_name(name: &str) -> String {
     name.chars()
-        .map(|c| {
-            if matches!(c, ' '..='~') && !matches!(c, '"' | '%' | '\\') {
-                c
-            } else {
-                '_'
-            }
+        .map(|c| match c {
+            '"' | '%' | '\\' => '_',
+            ' '..='~' => c,
+            _ => '_',
         })
         .collect()
 }
 
-/// The types of pages.
+/// The media types of web pages.
 const PAGES: [&str; 3] = ["application/xhtml+xml", "image/svg+xml", "text/html"];
 
-/// The `Content-Disposition` of a payload. The one that an object keeps cannot open what a browser
-/// has to save.
-pub(crate) fn of_payload(policy: ContentPolicy, payload: &Payload, save: bool) -> HeaderValue {
+/// Builds the `Content-Disposition` of a blob or an object.
+///
+/// The header that was stored with an object takes precedence, unless it would display a file that
+/// browsers must save.
+pub(crate) fn of_payload(policy: ContentPolicy, payload: &Payload, must_save: bool) -> HeaderValue {
     let media_type = &payload.media_type;
     let Some(object) = payload.object() else {
-        return content_disposition(media_type, payload.file_name(), save);
+        return content_disposition(media_type, payload.file_name(), must_save);
     };
-    let is_page = !save
-        && (policy == ContentPolicy::Site
-            || policy == ContentPolicy::Sandbox && PAGES.contains(&&*essence(media_type)));
-    let opens = is_page || !save && is_inline(media_type);
-    let kept = object
-        .headers
-        .get("content-disposition")
-        .filter(|kept| opens || essence(kept) == "attachment");
-    match kept.and_then(|kept| HeaderValue::from_str(kept).ok()) {
-        Some(kept) => kept,
-        None if is_page => HeaderValue::from_static("inline"),
-        None => content_disposition(media_type, Some(base_name(&object.key)), save),
+    let is_page = match policy {
+        ContentPolicy::Site => true,
+        ContentPolicy::Sandbox => PAGES.contains(&&*essence(media_type)),
+        ContentPolicy::Blob => false,
+    };
+    let may_display = !must_save && (is_page || is_inline(media_type));
+
+    if let Some(stored) = object.headers.get("content-disposition")
+        && (may_display || essence(stored) == "attachment")
+        && let Ok(value) = HeaderValue::from_str(stored)
+    {
+        return value;
     }
+    if is_page && !must_save {
+        return HeaderValue::from_static("inline");
+    }
+    content_disposition(media_type, Some(base_name(&object.key)), must_save)
 }
 
 #[cfg(test)]
@@ -273,10 +284,13 @@ mod tests {
     #[test]
     fn a_text_of_any_other_type_has_a_readable_one() {
         assert_eq!(
-            readable("Text/CSV; charset=utf-8").as_deref(),
+            as_plain_text("Text/CSV; charset=utf-8").as_deref(),
             Some("text/plain; charset=utf-8")
         );
-        assert_eq!(readable("text/markdown").as_deref(), Some("text/plain"));
+        assert_eq!(
+            as_plain_text("text/markdown").as_deref(),
+            Some("text/plain")
+        );
         for kept in [
             "text/plain; charset=utf-8",
             "text/html",
@@ -284,7 +298,7 @@ mod tests {
             "image/png",
             "application/json",
         ] {
-            assert_eq!(readable(kept), None, "{kept}");
+            assert_eq!(as_plain_text(kept), None, "{kept}");
         }
     }
 

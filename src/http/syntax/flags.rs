@@ -1,6 +1,7 @@
 //! Query parameters that need no value.
 
-/// `?download`, `?download=1`; not `?download=false`.
+/// Returns whether the value of a flag turns it on. `?download` and `?download=1` do, but
+/// `?download=false` does not.
 pub(crate) fn is_set(value: &str) -> bool {
     !matches!(value, "0" | "false" | "no")
 }
