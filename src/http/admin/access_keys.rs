@@ -3,6 +3,7 @@
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::access::{
@@ -19,10 +20,10 @@ use serde::Deserialize;
 use crate::auth::may::{AnyKey, MayAdmin};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
-use crate::{NO_STORE, auth};
+use crate::{NO_STORE, auth, uncached_json};
 
-/// For how long a session lasts by default, in seconds.
-const DAY: u64 = 24 * 3600;
+/// The default length of a session: one day.
+const DEFAULT_SESSION_SECONDS: u64 = 24 * 3600;
 
 /// The session to begin.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -67,49 +68,62 @@ pub(crate) async fn issue(
         secret,
         bytes,
     } = body.0;
-    let invalid = |code, why: &str| Error::Invalid(code, why.to_owned());
-    let until = match (seconds, until.as_deref().map(parse_rfc3339)) {
-        (None, None) => NEVER,
-        (Some(seconds), None) => service.expiry(seconds)?,
-        (None, Some(Some(until))) if until > service.now() => until,
-        _ => {
-            return Err(invalid(
-                "bad-period",
-                "until must be a future time such as 2030-01-31T00:00:00Z, and excludes seconds.",
-            )
-            .into());
+    let until = expiry_of(&service, seconds, until.as_deref())?;
+    let chosen = match (id, secret) {
+        (Some(id), Some(secret)) => Some(ChosenKey {
+            id,
+            secret,
+            may_replace: false,
+        }),
+        (None, None) => None,
+        (Some(_), None) | (None, Some(_)) => {
+            let detail = "Choose both the id and the secret of a key, or neither.";
+            return Err(Error::Invalid("bad-id", detail.to_owned()).into());
         }
     };
-    if id.is_some() != secret.is_some() {
-        return Err(invalid(
-            "bad-id",
-            "Choose both the id and the secret of a key, or neither.",
-        )
-        .into());
-    }
-    let chosen = id.zip(secret).map(|(id, secret)| ChosenKey {
-        id,
-        secret,
-        may_replace: false,
-    });
-    let key = service
-        .issue_key(KeyRequest {
-            name,
-            scope: KeyScope::parse(may)?,
-            until,
-            chosen,
-            bytes,
-        })
-        .await?;
+    let key_request = KeyRequest {
+        name,
+        scope: KeyScope::parse(may)?,
+        until,
+        chosen,
+        bytes,
+    };
+
+    let key = service.issue_key(key_request).await?;
     note(&request, |details| {
         details.subject = Some(key.public_id());
         details.change = Some(permissions(&key).join(" "));
     });
-    let answer = AccessKeyResponse {
+    let response = AccessKeyResponse {
         secret: Some(key.secret.reveal().to_owned()),
         ..describe(&key, 0, Ok(()))
     };
-    Ok(HttpResponse::Created().insert_header(NO_STORE).json(answer))
+    Ok(HttpResponse::Created()
+        .insert_header(NO_STORE)
+        .json(response))
+}
+
+/// Returns when a new key expires. The client may give a lifetime in `seconds` or an end in
+/// `until`, but not both. Without either, the key never expires.
+fn expiry_of(
+    service: &Service,
+    seconds: Option<u64>,
+    until: Option<&str>,
+) -> Result<WallTime, Error> {
+    let Some(until) = until else {
+        return match seconds {
+            Some(seconds) => service.expiry(seconds),
+            None => Ok(NEVER),
+        };
+    };
+    match parse_rfc3339(until) {
+        Some(until) if seconds.is_none() && until > service.now() => Ok(until),
+        Some(_) | None => Err(Error::Invalid(
+            "bad-period",
+            "until must be a future time such as 2030-01-31T00:00:00Z, and excludes seconds."
+                .to_owned(),
+        )),
+    }
 }
 
 /// Lists the issued access keys, without their secrets.
@@ -138,9 +152,7 @@ pub(crate) async fn list_access_keys(
         .iter()
         .map(|(entry, validity)| describe(&entry.key, entry.used_bytes(), *validity))
         .collect();
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(AccessKeysResponse { keys }))
+    Ok(uncached_json(AccessKeysResponse { keys }))
 }
 
 /// Permanently revokes an access key, and all shared links that it has created.
@@ -196,16 +208,19 @@ pub(crate) async fn begin_session(
 ) -> Result<HttpResponse, HttpError> {
     auth::audit(&request, Action::Admin);
     let host = host_name(request.head()).unwrap_or_default();
+    let seconds = query.seconds.unwrap_or(DEFAULT_SESSION_SECONDS);
     let SessionKey { id, secret, until } = service
-        .begin_session(&auth::key_id(&request), &host, query.seconds.unwrap_or(DAY))
+        .begin_session(&auth::key_id(&request), &host, seconds)
         .await?;
+
+    let session = SessionResponse {
+        id,
+        secret: secret.reveal().to_owned(),
+        until: rfc3339(until),
+    };
     Ok(HttpResponse::Created()
         .insert_header(NO_STORE)
-        .json(SessionResponse {
-            id,
-            secret: secret.reveal().to_owned(),
-            until: rfc3339(until),
-        }))
+        .json(session))
 }
 
 /// Ends the session with whose key this request was sent.
@@ -243,42 +258,39 @@ pub(crate) async fn end_session(
 )]
 #[get("/-/whoami")]
 pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) -> HttpResponse {
+    let settings = &service.settings;
     let (kind, id) = match &principal {
-        Principal::Admin | Principal::AdminSession => (
-            CallerKind::Admin,
-            service
-                .settings
-                .admin_key
-                .as_ref()
-                .map(|key| key.id.clone()),
-        ),
-        Principal::Root => (
-            CallerKind::Root,
-            service.settings.root_key.as_ref().map(|key| key.id.clone()),
-        ),
+        Principal::Admin | Principal::AdminSession => {
+            let id = settings.admin_key.as_ref().map(|key| key.id.clone());
+            (CallerKind::Admin, id)
+        }
+        Principal::Root => {
+            let id = settings.root_key.as_ref().map(|key| key.id.clone());
+            (CallerKind::Root, id)
+        }
         Principal::Issued(key) => (CallerKind::Issued, Some(key.public_id())),
         Principal::Everybody
         | Principal::Anonymous
         | Principal::Link(_)
         | Principal::Rejected(_) => (CallerKind::Open, None),
     };
-    let may = principal
-        .issued_key()
-        .map_or_else(|| vec![Right::Admin.name().to_owned()], permissions);
-    let name = principal
-        .issued_key()
-        .map(|key| key.name.clone())
-        .filter(|name| !name.is_empty());
-    HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(CallerResponse {
-            kind,
-            name,
-            id,
-            may,
-        })
+    let may = match principal.issued_key() {
+        Some(key) => permissions(key),
+        None => vec![Right::Admin.name().to_owned()],
+    };
+    let name = match principal.issued_key() {
+        Some(key) if !key.name.is_empty() => Some(key.name.clone()),
+        Some(_) | None => None,
+    };
+    uncached_json(CallerResponse {
+        kind,
+        name,
+        id,
+        may,
+    })
 }
 
+/// Returns the permissions of `key` as text.
 fn permissions(key: &IssuedKey) -> Vec<String> {
     key.scope
         .permissions()
@@ -287,7 +299,8 @@ fn permissions(key: &IssuedKey) -> Vec<String> {
         .collect()
 }
 
-fn describe(key: &IssuedKey, used: u64, validity: Result<(), Invalid>) -> AccessKeyResponse {
+/// Describes `key` without its secret. `used_bytes` is reported only if the key has a quota.
+fn describe(key: &IssuedKey, used_bytes: u64, validity: Result<(), Invalid>) -> AccessKeyResponse {
     AccessKeyResponse {
         id: key.public_id(),
         secret: None,
@@ -295,7 +308,7 @@ fn describe(key: &IssuedKey, used: u64, validity: Result<(), Invalid>) -> Access
         may: permissions(key),
         until: (key.until != NEVER).then(|| rfc3339(key.until)),
         bytes: key.bytes,
-        used: key.bytes.map(|_| used),
+        used: key.bytes.is_some().then_some(used_bytes),
         issuer: key.issuer.to_string(),
         state: match validity {
             Ok(()) => KeyState::Valid,

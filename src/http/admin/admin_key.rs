@@ -10,9 +10,9 @@ use gossip_cdn_schema::access::AdminKeyResponse;
 use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::{Error, Service};
 
-use crate::NO_STORE;
 use crate::auth::may::Anybody;
 use crate::errors::HttpError;
+use crate::uncached_json;
 
 /// Returns the path of the file that holds the admin key. The key itself is never returned.
 #[utoipa::path(
@@ -33,16 +33,14 @@ pub(crate) async fn locate(
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let is_direct = Transport::of(&request).looks_local && gossip::caller_of(&request).is_some();
-    let key = service
-        .settings
-        .admin_key
-        .as_ref()
-        .filter(|_| is_direct)
-        .ok_or(Error::UnknownPath)?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(AdminKeyResponse {
-            file: key.file.display().to_string(),
-        }))
+    let is_local_node_tls =
+        Transport::of(&request).looks_local && gossip::caller_of(&request).is_some();
+    if !is_local_node_tls {
+        return Err(Error::UnknownPath.into());
+    }
+    let Some(key) = &service.settings.admin_key else {
+        return Err(Error::UnknownPath.into());
+    };
+    let file = key.file.display().to_string();
+    Ok(uncached_json(AdminKeyResponse { file }))
 }

@@ -17,8 +17,8 @@ use crate::auth::may::{MayAdmin, OwnerKeyExport};
 use crate::errors::HttpError;
 use crate::{NO_STORE, body};
 
-/// Most pieces that a client may say it has. Their hashes take 1 GiB, and only one backup runs at a
-/// time.
+/// The maximum number of blocks that a client may report as already saved. Their hashes take 1 GiB
+/// of memory, which is acceptable because only one backup runs at a time.
 const MAX_SAVED: usize = 32 << 20;
 
 /// What to include.
@@ -61,24 +61,21 @@ pub(crate) async fn backup(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let turn = service.backup_turn()?;
-    let saved = read_hashes(
-        Body::new(&request, payload, service.settings.client_timeout),
-        &service,
-    )
-    .await?;
-    let frames = service.into_inner().backup(
-        turn,
-        BackupRequest {
-            saved,
-            is_local: query.local,
-        },
-    );
+    let body = Body::new(&request, payload, service.settings.client_timeout);
+    let saved = read_hashes(body, &service).await?;
+
+    let backup_request = BackupRequest {
+        saved,
+        is_local: query.local,
+    };
+    let frames = service.into_inner().backup(turn, backup_request);
     Ok(HttpResponse::Ok()
         .insert_header(NO_STORE)
         .content_type("application/octet-stream")
         .streaming(frames.map(|frame| frame.encode())))
 }
 
+/// Reads a request body that is a sequence of 32-byte hashes.
 async fn read_hashes(mut body: Body, service: &Service) -> Result<Vec<ContentHash>, Error> {
     let invalid = || {
         Error::Invalid(
@@ -87,19 +84,20 @@ async fn read_hashes(mut body: Body, service: &Service) -> Result<Vec<ContentHas
         )
     };
     let mut hashes = Vec::new();
-    let mut rest = Vec::new();
+    // A hash can be split between two chunks.
+    let mut unparsed = Vec::new();
     while let Some(chunk) = body.next().await {
-        rest.extend_from_slice(
-            &chunk.map_err(|error| body::read_error(error, service.settings.client_timeout))?,
-        );
-        let (whole, part) = rest.as_chunks();
-        hashes.extend(whole.iter().copied().map(ContentHash));
-        rest = part.to_vec();
+        let chunk =
+            chunk.map_err(|error| body::read_error(error, service.settings.client_timeout))?;
+        unparsed.extend_from_slice(&chunk);
+        let (complete_hashes, remainder) = unparsed.as_chunks();
+        hashes.extend(complete_hashes.iter().copied().map(ContentHash));
+        unparsed = remainder.to_vec();
         if hashes.len() > MAX_SAVED {
             return Err(invalid());
         }
     }
-    if rest.is_empty() {
+    if unparsed.is_empty() {
         Ok(hashes)
     } else {
         Err(invalid())

@@ -6,9 +6,9 @@ use gossip_cdn_schema::status::disks::{DiskArgument, DisksResponse};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, MayRead, Membership};
-use crate::errors::HttpError;
+use crate::errors::{HttpError, bad_query};
+use crate::uncached_json;
 
 /// Which disk to change.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -27,7 +27,7 @@ impl DiskQuery {
     fn disk(&self) -> Result<DiskArgument, Error> {
         self.disk
             .parse()
-            .map_err(|why| Error::Invalid("bad-query", format!("{why}.")))
+            .map_err(|why| bad_query(format!("{why}.")))
     }
 }
 
@@ -38,7 +38,7 @@ impl DiskQuery {
 )]
 #[get("/-/disks")]
 pub(crate) async fn list_disks(_may: MayRead, service: Data<Service>) -> HttpResponse {
-    answer(&service)
+    uncached_json(service.disks())
 }
 
 /// Adds a disk to this node, or changes its size.
@@ -61,7 +61,7 @@ pub(crate) async fn add_disk(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     service.add_disk(query.disk()?, query.force).await?;
-    Ok(answer(&service))
+    Ok(uncached_json(service.disks()))
 }
 
 /// Moves the files of a disk to the other disks of this node. Repeat the request until the disk is
@@ -89,11 +89,5 @@ pub(crate) async fn remove_disk(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     service.remove_disk(query.disk()?, query.force).await?;
-    Ok(answer(&service))
-}
-
-fn answer(service: &Service) -> HttpResponse {
-    HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(service.disks())
+    Ok(uncached_json(service.disks()))
 }

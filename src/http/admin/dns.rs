@@ -12,7 +12,7 @@ use gossip_cdn_service::{Error, Service};
 use crate::auth::may::{MayAdmin, MayRead};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
-use crate::{NO_STORE, errors};
+use crate::{errors, uncached_json};
 
 /// Lists the domains of the name servers, and probes which nodes can be named.
 #[utoipa::path(
@@ -26,9 +26,7 @@ pub(crate) async fn show_dns(
     ready: Data<Ready>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(dns.describe(&service, &ready).await?))
+    Ok(uncached_json(dns.describe(&service, &ready).await?))
 }
 
 /// Checks that the domains are delegated to the name servers, and that the names of sites lead
@@ -44,9 +42,8 @@ pub(crate) async fn check_delegation(
     ready: Data<Ready>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(Box::pin(dns.check_delegation(&service, &ready)).await?))
+    let delegation = Box::pin(dns.check_delegation(&service, &ready)).await?;
+    Ok(uncached_json(delegation))
 }
 
 /// Adds or changes a domain of the name servers.
@@ -120,7 +117,8 @@ pub(crate) async fn withhold(
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    settings::withhold(&service, id.parse().map_err(Error::from)?, true).await?;
+    let node = id.parse().map_err(Error::from)?;
+    settings::withhold(&service, node, true).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -136,20 +134,24 @@ pub(crate) async fn stop_withholding(
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    settings::withhold(&service, id.parse().map_err(Error::from)?, false).await?;
+    let node = id.parse().map_err(Error::from)?;
+    settings::withhold(&service, node, false).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Answers the probe of a name server that has been admitted. Before the node stops, it waits for
-/// that name server as for a load balancer.
+/// Answers a name server's probe with this node's profile. The caller must have authenticated the
+/// name server.
+///
+/// The probe is recorded, so that a graceful shutdown waits for the name server as it does for a
+/// load balancer.
 pub async fn on_probe(request: &HttpRequest) -> Result<HttpResponse, Problem> {
     let (dns, ready, service) = <(Data<Dns>, Data<Ready>, Data<Service>)>::extract(request)
         .await
         .map_err(Problem::internal)?;
     service.shutdown.on_probe();
-    Ok(HttpResponse::Ok().json(
-        dns.profile(&service, &ready)
-            .await
-            .map_err(|error| errors::problem(&error))?,
-    ))
+    let profile = dns
+        .profile(&service, &ready)
+        .await
+        .map_err(|error| errors::problem(&error))?;
+    Ok(HttpResponse::Ok().json(profile))
 }

@@ -41,13 +41,13 @@ pub(crate) async fn events(
     let changes = service
         .clone()
         .into_inner()
-        .follow_changes(principal, event)?;
-    Ok(state
-        .streams
-        .open(Watched::new(changes, &request, &service)?))
+        .follow_changes(principal, to_event)?;
+    let source = Watched::new(changes, &request, &service)?;
+    Ok(state.streams.open(source))
 }
 
-fn event(data: &EventData) -> Event {
+/// Converts a change to a server-sent event.
+fn to_event(data: &EventData) -> Event {
     let name = match data {
         EventData::Record { .. } => "record",
         EventData::Holder { .. } => "holder",

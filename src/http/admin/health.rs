@@ -11,25 +11,25 @@ use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::health::{AtRiskPage, FileCounts, HealthResponse, Storage};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_service::health::{CheckedFile, HealthReport, Safety};
+use gossip_cdn_service::health::{HealthReport, Safety};
 use gossip_cdn_service::{Error, Service};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::MayRead;
 use crate::errors::HttpError;
 use crate::links::base_url_of;
 use crate::syntax::flags::is_set;
+use crate::uncached_json;
 
-/// How many pages of records one request checks.
-const PAGES: usize = 64;
-/// A page of files ends when it has at least so many.
+/// The maximum number of pages of records that one request checks.
+const MAX_PAGES_CHECKED: usize = 64;
+/// A request stops checking records once it has found this many files.
 const MAX_LISTED: usize = 1000;
-/// The summary gives the time of a count that is older than so many milliseconds.
-const RECENT: u64 = 60_000;
+/// The summary states when a count began if it is older than this.
+const RECENT_MILLIS: u64 = 60_000;
 
 /// How recent the answer must be.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -66,59 +66,46 @@ pub(crate) async fn health(
     query: Query<HealthQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let (report, counting) = service
-        .health
-        .report(query.fresh.as_deref().is_some_and(is_set))
-        .await?;
-    let summary = summary(report, counting, service.now());
-    let partial = report.is_some_and(|report| report.is_partial);
-    let (files, counted) = report
-        .map(|report| (report.files, rfc3339(report.began)))
-        .unzip();
-    let storage = report.map(|report| report.storage);
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(HealthResponse {
-            summary,
-            files,
-            storage,
-            counted,
-            counting,
-            partial,
-        }))
+    let must_be_fresh = query.fresh.as_deref().is_some_and(is_set);
+    let (report, is_counting) = service.health.report(must_be_fresh).await?;
+    Ok(uncached_json(HealthResponse {
+        summary: summary(report, is_counting, service.now()),
+        files: report.map(|report| report.files),
+        storage: report.map(|report| report.storage),
+        counted: report.map(|report| rfc3339(report.began)),
+        counting: is_counting,
+        partial: report.is_some_and(|report| report.is_partial),
+    }))
 }
 
+/// Summarizes the last count of the files in a few sentences. `is_counting` says whether a count is
+/// running now.
 fn summary(report: Option<HealthReport>, is_counting: bool, now: WallTime) -> String {
-    let Some(HealthReport {
-        files,
-        fewest_copies,
-        storage,
-        began,
-        is_partial,
-    }) = report
-    else {
-        return match is_counting {
-            true => "The copies of the files have not been counted yet.".to_owned(),
-            false => "This node is not ready, so it cannot tell whether the files have their \
-                      copies."
-                .to_owned(),
+    let Some(report) = report else {
+        let sentence = if is_counting {
+            "The copies of the files have not been counted yet."
+        } else {
+            "This node is not ready, so it cannot tell whether the files have their copies."
         };
+        return sentence.to_owned();
     };
-    let caveat = match fewest_copies {
+    let caveat = match report.fewest_copies {
         Some(1) => " But this network keeps only one copy of a file, so a lost disk loses data.",
         Some(2) => " This network keeps only two copies of a file.",
         _ => "",
     };
-    let files = files.summary() + caveat + &storage.summary();
-    let time = rfc3339(began);
-    if is_partial {
-        format!("{files} That covers only the files that have been counted so far.")
+    let findings = report.files.summary() + caveat + &report.storage.summary();
+
+    let time = rfc3339(report.began);
+    let age_millis = now.0.saturating_sub(report.began.0);
+    if report.is_partial {
+        format!("{findings} That covers only the files that have been counted so far.")
     } else if is_counting {
-        format!("{files} That was at {time}; a new count is under way.")
-    } else if now.0.saturating_sub(began.0) > RECENT {
-        format!("{files} That was at {time}.")
+        format!("{findings} That was at {time}; a new count is under way.")
+    } else if age_millis > RECENT_MILLIS {
+        format!("{findings} That was at {time}.")
     } else {
-        files
+        findings
     }
 }
 
@@ -144,56 +131,55 @@ pub(crate) async fn at_risk(
     query: Query<AtRiskQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let least = if query.lost.as_deref().is_some_and(is_set) {
+    let min_severity = if query.lost.as_deref().is_some_and(is_set) {
         Safety::Unavailable
     } else {
         Safety::UnderReplicated
     };
     let base_url = base_url_of(&request, &service.settings);
     let now = service.now();
-    let mut blobs = Vec::new();
-    let describe = |file: CheckedFile| {
-        let mut blob =
-            BlobResponse::new(&base_url, file.blob, file.version, Some(&file.payload), now);
-        blob.copies = Some(file.copies);
-        blob
-    };
-    let mut next = query
+    let mut cursor = query
         .after
         .as_deref()
         .map(str::parse::<BlobId>)
         .transpose()?;
-    let mut pages = pin!(service.health.checker.pages(next, least).take(PAGES));
+
+    let mut blobs = Vec::new();
     let mut recoverable = false;
+    let pages = service.health.checker.pages(cursor, min_severity);
+    let mut pages = pin!(pages.take(MAX_PAGES_CHECKED));
     while blobs.len() < MAX_LISTED
         && let Some(page) = pages.try_next().await?
     {
-        recoverable |= page
-            .files
-            .iter()
-            .any(|file| matches!(file.safety, Safety::Unavailable | Safety::Damaged));
-        blobs.extend(page.files.into_iter().map(describe));
-        next = page.next;
+        for file in page.files {
+            if matches!(file.safety, Safety::Unavailable | Safety::Damaged) {
+                recoverable = true;
+            }
+            let mut blob =
+                BlobResponse::new(&base_url, file.blob, file.version, Some(&file.payload), now);
+            blob.copies = Some(file.copies);
+            blobs.push(blob);
+        }
+        cursor = page.next;
     }
-    let absent = service
-        .absent_members()
-        .await?
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AtRiskPage {
+
+    let absent_members = service.absent_members().await?;
+    Ok(uncached_json(AtRiskPage {
         blobs,
-        absent,
+        absent: absent_members.iter().map(ToString::to_string).collect(),
         recoverable,
-        next: next.map(|blob| blob.to_string()),
+        next: cursor.map(|blob| blob.to_string()),
     }))
 }
 
-/// Adds the last count to the metrics. Until there is one, they are absent.
+/// Registers the metrics of the last count of the files. Registers none before the first count.
 pub(super) async fn register(registry: &mut Registry, service: &Service) -> Result<(), Error> {
-    let (Some(report), _) = service.health.report(false).await? else {
+    let must_be_fresh = false;
+    let (report, _is_counting) = service.health.report(must_be_fresh).await?;
+    let Some(report) = report else {
         return Ok(());
     };
+
     let FileCounts {
         replicated,
         copying,
@@ -218,6 +204,7 @@ pub(super) async fn register(registry: &mut Registry, service: &Service) -> Resu
         "Blobs and objects of the whole network, by the state of their copies",
         files,
     );
+
     let Storage {
         may_lose_nodes,
         bytes,
@@ -241,6 +228,7 @@ pub(super) async fn register(registry: &mut Registry, service: &Service) -> Resu
             ConstGauge::new(nodes),
         );
     }
+
     let began = ConstGauge::new(report.began.0 / 1000);
     registry.register(
         "files_counted_timestamp_seconds",

@@ -7,10 +7,10 @@ use gossip_cdn_server::request::{key_of, note};
 use gossip_cdn_service::Service;
 use gossip_cdn_sites::{Rollout, Sites};
 
-use crate::NO_STORE;
 use crate::auth::may::MayAdmin;
 use crate::body::JsonBody;
 use crate::errors::HttpError;
+use crate::uncached_json;
 
 /// Lists the host names of the API as this node knows them, and the undeclared names that clients
 /// have used.
@@ -24,14 +24,12 @@ pub(crate) async fn list_hosts(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let hosts = service.api_hosts()?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(HostsResponse {
-            declared: hosts.declared.into_keys().collect(),
-            configured: service.settings.own_names.clone(),
-            used: hosts.used,
-            restricted: service.sites.has_hosted(),
-        }))
+    Ok(uncached_json(HostsResponse {
+        declared: hosts.declared.into_keys().collect(),
+        configured: service.settings.own_names.clone(),
+        used: hosts.used,
+        restricted: service.sites.has_hosted(),
+    }))
 }
 
 /// Declares or gives up host names of the API, for all nodes.
@@ -74,13 +72,14 @@ pub(crate) async fn change_hosts(
     note(&request, |details| {
         details.change = serde_json::to_string(&change).ok()
     });
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(sites.roll_out(&service, &Rollout::default()).await))
+    let rollout = sites.roll_out(&service, &Rollout::default()).await;
+    Ok(uncached_json(rollout))
 }
 
-/// Notes the host name of a request before it changes any names, so that the change does not cut
-/// its own client off. The names of other requests are noted when they have been handled.
+/// Records that a client uses the host name of `request`.
+///
+/// A route that changes host names calls this first, so that the change does not lock out its own
+/// client. For other routes, the name is recorded after the request has been handled.
 pub(super) async fn note_own_host(request: &HttpRequest, service: &Service) {
     if let Some(name) = service.sites.api_names.unreserved_name(request.head())
         && let Some(key) = key_of(request)

@@ -1,5 +1,5 @@
 //! Routes that control who belongs to a closed network: they create invitations, expel nodes and
-//! guests (invited owners), and tell the network secret.
+//! guests (invited owners), and export the network secret.
 //!
 //! These routes work only on a node that has its owner's key.
 
@@ -10,9 +10,9 @@ use gossip_cdn_service::admin::InvitationRequest;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, Membership, NewInvitation, OwnerKeyExport};
 use crate::errors::HttpError;
+use crate::{NO_STORE, uncached_json};
 
 /// What an invitation is for.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -169,7 +169,5 @@ pub(crate) async fn secret(
     _may: MayAdmin<OwnerKeyExport>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(service.network_settings().await?))
+    Ok(uncached_json(service.network_settings().await?))
 }

@@ -8,10 +8,10 @@ use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::Introduced;
 
-use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, MayRead, Membership};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
+use crate::uncached_json;
 
 /// Lists the members that this node knows, including itself.
 #[utoipa::path(
@@ -24,9 +24,7 @@ pub(crate) async fn members(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let members = service.members().await?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(Members { members }))
+    Ok(uncached_json(Members { members }))
 }
 
 /// Connects this node to another node, given its address.

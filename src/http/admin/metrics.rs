@@ -18,7 +18,7 @@ use gossip_cdn_dns::Dns;
 use gossip_cdn_protocol::io::{LogStatus, MemberView, Misbehaviour, Status};
 use gossip_cdn_protocol::model::layout::{PlacementStatus, capacity};
 use gossip_cdn_protocol::{MemberState, NodeId, wire};
-use gossip_cdn_schema::status::disks::{DiskResponse, DiskState, DisksResponse};
+use gossip_cdn_schema::status::disks::{DiskState, DisksResponse};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::exposition::{self, Samples, register_gauges};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
@@ -56,49 +56,50 @@ pub(crate) async fn metrics(
     request: HttpRequest,
     ready: Data<Ready>,
     service: Data<Service>,
-    state: Data<State>,
     sites: Data<Sites>,
-    (dns, traffic): (Data<Dns>, Data<Traffic>),
+    dns: Data<Dns>,
+    traffic: Data<Traffic>,
 ) -> Result<HttpResponse, HttpError> {
+    let state = State::of(&request)?;
     let snapshot = service.snapshot().await?;
     let NodeSnapshot {
         status,
         placement,
         store,
+        members,
         ..
     } = &snapshot;
-    let mut registry = Registry::with_prefix("gossip_cdn");
-    identity(&mut registry, &service, &state, status.id, placement);
     let is_ready = matches!(service.obstacle(&ready).await, Ok(None));
-    register_gauges(
-        &mut registry,
-        &[(
-            "ready",
-            "1 while /readyz reports that this node can serve requests",
-            is_ready.into(),
-        )],
-    );
+
+    let mut registry = Registry::with_prefix("gossip_cdn");
+    register_identity(&mut registry, &service, state, status.id, placement);
+    let help = "1 while /readyz reports that this node can serve requests";
+    register_gauges(&mut registry, &[("ready", help, is_ready.into())]);
     state.requests.register(&mut registry);
     dns.register(&mut registry);
     traffic.register(&mut registry);
-    clients(&mut registry, &service, &state);
-    buckets(&mut registry, &service)?;
+    register_client_traffic(&mut registry, &service, state);
+    register_buckets(&mut registry, &service)?;
     super::webhooks::register(&mut registry, &service.webhook_queues()?);
-    disk(&mut registry, store);
-    further_disks(&mut registry, &service.disks());
+    register_data_disk(&mut registry, store);
+    register_further_disks(&mut registry, &service.disks());
     crate::origins::register(&mut registry, &sites.describe_cache());
-    members(&mut registry, status, &snapshot.members);
-    pools(&mut registry, &service, &state);
-    gauges(&mut registry, &service, &state, &snapshot);
-    log(&mut registry, &status.log);
-    counters(&mut registry, &state, status, store);
-    misbehaviour(&mut registry, &state, status);
+    register_members(&mut registry, status, members);
+    register_pools(&mut registry, &service, state);
+    register_store(&mut registry, store);
+    register_repair(&mut registry, store, placement);
+    register_scrub(&mut registry, state);
+    register_node(&mut registry, &service, &snapshot);
+    register_log(&mut registry, &status.log);
+    register_counters(&mut registry, state, status, store);
+    register_misbehaviour(&mut registry, state, status);
     super::health::register(&mut registry, &service).await?;
+
     exposition::respond(&request, &registry).map_err(HttpError)
 }
 
-/// Which node and which build this is, and when its certificate expires.
-fn identity(
+/// Registers the version and the identity of this node, and the expiry of its certificate.
+fn register_identity(
     registry: &mut Registry,
     service: &Service,
     state: &State,
@@ -115,6 +116,7 @@ fn identity(
         "Always 1; the labels show the software version and the protocol version",
         info(build),
     );
+
     let zone = placement.zone_of(id).unwrap_or_default().to_owned();
     let node = vec![
         ("id", id.to_string()),
@@ -126,22 +128,19 @@ fn identity(
         "Always 1; the labels show the id, the name and the zone of this node",
         info(node),
     );
+
     if let Some(expiry) = (state.certificate_expiry)() {
         let help = "Unix time at which the TLS certificate for clients expires; 0 until one has \
                     been obtained";
-        register_gauges(
-            registry,
-            &[(
-                "certificate_expiry_timestamp_seconds",
-                help,
-                expiry.0 / 1000,
-            )],
-        );
+        let unix_seconds = expiry.0 / 1000;
+        let gauge = ("certificate_expiry_timestamp_seconds", help, unix_seconds);
+        register_gauges(registry, &[gauge]);
     }
 }
 
-/// What the first [`MAX_BUCKETS`] buckets of this node's owner hold.
-fn buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
+/// Registers the object count and the size of the first [`MAX_BUCKETS`] buckets of this node's
+/// owner.
+fn register_buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
     let mut objects = BTreeMap::new();
     let mut bytes = BTreeMap::new();
     for (name, usage) in service.buckets.usages(MAX_BUCKETS)? {
@@ -162,17 +161,16 @@ fn buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
     Ok(())
 }
 
-/// The file system of the data folder. If it cannot be queried, the other metrics are still
-/// exported.
-fn disk(registry: &mut Registry, store: &StoreSnapshot) {
+/// Registers the space on the file system of the data folder. Registers nothing if the file system
+/// cannot be queried.
+fn register_data_disk(registry: &mut Registry, store: &StoreSnapshot) {
     let Some(disk) = store.disk else { return };
-    let cached = store
-        .usage
-        .disks
-        .values()
-        .fold(store.usage.cached_bytes, |rest, disk| {
-            rest.saturating_sub(disk.cached_bytes)
-        });
+    // The total of the store includes the caches on the further disks.
+    let mut cached = store.usage.cached_bytes;
+    for further_disk in store.usage.disks.values() {
+        cached = cached.saturating_sub(further_disk.cached_bytes);
+    }
+
     let gauges = [
         (
             "disk_size_bytes",
@@ -203,84 +201,73 @@ fn disk(registry: &mut Registry, store: &StoreSnapshot) {
     register_gauges(registry, &gauges);
 }
 
-/// The disks besides the data folder.
-fn further_disks(registry: &mut Registry, DisksResponse(disks): &DisksResponse) {
-    let by_path = |value: fn(&DiskResponse) -> u64| {
-        Samples::Gauges(
-            disks
-                .iter()
-                .map(|(path, disk)| (vec![("path", path.clone())], value(disk)))
-                .collect(),
-        )
-    };
+/// Registers the space and the state of each disk besides the data folder.
+fn register_further_disks(registry: &mut Registry, DisksResponse(disks): &DisksResponse) {
+    let mut used_bytes = BTreeMap::new();
+    let mut free_bytes = BTreeMap::new();
+    let mut states = BTreeMap::new();
+    let mut unusable = 0;
+    for (path, disk) in disks {
+        used_bytes.insert(vec![("path", path.clone())], disk.used);
+        free_bytes.insert(vec![("path", path.clone())], disk.free);
+        for state in DiskState::ALL {
+            let labels = vec![("path", path.clone()), ("state", state.name().to_owned())];
+            states.insert(labels, u64::from(disk.state == state));
+        }
+        if matches!(
+            disk.state,
+            DiskState::ReadOnly | DiskState::Offline | DiskState::Unmarked
+        ) {
+            unusable += 1;
+        }
+    }
+
     registry.register(
         "block_disk_used_bytes",
         "Bytes of blocks on each further disk, including cache",
-        by_path(|disk| disk.used),
+        Samples::Gauges(used_bytes),
     );
     registry.register(
         "block_disk_free_bytes",
         "Bytes that each further disk can still take",
-        by_path(|disk| disk.free),
+        Samples::Gauges(free_bytes),
     );
-    let states = disks.iter().flat_map(|(path, disk)| {
-        DiskState::ALL.map(|state| {
-            (
-                vec![("path", path.clone()), ("state", state.name().to_owned())],
-                u64::from(disk.state == state),
-            )
-        })
-    });
-    let unusable = disks
-        .values()
-        .filter(|disk| {
-            matches!(
-                disk.state,
-                DiskState::ReadOnly | DiskState::Offline | DiskState::Unmarked
-            )
-        })
-        .count();
-    register_gauges(
-        registry,
-        &[(
-            "block_disks_unusable",
-            "Further disks that are read-only, offline or unmarked",
-            unusable as u64,
-        )],
-    );
+    let help = "Further disks that are read-only, offline or unmarked";
+    register_gauges(registry, &[("block_disks_unusable", help, unusable)]);
     registry.register(
         "block_disk_state",
         "1 for the present state of each further disk",
-        Samples::Gauges(states.collect()),
+        Samples::Gauges(states),
     );
 }
 
-/// The members and the voters, as this node sees them.
-fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
-    let count = |state: MemberState| {
-        members
-            .iter()
-            .filter(|view| view.member.shown_state() == state.name())
-            .count() as u64
-    };
-    let states = [
+/// Registers the numbers of members and voters that this node sees, and its own role.
+fn register_members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
+    let mut by_state = BTreeMap::new();
+    for state in [
         MemberState::Alive,
         MemberState::Suspect,
         MemberState::Dead,
         MemberState::Left,
-    ];
-    let by_state = states.map(|state| (vec![("state", state.name().to_owned())], count(state)));
+    ] {
+        let count = members
+            .iter()
+            .filter(|view| view.member.shown_state() == state.name())
+            .count();
+        by_state.insert(vec![("state", state.name().to_owned())], count as u64);
+    }
     registry.register(
         "members",
         "Members by state, including this node but not forgotten or expelled ones",
-        Samples::Gauges(by_state.into()),
+        Samples::Gauges(by_state),
     );
+
     let voters = &status.log.epoch.voters;
     let relays = members
         .iter()
         .find(|view| view.is_self)
         .map_or(0, |view| view.member.relays().len());
-    let live = members
+    let live_voters = members
         .iter()
         .filter(|view| is_answering(view) && voters.contains(&view.member.id))
         .count();
@@ -288,7 +275,7 @@ fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
         (
             "voters_live",
             "Voters that are alive; strong buckets need more than half of all voters",
-            live as u64,
+            live_voters as u64,
         ),
         (
             "relays",
@@ -309,8 +296,8 @@ fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
     register_gauges(registry, &gauges);
 }
 
-/// The traffic between clients and this node.
-fn clients(registry: &mut Registry, service: &Service, state: &State) {
+/// Registers the counters of clients' uploads and downloads, and of expiry.
+fn register_client_traffic(registry: &mut Registry, service: &Service, state: &State) {
     let Counts {
         admitted,
         uploads,
@@ -366,22 +353,19 @@ fn clients(registry: &mut Registry, service: &Service, state: &State) {
     );
 }
 
-/// The limited resources that clients share, and the limit on failed logins.
-fn pools(registry: &mut Registry, service: &Service, state: &State) {
+/// Registers the usage of the limited resources that clients share, and the number of failed
+/// logins.
+fn register_pools(registry: &mut Registry, service: &Service, state: &State) {
     type Label = [(&'static str, &'static str); 1];
     let used = Family::<Label, Gauge<u64, AtomicU64>>::default();
     let refusals = Family::<Label, Counter>::default();
-    for (name, pool) in service
-        .all_pools()
-        .into_iter()
-        .chain([("relay_connections", &state.relay.connections)])
-    {
-        used.get_or_create(&[("pool", name)])
-            .set(pool.used() as u64);
-        refusals
-            .get_or_create(&[("pool", name)])
-            .inc_by(pool.refusals());
+    let relay_pool = ("relay_connections", &state.relay.connections);
+    for (name, pool) in service.all_pools().into_iter().chain([relay_pool]) {
+        let label = [("pool", name)];
+        used.get_or_create(&label).set(pool.used() as u64);
+        refusals.get_or_create(&label).inc_by(pool.refusals());
     }
+
     registry.register(
         "pool_used",
         "How much of a limited resource is in use, by pool",
@@ -400,16 +384,10 @@ fn pools(registry: &mut Registry, service: &Service, state: &State) {
     );
 }
 
-fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &NodeSnapshot) {
-    let NodeSnapshot {
-        status,
-        placement,
-        store,
-        ..
-    } = snapshot;
+/// Registers what the store holds, and the state of its remote tier.
+fn register_store(registry: &mut Registry, store: &StoreSnapshot) {
     let usage = &store.usage;
-    let scrub = state.scrub.state();
-    let shown = [
+    let gauges = [
         (
             "blobs",
             "Blobs that exist, excluding deleted ones",
@@ -456,6 +434,14 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
             "1 while requests to the object store are failing",
             store.is_remote_tier_failing.into(),
         ),
+    ];
+    register_gauges(registry, &gauges);
+}
+
+/// Registers the numbers of blocks that lack copies or need repair.
+fn register_repair(registry: &mut Registry, store: &StoreSnapshot, placement: &PlacementStatus) {
+    let usage = &store.usage;
+    let gauges = [
         (
             "blocks_short",
             "Under-replicated blocks that this node stores or should store",
@@ -476,6 +462,14 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
             "Blocks whose local copy was damaged and has not been replaced yet",
             usage.damaged,
         ),
+    ];
+    register_gauges(registry, &gauges);
+}
+
+/// Registers the progress and the findings of the current or last scrub.
+fn register_scrub(registry: &mut Registry, state: &State) {
+    let scrub = state.scrub.state();
+    let gauges = [
         (
             "scrub_running",
             "1 while a scrub (integrity check of stored data) is running",
@@ -506,6 +500,19 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
             "Unix time at which the last scrub finished; 0 if none has finished",
             scrub.finished.unwrap_or_default() / 1000,
         ),
+    ];
+    register_gauges(registry, &gauges);
+}
+
+/// Registers the general state of this node, and the capacity of the whole network.
+fn register_node(registry: &mut Registry, service: &Service, snapshot: &NodeSnapshot) {
+    let NodeSnapshot {
+        status,
+        placement,
+        store,
+        ..
+    } = snapshot;
+    let gauges = [
         (
             "blocks_wanted",
             "Blocks that this node needs and does not have yet",
@@ -542,22 +549,17 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
             service.uptime().as_secs(),
         ),
     ];
-    register_gauges(registry, &shown);
+    register_gauges(registry, &gauges);
+
     if let Some(bytes) = capacity::usable_space(placement.settings, &placement.candidates) {
-        register_gauges(
-            registry,
-            &[(
-                "usable_space_bytes",
-                "Bytes of large files that the whole network can hold",
-                bytes,
-            )],
-        );
+        let help = "Bytes of large files that the whole network can hold";
+        register_gauges(registry, &[("usable_space_bytes", help, bytes)]);
     }
 }
 
-/// The state of the log that orders writes and messages.
-fn log(registry: &mut Registry, log: &LogStatus) {
-    let shown = [
+/// Registers the state of the log that orders writes and messages.
+fn register_log(registry: &mut Registry, log: &LogStatus) {
+    let gauges = [
         (
             "voters",
             "Nodes that vote on the order of writes and messages; 0 without a history",
@@ -594,11 +596,16 @@ fn log(registry: &mut Registry, log: &LogStatus) {
             log.pins as u64,
         ),
     ];
-    register_gauges(registry, &shown);
+    register_gauges(registry, &gauges);
 }
 
-/// The counters of the core and the store.
-fn counters(registry: &mut Registry, state: &State, status: &Status, store: &StoreSnapshot) {
+/// Registers the counters of the store, the relay, the protocol core and the block transfers.
+fn register_counters(
+    registry: &mut Registry,
+    state: &State,
+    status: &Status,
+    store: &StoreSnapshot,
+) {
     let DamageCounts {
         blocks,
         replaced,
@@ -606,7 +613,7 @@ fn counters(registry: &mut Registry, state: &State, status: &Status, store: &Sto
         corrected_bits,
         ..
     } = store.damage;
-    let of_store = [
+    let store_counters = [
         (
             "commits",
             "Commits to disk, each with an fsync",
@@ -643,33 +650,33 @@ fn counters(registry: &mut Registry, state: &State, status: &Status, store: &Sto
             corrected_bits,
         ),
     ];
+
     let relayed = (
         "relayed_bytes",
         "Bytes that this node has relayed between other members",
         state.relay.bytes(),
     );
-    let of_core = counters::of_core(status.counters);
-    for (name, help, value) in of_store
+    let all_counters = store_counters
         .into_iter()
         .chain([relayed])
-        .chain(of_core)
-        .chain(admin::transfer_counters(&store.traffic))
-    {
+        .chain(counters::of_core(status.counters))
+        .chain(admin::transfer_counters(&store.traffic));
+    for (name, help, value) in all_counters {
         let counter: Counter = Counter::default();
         counter.inner().store(value, Ordering::Relaxed);
         registry.register(name, help, counter);
     }
 }
 
-/// The misbehaviour of peers by kind; `/-/status` names the peers.
-fn misbehaviour(registry: &mut Registry, state: &State, status: &Status) {
+/// Registers the protocol violations of peers, by kind. Only `/-/status` names the peers.
+fn register_misbehaviour(registry: &mut Registry, state: &State, status: &Status) {
     let family = Family::<[(&'static str, &'static str); 1], Counter>::default();
-    let all = admin::misbehaviour(&state.strangers, status);
+    let violations = admin::misbehaviour(&state.strangers, status);
     for kind in Misbehaviour::ALL.iter().map(|kind| kind.name()) {
-        let count = all
+        let count = violations
             .iter()
-            .filter(|misbehaved| misbehaved.kind == kind)
-            .map(|misbehaved| misbehaved.count)
+            .filter(|violation| violation.kind == kind)
+            .map(|violation| violation.count)
             .sum();
         family.get_or_create(&[("kind", kind)]).inc_by(count);
     }

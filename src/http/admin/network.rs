@@ -7,9 +7,9 @@ use gossip_cdn_schema::map::Map;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::Service;
 
-use crate::NO_STORE;
 use crate::auth::may::MayRead;
 use crate::errors::HttpError;
+use crate::uncached_json;
 
 /// Lists the members and the status that each one last reported.
 ///
@@ -32,7 +32,5 @@ pub(crate) async fn network(
     service: Data<Service>,
     ready: Data<Ready>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(service.network_map(&ready).await?))
+    Ok(uncached_json(service.network_map(&ready).await?))
 }

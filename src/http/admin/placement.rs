@@ -5,12 +5,12 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, get, post};
 use gossip_cdn_protocol::model::layout::{LayoutChange, SettingsChange};
 use gossip_cdn_schema::placement::PlacementResponse;
-use gossip_cdn_service::{Error, Service};
+use gossip_cdn_service::Service;
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, MayRead, Membership};
-use crate::errors::HttpError;
+use crate::errors::{HttpError, bad_query};
+use crate::uncached_json;
 
 /// What to change.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -44,7 +44,7 @@ pub(crate) async fn placement(
     _may: MayRead,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(answer(&service).await?)
+    Ok(uncached_json(service.placement().await?))
 }
 
 /// Changes the network's replication settings, or drains this node.
@@ -82,38 +82,28 @@ pub(crate) async fn change_placement(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let copies = query.copies.as_deref().map(str::parse).transpose()?;
-    // A plus sign that was not escaped arrives as a space.
-    let code = query
-        .code
-        .as_ref()
-        .map(|code| {
-            (code != "off")
-                .then(|| code.replace(' ', "+").parse())
-                .transpose()
-        })
-        .transpose()?;
+    // `None` leaves the erasure code as it is, and `Some(None)` turns it off.
+    let code = match query.code.as_deref() {
+        None => None,
+        Some("off") => Some(None),
+        // A plus sign that was not escaped arrives as a space.
+        Some(code) => Some(Some(code.replace(' ', "+").parse()?)),
+    };
     let settings = SettingsChange {
         copies,
         away: query.away,
         code,
     };
-    let change = match (settings != SettingsChange::default(), query.drain) {
-        (true, None) => LayoutChange::Settings(settings),
-        (false, Some(draining)) => LayoutChange::Drain(draining),
-        _ => {
-            return Err(Error::Invalid(
-                "bad-query",
-                "Specify any of `copies`, `code` and `away`, or `drain` alone.".to_owned(),
-            )
-            .into());
+
+    let changes_settings = settings != SettingsChange::default();
+    let change = match query.drain {
+        None if changes_settings => LayoutChange::Settings(settings),
+        Some(is_draining) if !changes_settings => LayoutChange::Drain(is_draining),
+        None | Some(_) => {
+            let detail = "Specify any of `copies`, `code` and `away`, or `drain` alone.";
+            return Err(bad_query(detail).into());
         }
     };
     service.change_layout(change).await?;
-    Ok(answer(&service).await?)
-}
-
-async fn answer(service: &Service) -> Result<HttpResponse, Error> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(service.placement().await?))
+    Ok(uncached_json(service.placement().await?))
 }

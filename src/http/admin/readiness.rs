@@ -62,9 +62,11 @@ pub(crate) async fn readyz(
         Some((Unreadiness::Stopping, _)) => return Err(Error::Stopped.into()),
         Some((state, why)) => return Err(HttpError(endpoints::not_ready(state.code(), why))),
     }
-    if let Some(client) = request
-        .peer_addr()
-        .filter(|_| gossip::caller_of(&request).is_none())
+
+    // A graceful shutdown waits for the load balancers that have seen this node ready. Another node
+    // is no load balancer.
+    if let Some(client) = request.peer_addr()
+        && gossip::caller_of(&request).is_none()
     {
         service.shutdown.on_ready(client.ip());
     }

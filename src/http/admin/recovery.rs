@@ -7,9 +7,9 @@ use gossip_cdn_schema::members::RecoveryResponse;
 use gossip_cdn_service::Service;
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, Membership};
 use crate::errors::HttpError;
+use crate::uncached_json;
 
 /// Whether to act.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -59,7 +59,5 @@ pub(crate) async fn recover(
     query: Query<RecoveryQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(service.recover(query.confirm).await?))
+    Ok(uncached_json(service.recover(query.confirm).await?))
 }

@@ -1,7 +1,7 @@
 //! `POST /-/salvage/{id}`, which replaces a lost file with an older version, and `GET /-/dropped`.
 //!
-//! It needs the admin right, because it shows content that a writer has replaced, perhaps on
-//! purpose.
+//! Salvaging needs the admin right, because it reveals content that a writer has replaced, perhaps
+//! on purpose.
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post};
@@ -11,11 +11,11 @@ use gossip_cdn_server::request::client_of;
 use gossip_cdn_service::Service;
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::MayAdmin;
 use crate::auth::principal;
 use crate::errors::HttpError;
 use crate::links::base_url_of;
+use crate::uncached_json;
 
 /// Whether to act.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -83,7 +83,7 @@ pub(crate) async fn salvage(
     } else {
         service.find_survivor(blob).await?
     };
-    let older = BlobResponse::new(
+    let older_version = BlobResponse::new(
         &base_url,
         blob,
         survivor.version,
@@ -93,9 +93,10 @@ pub(crate) async fn salvage(
     if query.confirm {
         Box::pin(service.salvage(principal(&request), client_of(&request), survivor)).await?;
     }
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(older))
+    Ok(uncached_json(older_version))
 }
 
+/// Where a page of dropped objects begins.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DroppedQuery {
@@ -123,7 +124,5 @@ pub(crate) async fn list_dropped(
         .as_deref()
         .map(str::parse::<BlobId>)
         .transpose()?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(service.dropped(after)?))
+    Ok(uncached_json(service.dropped(after)?))
 }

@@ -12,7 +12,7 @@ use crate::auth::may::MayAdmin;
 use crate::errors::HttpError;
 use crate::{NO_STORE, State};
 
-/// The progress of a scrub, for clients.
+/// Converts the progress of a scrub to its JSON form.
 pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
     let ScrubState {
         running,

@@ -8,10 +8,10 @@ use gossip_cdn_service::Service;
 use gossip_cdn_setup::Plan;
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::MayAdmin;
 use crate::body::JsonBody;
 use crate::errors::HttpError;
+use crate::uncached_json;
 
 /// How to apply a setup.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -35,9 +35,7 @@ pub(crate) async fn export(
     _may: MayAdmin,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(gossip_cdn_setup::export(&service).await?))
+    Ok(uncached_json(gossip_cdn_setup::export(&service).await?))
 }
 
 /// Makes the network match a setup. After an error of the server, some changes may have been made:
@@ -76,10 +74,8 @@ pub(crate) async fn apply(
     } else {
         plan.apply().await?
     };
-    note(&request, |details| {
-        details.change = (!query.dry_run).then(|| changes.join("; "))
-    });
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(AppliedResponse { changes }))
+    // The audit log lists only changes that were really made.
+    let logged_change = (!query.dry_run).then(|| changes.join("; "));
+    note(&request, |details| details.change = logged_change);
+    Ok(uncached_json(AppliedResponse { changes }))
 }

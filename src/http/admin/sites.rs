@@ -29,9 +29,9 @@ use crate::blobs::upload::content_type;
 use crate::body::{self, JsonBody};
 use crate::errors::HttpError;
 use crate::syntax::accept;
-use crate::{NO_STORE, auth};
+use crate::{NO_STORE, auth, uncached_json};
 
-/// The largest site file, in bytes. It may have many comments.
+/// The maximum size of a site file, in bytes. It leaves room for many comments.
 const MAX_FILE: usize = 256 << 10;
 
 /// How to store a site.
@@ -92,28 +92,31 @@ pub(crate) struct RollbackQuery {
 #[get("/-/sites")]
 pub(crate) async fn sites(_may: MayRead, service: Data<Service>) -> HttpResponse {
     let mut listed = Vec::new();
-    for (name, record) in service.sites.by_domain() {
+    for (domain, record) in service.sites.by_domain() {
         let settings = &record.settings;
-        let redirects_to = settings
-            .main_domain()
-            .filter(|_| settings.redirect_from.contains(&name))
-            .map(str::to_owned);
-        let is_served = redirects_to.is_none();
-        listed.push(SiteResponse {
-            name,
+        let mut site = SiteResponse {
+            name: domain,
             site: record.name.clone(),
-            redirects_to,
-            bucket: (is_served && !settings.has_only_origins()).then(|| record.name.clone()),
-            origin: settings
+            redirects_to: None,
+            bucket: None,
+            origin: None,
+        };
+        if settings.redirect_from.contains(&site.name)
+            && let Some(main_domain) = settings.main_domain()
+        {
+            site.redirects_to = Some(main_domain.to_owned());
+        } else {
+            if !settings.has_only_origins() {
+                site.bucket = Some(record.name.clone());
+            }
+            site.origin = settings
                 .origins
                 .values()
-                .find_map(|origin| origin.urls.first().cloned())
-                .filter(|_| is_served),
-        });
+                .find_map(|origin| origin.urls.first().cloned());
+        }
+        listed.push(site);
     }
-    HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(SitesResponse { sites: listed })
+    uncached_json(SitesResponse { sites: listed })
 }
 
 /// Returns a site as a TOML file, or as JSON if the Accept header asks for that. Passwords appear
@@ -141,16 +144,16 @@ pub(crate) async fn show_site(
         .barriers
         .before_read(&auth::freshness(&request), Resource::Bucket(&name))
         .await?;
-    let settings = service
-        .buckets
-        .bucket(&name)?
-        .and_then(|bucket| bucket.config.site)
-        .ok_or_else(|| no_site(&name))?;
-    let mut answer = HttpResponse::Ok();
-    answer.insert_header(NO_STORE);
+    let bucket = service.buckets.bucket(&name)?;
+    let Some(settings) = bucket.and_then(|bucket| bucket.config.site) else {
+        return Err(no_site(&name).into());
+    };
+
+    let mut response = HttpResponse::Ok();
+    response.insert_header(NO_STORE);
     Ok(match accept::form(request.headers()) {
-        accept::Form::Json => answer.json(settings),
-        accept::Form::Html | accept::Form::Link => answer
+        accept::Form::Json => response.json(settings),
+        accept::Form::Html | accept::Form::Link => response
             .content_type("application/toml")
             .body(gossip_cdn_sites::to_toml(&settings)),
     })
@@ -195,18 +198,13 @@ pub(crate) async fn put_site(
     let service = auth::service_of(&request)?;
     service.catch_up_on_sites().await?;
     check_keeps_passwords(service, &name, &settings).await?;
-    let exists = || {
-        Error::Conflict(
-            "site-exists",
-            format!("The site {name} exists. Change it with `gossip-cdn site apply`."),
-        )
-    };
-    store(&request, &name, false, |old| {
-        if query.new && old.is_some() {
-            Err(exists())
-        } else {
-            Ok(Some(settings.clone()))
+
+    update_site(&request, &name, Mode::Save, |current| {
+        if query.new && current.is_some() {
+            let detail = format!("The site {name} exists. Change it with `gossip-cdn site apply`.");
+            return Err(Error::Conflict("site-exists", detail));
         }
+        Ok(Some(settings.clone()))
     })
     .await
 }
@@ -239,8 +237,14 @@ pub(crate) async fn change_site(
     change: Query<SiteChange>,
 ) -> Result<HttpResponse, HttpError> {
     let name = name_for_admin(site, &request)?;
-    store(&request, &name, change.dry_run, |old| {
-        change.apply(old.cloned().unwrap_or_default()).map(Some)
+    let mode = if change.dry_run {
+        Mode::DryRun
+    } else {
+        Mode::Save
+    };
+    update_site(&request, &name, mode, |current| {
+        let changed = change.apply(current.cloned().unwrap_or_default())?;
+        Ok(Some(changed))
     })
     .await
 }
@@ -268,8 +272,9 @@ pub(crate) async fn remove_site(
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let name = name_for_admin(site, &request)?;
-    store(&request, &name, false, |old| {
-        old.map(|_| None).ok_or_else(|| no_site(&name))
+    update_site(&request, &name, Mode::Save, |current| match current {
+        Some(_) => Ok(None),
+        None => Err(no_site(&name)),
     })
     .await
 }
@@ -289,20 +294,15 @@ pub(crate) async fn roll_out(
     May(PartOfBucket(site)): MayCreate<PartOfBucket>,
     query: Query<RolloutQuery>,
     service: Data<Service>,
-    all: Data<Sites>,
+    all_sites: Data<Sites>,
 ) -> HttpResponse {
     let RolloutQuery { release, preview } = query.into_inner();
-    HttpResponse::Ok().insert_header(NO_STORE).json(
-        all.roll_out(
-            &service,
-            &Rollout {
-                site,
-                release,
-                preview,
-            },
-        )
-        .await,
-    )
+    let rollout = Rollout {
+        site,
+        release,
+        preview,
+    };
+    uncached_json(all_sites.roll_out(&service, &rollout).await)
 }
 
 /// Makes a new release with the files of an earlier one. It needs the read and write rights on the
@@ -333,9 +333,9 @@ pub(crate) async fn roll_back(
     query: Query<RollbackQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(Box::pin(service.roll_back(&auth::principal(&request), &site, query.to)).await?))
+    let principal = auth::principal(&request);
+    let release = Box::pin(service.roll_back(&principal, &site, query.to)).await?;
+    Ok(uncached_json(release))
 }
 
 /// Explains what a visitor's `GET` would get. If it would go to an origin, the node sends it there,
@@ -355,176 +355,184 @@ pub(crate) async fn roll_back(
 #[post("/-/explain")]
 pub(crate) async fn explain(
     _may: MayAdmin,
-    JsonBody(asked): JsonBody<ExplainRequest>,
+    JsonBody(visit): JsonBody<ExplainRequest>,
     service: Data<Service>,
-    all: Data<Sites>,
+    all_sites: Data<Sites>,
     worker: Data<Worker>,
 ) -> Result<HttpResponse, HttpError> {
     if service.settings.is_exposed {
         return Err(needs_lock().into());
     }
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(Box::pin(all.explain(&service, &worker, &asked)).await?))
+    let explanation = Box::pin(all_sites.explain(&service, &worker, &visit)).await?;
+    Ok(uncached_json(explanation))
 }
 
 impl SiteChange {
+    /// Returns `site` with these changes applied.
     fn apply(&self, mut site: SiteSettings) -> Result<SiteSettings, Error> {
-        let list = |text: &Option<String>| {
-            Vec::from_iter(
-                text.iter()
-                    .flat_map(|text| text.split(','))
-                    .map(str::to_ascii_lowercase),
-            )
-        };
-        for name in list(&self.remove_domain) {
-            let at = site.domains.iter().position(|domain| *domain == name);
-            site.domains.remove(at.ok_or_else(|| {
-                Error::NotFound("no-domain", format!("This site has no domain {name}."))
-            })?);
+        for name in comma_separated(self.remove_domain.as_deref()) {
+            let name = name.to_ascii_lowercase();
+            let Some(index) = site.domains.iter().position(|domain| *domain == name) else {
+                let detail = format!("This site has no domain {name}.");
+                return Err(Error::NotFound("no-domain", detail));
+            };
+            site.domains.remove(index);
         }
-        for name in list(&self.domain) {
+        for name in comma_separated(self.domain.as_deref()) {
+            let name = name.to_ascii_lowercase();
             if !site.domains.contains(&name) {
                 site.domains.push(name);
             }
         }
-        for (series, urls) in [
-            (Series::Releases, &self.proxy),
-            (Series::Previews, &self.preview_proxy),
-        ] {
-            for url in urls.iter().flat_map(|urls| urls.split(',')) {
-                allow_proxy(&mut site, series, url)?;
-            }
+        for url in comma_separated(self.proxy.as_deref()) {
+            allow_proxy(&mut site, Series::Releases, url)?;
+        }
+        for url in comma_separated(self.preview_proxy.as_deref()) {
+            allow_proxy(&mut site, Series::Previews, url)?;
         }
         Ok(site)
     }
 }
 
-/// Lets the proxy rules of a series lead to a URL prefix. Adds an origin for its server if the site
-/// has none.
+/// Splits a query parameter at its commas. A missing parameter has no items.
+fn comma_separated(parameter: Option<&str>) -> Vec<&str> {
+    match parameter {
+        Some(text) => text.split(',').collect(),
+        None => Vec::new(),
+    }
+}
+
+/// Allows the proxy rules of `series` to forward requests to the URL prefix `url`. Adds an origin
+/// for the URL's server if the site has none.
 fn allow_proxy(site: &mut SiteSettings, series: Series, url: &str) -> Result<(), Error> {
     let (server, path) = split_url(url)
         .ok_or_else(|| wrong_site("a target of proxy rules begins with https:// or http://"))?;
     let server = server.to_ascii_lowercase();
-    let is_its = |origin: &OriginSettings| {
-        origin
-            .urls
-            .first()
-            .is_some_and(|first| first.trim_end_matches('/').eq_ignore_ascii_case(&server))
-    };
-    let mut name = server
-        .rsplit("//")
-        .next()
-        .unwrap_or_default()
-        .replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-    while site.origins.contains_key(&name) {
-        name.push('2');
-    }
-    let existing = site
-        .origins
-        .iter()
-        .find(|(_, origin)| is_its(origin))
-        .map(|(name, _)| name.clone());
-    let origin = site
-        .origins
-        .entry(existing.unwrap_or(name))
-        .or_insert(OriginSettings {
-            urls: vec![server],
-            ..OriginSettings::default()
-        });
+    let path = if path.is_empty() { "/" } else { path }.to_owned();
+
+    let name = origin_name_for(site, &server);
+    let origin = site.origins.entry(name).or_insert(OriginSettings {
+        urls: vec![server],
+        ..OriginSettings::default()
+    });
     let paths = match series {
         Series::Releases => &mut origin.proxy_paths,
         Series::Previews => &mut origin.preview_proxy_paths,
     };
-    let path = if path.is_empty() { "/" } else { path }.to_owned();
     if !paths.contains(&path) {
         paths.push(path);
     }
     Ok(())
 }
 
+/// Returns the name of the origin whose first URL is `server`. If the site has no such origin,
+/// derives an unused name from the server's host and port.
+fn origin_name_for(site: &SiteSettings, server: &str) -> String {
+    for (name, origin) in &site.origins {
+        if let Some(url) = origin.urls.first()
+            && url.trim_end_matches('/').eq_ignore_ascii_case(server)
+        {
+            return name.clone();
+        }
+    }
+
+    let authority = server.rsplit("//").next().unwrap_or_default();
+    let mut name = authority.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    while site.origins.contains_key(&name) {
+        name.push('2');
+    }
+    name
+}
+
+/// Returns the name of the site in the path. Fails unless the client is an admin of the whole node,
+/// and not only of that bucket.
 fn name_for_admin(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
     request: &HttpRequest,
 ) -> Result<String, Error> {
-    auth::check(request, Right::Admin, Resource::Node).map(|()| name)
+    auth::check(request, Right::Admin, Resource::Node)?;
+    Ok(name)
 }
 
-/// The site in the body of a request, with its passwords hashed.
+/// Reads the settings of a site from a TOML or JSON body, and hashes their passwords.
 async fn read_site(request: &HttpRequest, body: Payload) -> Result<SiteSettings, Error> {
     let _memory = body::reserve(request, MAX_FILE)?;
-    let limits = auth::service_of(request)?.settings.client_timeout;
-    let bytes = timeout(limits.idle, body.to_bytes_limited(MAX_FILE))
-        .await
-        .map_err(|_| Error::BodyStalled(limits))?;
-    let bytes = bytes
-        .map_err(|_| Error::TooLarge(MAX_FILE as u64))?
-        .map_err(|_| wrong_site("the body is incomplete"))?;
+    let client_timeout = auth::service_of(request)?.settings.client_timeout;
+    let bytes = match timeout(client_timeout.idle, body.to_bytes_limited(MAX_FILE)).await {
+        Ok(Ok(Ok(bytes))) => bytes,
+        Ok(Ok(Err(_read_error))) => return Err(wrong_site("the body is incomplete")),
+        Ok(Err(_limit_exceeded)) => return Err(Error::TooLarge(MAX_FILE as u64)),
+        Err(_elapsed) => return Err(Error::BodyStalled(client_timeout)),
+    };
+
     let text = str::from_utf8(&bytes).map_err(|_| wrong_site("a site file must be UTF-8"))?;
-    let mut settings: SiteSettings = if content_type(request.headers())?
-        .is_some_and(|text| essence(text) == "application/json")
-    {
+    let media_type = content_type(request.headers())?;
+    let is_json = media_type.is_some_and(|media_type| essence(media_type) == "application/json");
+    let mut settings: SiteSettings = if is_json {
         serde_json::from_slice(&bytes).map_err(wrong_site)?
     } else {
         gossip_cdn_sites::from_toml(text).map_err(wrong_site)?
     };
     check_logins(&settings)?;
-    let hashing =
-        spawn_blocking(move || gossip_cdn_sites::hash_passwords(&mut settings).map(|()| settings));
-    hashing
-        .await
-        .map_err(|_| Error::Stopped)?
-        .map_err(wrong_site)
+
+    let hashing = spawn_blocking(move || {
+        gossip_cdn_sites::hash_passwords(&mut settings).map_err(wrong_site)?;
+        Ok(settings)
+    });
+    hashing.await.map_err(|_| Error::Stopped)?
 }
 
-/// Replaces a site by what `change` makes of it, and waits for the other nodes. A change that fails
-/// leaves no bucket.
-async fn store(
+/// Whether [`update_site`] saves a change, or only validates it.
+#[derive(PartialEq, Eq)]
+enum Mode {
+    Save,
+    DryRun,
+}
+
+/// Creates, changes or removes the site `name`, and waits for the other nodes to apply the change.
+///
+/// `change` maps the current settings to the new ones, where `None` stands for no site. It is
+/// called more than once.
+async fn update_site(
     request: &HttpRequest,
     name: &str,
-    is_dry_run: bool,
+    mode: Mode,
     change: impl Fn(Option<&SiteSettings>) -> Result<Option<SiteSettings>, Error>,
 ) -> Result<HttpResponse, HttpError> {
     let service = auth::service_of(request)?;
+    let principal = auth::principal(request);
     let configure = |config: &mut BucketConfig| {
         let site = change(config.site.as_ref())?;
         if let Some(site) = &site {
-            admit(
-                service,
-                &auth::principal(request),
-                &service.api_hosts()?,
-                name,
-                site,
-            )?;
+            admit(service, &principal, &service.api_hosts()?, name, site)?;
         }
         config.site = site;
         Ok(())
     };
     super::hosts::note_own_host(request, service).await;
     service.catch_up_on_sites().await?;
+
+    // Validate first, so that an invalid change does not leave a new bucket behind.
     service
         .buckets
         .check_configure_even_if_new(name, configure)
         .await?;
     service.check_no_upload_link(name).await?;
-    if is_dry_run {
+    if mode == Mode::DryRun {
         return Ok(HttpResponse::Ok().json(RolloutResponse::default()));
     }
-    service
-        .buckets
-        .make_if_unknown(&auth::principal(request), name)
-        .await?;
+
+    service.buckets.make_if_unknown(&principal, name).await?;
     service.buckets.configure(name, configure).await?;
-    let all = request
+
+    let all_sites = request
         .app_data::<Data<Sites>>()
         .ok_or_else(|| Error::internal("the request has no sites in its application data"))?;
     let rollout = Rollout {
         site: name.to_owned(),
         ..Rollout::default()
     };
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(all.roll_out(service, &rollout).await))
+    Ok(uncached_json(all_sites.roll_out(service, &rollout).await))
 }
 
 fn no_site(name: &str) -> Error {

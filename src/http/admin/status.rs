@@ -12,7 +12,7 @@ use gossip_cdn_sites::Sites;
 
 use crate::auth::may::{MayCreate, MayRead};
 use crate::errors::HttpError;
-use crate::{NO_STORE, State, auth};
+use crate::{State, auth, uncached_json};
 
 /// Shows the status of this node.
 #[utoipa::path(
@@ -30,18 +30,20 @@ pub(crate) async fn status(
     sites: Data<Sites>,
 ) -> Result<HttpResponse, HttpError> {
     let mut cache = sites.describe_cache();
-    if may_read.is_err() {
-        // The addresses of the origins are not for the nodes of other owners.
+    if let Err(denied) = may_read {
+        // Other members may read the status too. They authenticate with their node keys.
+        let is_member = match gossip::caller_of(&request) {
+            Some(node) => service.trusts(node)?.is_some(),
+            None => false,
+        };
+        if !is_member {
+            return Err(denied);
+        }
+        auth::allow(&request, Exposure::Private);
+        // The member may belong to another owner, who must not learn the addresses of the origins.
         cache.origins.clear();
     }
-    // Other members may read the status too. They authenticate with their node keys.
-    match (may_read, gossip::caller_of(&request)) {
-        (Err(_), Some(node)) if service.trusts(node)?.is_some() => {
-            auth::allow(&request, Exposure::Private)
-        }
-        (Err(denied), _) => return Err(denied),
-        (Ok(_), _) => {}
-    }
+
     let surroundings = Surroundings {
         may_write: may_write.is_some(),
         certificate_expiry: (state.certificate_expiry)(),
@@ -49,8 +51,8 @@ pub(crate) async fn status(
         scrub: super::scrub::describe(state.scrub.state()),
         jobs: state.jobs.all(),
     };
-    let answer = service
+    let response = service
         .status(&ready, &state.strangers, surroundings)
         .await?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(answer))
+    Ok(uncached_json(response))
 }

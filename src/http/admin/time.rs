@@ -4,12 +4,12 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, post};
 use gossip_cdn_schema::status::TimeConfirmation;
 use gossip_cdn_schema::time::parse_rfc3339;
-use gossip_cdn_service::{Error, Service};
+use gossip_cdn_service::Service;
 use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, Membership};
-use crate::errors::HttpError;
+use crate::errors::{HttpError, bad_query};
+use crate::uncached_json;
 
 /// The time that the operator confirms.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -40,14 +40,9 @@ pub(crate) async fn confirm_time(
     query: Query<TimeQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let malformed = || {
-        Error::Invalid(
-            "bad-query",
-            "`now` must be a time in UTC, such as 2026-05-01T12:00:00Z.".to_owned(),
-        )
+    let Some(stated_time) = parse_rfc3339(&query.now) else {
+        let detail = "`now` must be a time in UTC, such as 2026-05-01T12:00:00Z.";
+        return Err(bad_query(detail).into());
     };
-    let stated = parse_rfc3339(&query.now).ok_or_else(malformed)?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(service.confirm_time(stated).await?))
+    Ok(uncached_json(service.confirm_time(stated_time).await?))
 }

@@ -21,8 +21,8 @@ use serde::Deserialize;
 
 use crate::auth::may::{May, MayAdmin, WholeBucket};
 use crate::body::JsonBody;
-use crate::errors::{HttpError, problem};
-use crate::{NO_STORE, auth};
+use crate::errors::{HttpError, bad_query, problem};
+use crate::{auth, uncached_json};
 
 /// Which traffic to report.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -49,11 +49,7 @@ pub(crate) async fn all_traffic(
     query: Query<TrafficQuery>,
 ) -> Result<HttpResponse, HttpError> {
     if query.bucket {
-        return Err(Error::Invalid(
-            "bad-query",
-            "Name the bucket in the path: /-/traffic/NAME.".to_owned(),
-        )
-        .into());
+        return Err(bad_query("Name the bucket in the path: /-/traffic/NAME.").into());
     }
     Ok(report(&request, Subject::All, &query).await?)
 }
@@ -80,12 +76,8 @@ pub(crate) async fn traffic_of(
     request: HttpRequest,
     query: Query<TrafficQuery>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(report(
-        &request,
-        subject_of(&request, name, query.bucket).await?,
-        &query,
-    )
-    .await?)
+    let subject = subject_of(&request, name, query.bucket).await?;
+    Ok(report(&request, subject, &query).await?)
 }
 
 /// Returns the requests for a site or a bucket that all your nodes have answered since the previous
@@ -113,9 +105,8 @@ pub(crate) async fn tail(
 ) -> Result<HttpResponse, HttpError> {
     let (traffic, service, _) = state_of(&request).await?;
     let subject = subject_of(&request, name, query.bucket).await?;
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(traffic.tail(&service, subject, query.into_inner()).await?))
+    let requests = traffic.tail(&service, subject, query.into_inner()).await?;
+    Ok(uncached_json(requests))
 }
 
 /// Lists the access logs.
@@ -128,11 +119,9 @@ pub(crate) async fn list_access_logs(
     _may: MayAdmin,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(AccessLogsResponse {
-            access_logs: service.owner_settings()?.access_logs,
-        }))
+    Ok(uncached_json(AccessLogsResponse {
+        access_logs: service.owner_settings()?.access_logs,
+    }))
 }
 
 /// Starts or changes the access log of a site or a bucket. The body has `to`, and perhaps `format`
@@ -188,57 +177,55 @@ pub(crate) async fn remove_access_log(
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Gives this node's statistics to another node that has been admitted.
+/// Answers another node's request for this node's statistics. The caller must have authenticated
+/// that node.
 pub async fn on_traffic(request: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
     let (traffic, service, sites) = state_of(request).await.map_err(|error| problem(&error))?;
-    let answer = traffic
-        .own_report(
-            &service,
-            &sites.describe_cache(),
-            &read_question(body).await?,
-        )
-        .await;
-    Ok(HttpResponse::Ok().json(answer.map_err(|error| problem(&error))?))
+    let cache = sites.describe_cache();
+    let question = read_question(body).await?;
+    let report = traffic
+        .own_report(&service, &cache, &question)
+        .await
+        .map_err(|error| problem(&error))?;
+    Ok(HttpResponse::Ok().json(report))
 }
 
-/// The same for its latest requests.
+/// Answers another node's request for the latest requests that this node has served. The caller
+/// must have authenticated that node.
 pub async fn on_tail(request: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
     let (traffic, service, _) = state_of(request).await.map_err(|error| problem(&error))?;
-    Ok(HttpResponse::Ok().json(
-        traffic
-            .own_tail(&service, &read_question(body).await?)
-            .map_err(|error| problem(&error))?,
-    ))
+    let question = read_question(body).await?;
+    let requests = traffic
+        .own_tail(&service, &question)
+        .map_err(|error| problem(&error))?;
+    Ok(HttpResponse::Ok().json(requests))
 }
 
+/// Responds with the traffic of `subject` on all nodes, during the period that `query` asks for.
 async fn report(
     request: &HttpRequest,
     subject: Subject,
     query: &TrafficQuery,
 ) -> Result<HttpResponse, Error> {
     let (traffic, service, sites) = state_of(request).await?;
-    let since = query
-        .since
-        .as_deref()
-        .map_or(Ok(Span(Duration::from_hours(1))), str::parse);
-    let Span(length) = since.map_err(|why| Error::Invalid("bad-query", format!("{why}.")))?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(
-        traffic
-            .report(&service, &sites.describe_cache(), subject, length)
-            .await?,
-    ))
+    let Span(period) = match &query.since {
+        Some(text) => text.parse().map_err(|why| bad_query(format!("{why}.")))?,
+        None => Span(Duration::from_hours(1)),
+    };
+    let cache = sites.describe_cache();
+    let report = traffic.report(&service, &cache, subject, period).await?;
+    Ok(uncached_json(report))
 }
 
+/// Resolves `name` to a site or a bucket. A bucket that has a site stands for that site, unless
+/// `wants_bucket` is true.
 async fn subject_of(
     request: &HttpRequest,
     name: String,
     wants_bucket: bool,
 ) -> Result<Subject, Error> {
-    match auth::service_of(request)?
-        .buckets
-        .find(&auth::freshness(request), &name)
-        .await
-    {
+    let buckets = &auth::service_of(request)?.buckets;
+    match buckets.find(&auth::freshness(request), &name).await {
         Ok(bucket) if bucket.config.site.is_some() && !wants_bucket => Ok(Subject::Site(name)),
         Ok(_) => Ok(Subject::Bucket(name)),
         Err(Error::UnknownBucket) => Err(Error::NotFound(
@@ -252,6 +239,7 @@ async fn subject_of(
     }
 }
 
+/// Extracts the application data that these routes need.
 async fn state_of(
     request: &HttpRequest,
 ) -> Result<(Data<Traffic>, Data<Service>, Data<Sites>), Error> {

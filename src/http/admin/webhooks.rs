@@ -1,5 +1,7 @@
 //! The routes and the metrics of webhooks, the receivers of bucket events.
 
+use std::collections::BTreeMap;
+
 use actix_web::web::{Data, Path};
 use actix_web::{HttpResponse, delete, get, put};
 use gossip_cdn_protocol::model::bucket::events::arn_of;
@@ -10,10 +12,10 @@ use gossip_cdn_server::exposition::Samples;
 use gossip_cdn_service::Service;
 use prometheus_client::registry::Registry;
 
-use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, MayRead};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
+use crate::uncached_json;
 
 /// Lists the webhooks, with the state of their queues according to this node.
 #[utoipa::path(
@@ -25,11 +27,9 @@ pub(crate) async fn list_webhooks(
     _may: MayRead,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok()
-        .insert_header(NO_STORE)
-        .json(WebhooksResponse {
-            webhooks: service.webhook_queues()?,
-        }))
+    Ok(uncached_json(WebhooksResponse {
+        webhooks: service.webhook_queues()?,
+    }))
 }
 
 /// Adds or changes a webhook.
@@ -60,7 +60,7 @@ pub(crate) async fn put_webhook(
         arn: arn_of(&name),
         secret: webhook.secret.reveal().to_owned(),
     };
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(stored))
+    Ok(uncached_json(stored))
 }
 
 /// Removes a webhook, and the events that wait for it.
@@ -114,28 +114,31 @@ pub(crate) async fn reset_webhook(
     Ok(HttpResponse::NoContent().finish())
 }
 
+/// Registers the metrics of each webhook's queue.
 pub(super) fn register(registry: &mut Registry, queues: &[WebhookResponse]) {
-    let by_name = |value: fn(&WebhookResponse) -> u64| {
-        Samples::Gauges(
-            queues
-                .iter()
-                .map(|queue| (vec![("webhook", queue.name.clone())], value(queue)))
-                .collect(),
-        )
-    };
+    let mut waiting = BTreeMap::new();
+    let mut delays = BTreeMap::new();
+    let mut dropped = BTreeMap::new();
+    for queue in queues {
+        let labels = vec![("webhook", queue.name.clone())];
+        waiting.insert(labels.clone(), queue.waiting);
+        delays.insert(labels.clone(), queue.delay_seconds);
+        dropped.insert(labels, queue.dropped);
+    }
+
     registry.register(
         "webhook_waiting_events",
         "Bucket events that wait for each webhook",
-        by_name(|queue| queue.waiting),
+        Samples::Gauges(waiting),
     );
     registry.register(
         "webhook_delay_seconds",
         "For how long the oldest of them has waited",
-        by_name(|queue| queue.delay_seconds),
+        Samples::Gauges(delays),
     );
     registry.register(
         "webhook_dropped_events",
         "Events dropped from a full queue since the last reset",
-        by_name(|queue| queue.dropped),
+        Samples::Gauges(dropped),
     );
 }
