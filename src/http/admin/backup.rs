@@ -37,7 +37,7 @@ pub(crate) struct BackupQuery {
     params(BackupQuery),
     request_body(
         content_type = "application/octet-stream",
-        description = "The hashes of the pieces that the client has, 32 bytes each",
+        description = "The hashes of the blocks that the client has, 32 bytes each",
     ),
     responses(
         (

@@ -218,7 +218,7 @@ pub(super) async fn register(registry: &mut Registry, service: &Service) -> Resu
     );
     registry.register(
         "files_converting_bytes",
-        "The part of that size which is not yet stored as the setting `code` asks",
+        "How much of that size is not yet stored as the setting `code` asks",
         ConstGauge::new(converting_bytes),
     );
     if let Some(nodes) = may_lose_nodes {

@@ -401,7 +401,7 @@ fn register_store(registry: &mut Registry, store: &StoreSnapshot) {
         ),
         (
             "blocks",
-            "Blocks (blob contents) stored on this node",
+            "Blocks (sections of files) stored on this node",
             usage.blocks,
         ),
         (
