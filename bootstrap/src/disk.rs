@@ -16,12 +16,12 @@ use redb::{
 };
 use uuid::Uuid;
 
-use crate::registry::{Saved, Unsaved};
+use crate::registry::{SavedMember, UnsavedChanges};
 
-/// Node id -> JSON of [`Saved`].
+/// Node id -> JSON of [`SavedMember`].
 const MEMBERS: TableDefinition<&[u8; 16], &str> = TableDefinition::new("members_v1");
-/// `cluster` and `format` as text, `key` in 32 bytes, and `founder` in 16 bytes once a founder was
-/// named.
+/// The registry's own settings: `cluster` and `format` as text, `key` in 32 bytes, and `founder` in
+/// 16 bytes once a founder was chosen.
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta_v1");
 /// The format written by this release.
 const FORMAT: &str = "1";
@@ -32,49 +32,49 @@ const CACHE_BYTES: usize = 4 << 20;
 /// Why the registry in a folder cannot be opened. The texts are for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The folder cannot be made.
+    /// The folder cannot be created.
     #[error("cannot create the data folder: {0}; choose another folder")]
     Folder(io::Error),
-    /// Another process has it open.
+    /// Another process has the registry open.
     #[error("another bootstrap node uses this folder; stop it or choose another folder")]
     Locked,
-    /// A later release wrote it, in this format.
+    /// A later release wrote the registry, in this format.
     #[error(
         "the member registry has format {0}, but this release reads format {FORMAT}; use a newer \
          release or another folder"
     )]
     NewerFormat(String),
-    /// It belongs to this other cluster.
+    /// The registry belongs to this other cluster.
     #[error(
         "the member registry belongs to the cluster {0:?}; start with --cluster {0:?} or choose \
          another folder"
     )]
     OtherCluster(String),
-    /// It cannot be read.
+    /// The registry cannot be read.
     #[error(
         "the member registry cannot be opened: {0}; restore the folder from a backup or choose \
          another one"
     )]
-    Broken(BoxedError),
+    Broken(DiskError),
 }
 
-impl From<BoxedError> for OpenError {
-    fn from(fault: BoxedError) -> Self {
-        Self::Broken(fault)
+impl From<DiskError> for OpenError {
+    fn from(error: DiskError) -> Self {
+        Self::Broken(error)
     }
 }
 
-/// What is wrong with the database or with a row in it.
+/// The message of an error from the database, or from decoding one of its rows.
 #[derive(Debug)]
-pub struct BoxedError(String);
+pub struct DiskError(String);
 
-impl<E: std::error::Error> From<E> for BoxedError {
+impl<E: std::error::Error> From<E> for DiskError {
     fn from(error: E) -> Self {
         Self(error.to_string())
     }
 }
 
-impl fmt::Display for BoxedError {
+impl fmt::Display for DiskError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -88,47 +88,49 @@ pub struct Disk {
 
 /// The contents of the registry on disk.
 #[derive(Debug)]
-pub struct Found {
-    /// The key from which the id of this bootstrap node is made.
+pub struct Contents {
+    /// The key from which the id of this bootstrap node is derived.
     pub key: [u8; 32],
     /// The members.
-    pub members: Vec<Saved>,
-    /// The member that was named to found the message history.
+    pub members: Vec<SavedMember>,
+    /// The member that was chosen to create the log.
     pub founder: Option<NodeId>,
 }
 
 impl Disk {
-    /// Opens the registry in `dir`, or makes one with `fresh_key`.
+    /// Opens the registry in `dir` and reads its contents. If there is none, creates one that has
+    /// `fresh_key` as its key.
     pub fn open(
         dir: &Path,
         cluster: &str,
         fresh_key: [u8; 32],
-    ) -> Result<(Self, Found), OpenError> {
+    ) -> Result<(Self, Contents), OpenError> {
         fs::create_dir_all(dir).map_err(OpenError::Folder)?;
-        let database = match Database::builder()
+        let opened = Database::builder()
             .set_cache_size(CACHE_BYTES)
-            .create(dir.join("registry.redb"))
-        {
-            Ok(database) => database,
+            .create(dir.join("registry.redb"));
+        let disk = match opened {
+            Ok(database) => Self { database },
             Err(DatabaseError::DatabaseAlreadyOpen) => return Err(OpenError::Locked),
             Err(error) => return Err(OpenError::Broken(error.into())),
         };
-        let disk = Self { database };
-        disk.found(cluster, fresh_key)?;
-        let [format, of_cluster] = [disk.meta("format")?, disk.meta("cluster")?]
-            .map(|text| String::from_utf8_lossy(&text).into_owned());
-        if format != FORMAT {
-            return Err(OpenError::NewerFormat(format));
+        disk.initialize_if_empty(cluster, fresh_key)?;
+
+        let stored_format = String::from_utf8_lossy(&disk.meta("format")?).into_owned();
+        let stored_cluster = String::from_utf8_lossy(&disk.meta("cluster")?).into_owned();
+        if stored_format != FORMAT {
+            return Err(OpenError::NewerFormat(stored_format));
         }
-        if of_cluster != cluster {
-            return Err(OpenError::OtherCluster(of_cluster));
+        if stored_cluster != cluster {
+            return Err(OpenError::OtherCluster(stored_cluster));
         }
-        let found = disk.read()?;
-        Ok((disk, found))
+
+        let contents = disk.read()?;
+        Ok((disk, contents))
     }
 
-    /// Writes all or nothing, and returns when it is durable. It blocks.
-    pub fn write(&self, unsaved: &Unsaved) -> Result<(), BoxedError> {
+    /// Writes the changes in one transaction, and blocks until they are durable.
+    pub fn write(&self, unsaved: &UnsavedChanges) -> Result<(), DiskError> {
         let transaction = self.database.begin_write()?;
         if let Some(founder) = unsaved.founder {
             transaction
@@ -138,11 +140,11 @@ impl Disk {
         {
             let mut table = transaction.open_table(MEMBERS)?;
             for (id, row) in &unsaved.members {
-                match row {
-                    Some(saved) => {
-                        _ = table.insert(id.0.as_bytes(), serde_json::to_string(saved)?.as_str())?
-                    }
-                    None => _ = table.remove(id.0.as_bytes())?,
+                if let Some(member) = row {
+                    let json = serde_json::to_string(member)?;
+                    table.insert(id.0.as_bytes(), json.as_str())?;
+                } else {
+                    table.remove(id.0.as_bytes())?;
                 }
             }
         }
@@ -150,8 +152,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives a new registry its cluster and its key.
-    fn found(&self, cluster: &str, key: [u8; 32]) -> Result<(), BoxedError> {
+    /// Stores the format, the cluster and the key in a new registry. Leaves an existing registry
+    /// unchanged.
+    fn initialize_if_empty(&self, cluster: &str, key: [u8; 32]) -> Result<(), DiskError> {
         let transaction = self.database.begin_write()?;
         {
             let mut meta = transaction.open_table(META)?;
@@ -167,8 +170,8 @@ impl Disk {
         Ok(())
     }
 
-    /// A value of [`META`]; empty if there is none.
-    fn meta(&self, name: &str) -> Result<Vec<u8>, BoxedError> {
+    /// Returns the value of `name` in [`META`], or no bytes if it has none.
+    fn meta(&self, name: &str) -> Result<Vec<u8>, DiskError> {
         let table = self.database.begin_read()?.open_table(META)?;
         Ok(table
             .get(name)?
@@ -176,18 +179,21 @@ impl Disk {
             .unwrap_or_default())
     }
 
-    fn read(&self) -> Result<Found, BoxedError> {
-        let founder = self.meta("founder")?;
-        let founder = if founder.is_empty() {
+    /// Reads the whole registry.
+    fn read(&self) -> Result<Contents, DiskError> {
+        let founder_bytes = self.meta("founder")?;
+        let founder = if founder_bytes.is_empty() {
             None
         } else {
-            Some(NodeId(Uuid::from_slice(&founder)?))
+            Some(NodeId(Uuid::from_slice(&founder_bytes)?))
         };
+
         let mut members = Vec::new();
         for row in self.database.begin_read()?.open_table(MEMBERS)?.iter()? {
-            members.push(serde_json::from_slice(row?.1.value().as_bytes())?);
+            let (_id, json) = row?;
+            members.push(serde_json::from_slice(json.value().as_bytes())?);
         }
-        Ok(Found {
+        Ok(Contents {
             key: self.meta("key")?.as_slice().try_into()?,
             members,
             founder,
@@ -211,9 +217,9 @@ mod tests {
         ));
         assert_eq!(found.founder, None);
         let founder = Some(NodeId::from_public_key(&[1; 32]));
-        disk.write(&Unsaved {
+        disk.write(&UnsavedChanges {
             founder,
-            ..Unsaved::default()
+            ..UnsavedChanges::default()
         })
         .unwrap();
         drop(disk);

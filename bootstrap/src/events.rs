@@ -9,7 +9,7 @@ use gossip_cdn_server::events::Event;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::registry::Taken;
+use crate::registry::JoinOutcome;
 
 /// The data of a `member` or `exchanges` event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
@@ -37,8 +37,8 @@ pub enum Change {
 }
 
 impl Change {
-    /// The changes that follow from a claim with this outcome.
-    pub fn of(join: &Join, taken: Taken) -> Vec<Self> {
+    /// Returns the changes to announce after a join request that had this outcome.
+    pub fn from_join(join: &Join, outcome: JoinOutcome) -> Vec<Self> {
         let member = Self::Member {
             id: join.member.id,
             state: join.member.state,
@@ -47,14 +47,14 @@ impl Change {
             from: join.member.id,
             to: join.exchanged.clone(),
         };
-        match taken {
-            Taken::New | Taken::Changed => vec![member, exchanges],
-            Taken::Renewed => vec![exchanges],
-            Taken::Stale | Taken::Unremembered => vec![],
+        match outcome {
+            JoinOutcome::New | JoinOutcome::Changed => vec![member, exchanges],
+            JoinOutcome::Renewed => vec![exchanges],
+            JoinOutcome::Stale | JoinOutcome::Unremembered => vec![],
         }
     }
 
-    /// The change as it is sent to clients.
+    /// Converts the change into a server-sent event.
     pub fn event(&self) -> Event {
         let name = match self {
             Self::Member { .. } => "member",

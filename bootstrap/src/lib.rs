@@ -46,10 +46,10 @@ pub mod registry;
 pub mod routes;
 pub mod views;
 
-/// How often the bootstrap node looks for silent members.
-const SWEEP: Duration = Duration::from_secs(1);
+/// How often the bootstrap node expires silent members.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For who looks for blobs here.
+/// The hint in the response to an unknown path, for clients that look for blobs here.
 const HINT: &str = "This is a bootstrap node: it only introduces nodes to each other. Request \
                     blobs from one of the nodes that GET /-/network lists.";
 
@@ -76,7 +76,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults.
+    /// Creates the settings with the default cluster and no host names.
     pub fn new(listen: SocketAddr, data: impl Into<PathBuf>) -> Self {
         Self {
             listen,
@@ -102,8 +102,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether the same start may succeed later without a change by the operator: when the network
-    /// is up, say.
+    /// Returns whether the error is temporary, so that starting again may succeed without a change
+    /// by the operator. For example, the address may become available when the network is up.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Listen(error) => error.kind() == io::ErrorKind::AddrNotAvailable,
@@ -128,21 +128,21 @@ pub struct Running {
 }
 
 impl Running {
-    /// Answers the requests in flight, saves, and ends.
+    /// Finishes the requests in flight, stops the server, and saves the registry.
     pub async fn stop(self) {
         self.streams.end();
         self.server.stop(true).await;
-        ended(self.task.await);
+        log_if_failed(self.task.await);
         self.network.close();
     }
 
-    /// Resolves if the server ends by itself, which it only does when it fails.
+    /// Waits until the server ends by itself, which it only does when it fails.
     pub async fn failed(&mut self) {
-        ended((&mut self.task).await);
+        log_if_failed((&mut self.task).await);
     }
 }
 
-fn ended(result: Result<io::Result<()>, JoinError>) {
+fn log_if_failed(result: Result<io::Result<()>, JoinError>) {
     if let Err(error) = result.map_err(io::Error::other).flatten() {
         tracing::error!("the HTTP server stopped: {error}");
     }
@@ -152,15 +152,17 @@ fn ended(result: Result<io::Result<()>, JoinError>) {
 pub async fn start(config: Config) -> Result<Running, StartError> {
     let listener = serve::listen(config.listen).map_err(StartError::Listen)?;
     let address = listener.local_addr().map_err(StartError::Listen)?;
-    let opened = Disk::open(&config.data, &config.cluster, clock::entropy()?);
-    let (disk, found) = opened.map_err(|why| StartError::Registry(config.data, why))?;
+
+    let (disk, contents) = Disk::open(&config.data, &config.cluster, clock::entropy()?)
+        .map_err(|why| StartError::Registry(config.data, why))?;
     let network = Arc::new(Network::new(
         config.cluster,
         Clock::new(),
         disk,
-        found,
+        contents,
         clock::entropy()?,
     ));
+
     let streams = Streams::default();
     let context = Context {
         network: Arc::clone(&network),
@@ -171,11 +173,10 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         hosts: Hosts::new(config.hosts),
         origins: Origins::default(),
     });
-
-    let app = move || {
+    let build_app = move || {
         let (app, api) = App::new()
             .into_utoipa_app()
-            .openapi(description())
+            .openapi(api_description())
             .configure(routes::configure(&context))
             .split_for_parts();
         app.app_data(guards.clone())
@@ -195,13 +196,15 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         drain: Duration::from_secs(2),
         ..serve::Settings::default()
     };
-    let server = serve::serve(listener, settings, app, |_, _| ())?;
+    let server = serve::serve(listener, settings, build_app, |_, _| ())?;
     let handle = server.handle();
-    let sweep = sweep(Arc::clone(&network));
+
+    // The sweep never ends by itself, so it runs as long as the server does.
+    let sweeping = sweep(Arc::clone(&network));
     let serving = async {
         tokio::select! {
             result = server => result,
-            () = sweep => Ok(()),
+            () = sweeping => Ok(()),
         }
     };
     #[expect(
@@ -218,9 +221,9 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
     })
 }
 
-/// Expires silent members and saves the registry once every [`SWEEP`], for ever.
+/// Expires silent members and saves the registry once every [`SWEEP_INTERVAL`], for ever.
 async fn sweep(network: Arc<Network>) {
-    let mut ticks = tokio::time::interval(SWEEP);
+    let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -232,7 +235,8 @@ async fn sweep(network: Arc<Network>) {
     }
 }
 
-fn description() -> OpenApi {
+/// Returns the OpenAPI document without its routes.
+fn api_description() -> OpenApi {
     let mut info = Info::new("Gossip CDN bootstrap node", env!("CARGO_PKG_VERSION"));
     info.description = Some(
         "A discovery service that tracks the members of a network and gives their addresses to \

@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::network::Network;
-use crate::registry::Taken;
+use crate::registry::JoinOutcome;
 
 type Labels = [(&'static str, &'static str); 1];
 
@@ -21,24 +21,25 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Counts a claim that was taken.
-    pub fn joined(&self, taken: Taken) {
-        let outcome = match taken {
-            Taken::New => "new",
-            Taken::Changed => "changed",
-            Taken::Renewed => "renewed",
-            Taken::Stale => "stale",
-            Taken::Unremembered => "unremembered",
+    /// Counts a valid join request by its outcome.
+    pub fn joined(&self, outcome: JoinOutcome) {
+        let label = match outcome {
+            JoinOutcome::New => "new",
+            JoinOutcome::Changed => "changed",
+            JoinOutcome::Renewed => "renewed",
+            JoinOutcome::Stale => "stale",
+            JoinOutcome::Unremembered => "unremembered",
         };
-        self.joins.get_or_create(&[("outcome", outcome)]).inc();
+        self.joins.get_or_create(&[("outcome", label)]).inc();
     }
 
-    /// Counts a claim that was refused.
+    /// Counts a refused join request by the type of its error.
     pub fn refused(&self, kind: &'static str) {
         self.refusals.get_or_create(&[("kind", kind)]).inc();
     }
 
-    /// The counters, and the members that `network` has now.
+    /// Builds the Prometheus registry for one scrape, with the current numbers of members in
+    /// `network`.
     pub fn registry(&self, network: &Network) -> Registry {
         for (state, count) in network.counts() {
             self.members

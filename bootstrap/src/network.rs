@@ -17,9 +17,9 @@ use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_server::events::{Feed, Source};
 use parking_lot::Mutex;
 
-use crate::disk::{Disk, Found};
+use crate::disk::{Contents, Disk};
 use crate::events::Change;
-use crate::registry::{Listing, Registry, Taken};
+use crate::registry::{JoinOutcome, Listing, Registry};
 
 /// The state that all requests share.
 #[derive(Debug)]
@@ -30,100 +30,109 @@ pub struct Network {
     registry: Mutex<Registry>,
     /// `None` after [`Network::close`].
     disk: Mutex<Option<Disk>>,
-    failed: AtomicBool,
+    /// Whether the last write to the disk failed.
+    is_disk_failing: AtomicBool,
     changes: Feed<Change>,
 }
 
 impl Network {
-    /// Starts from the registry that was found on disk.
-    pub fn new(cluster: String, clock: Clock, disk: Disk, found: Found, seed: [u8; 32]) -> Self {
-        let registry = Registry::new(clock.now(), found.members, found.founder, seed);
-        let id = NodeId::from_public_key(&found.key);
+    /// Creates the state from the contents of the registry on disk. `seed` seeds the random choice
+    /// of the members to introduce.
+    pub fn new(
+        cluster: String,
+        clock: Clock,
+        disk: Disk,
+        contents: Contents,
+        seed: [u8; 32],
+    ) -> Self {
+        let registry = Registry::new(clock.now(), contents.members, contents.founder, seed);
+        let id = NodeId::from_public_key(&contents.key);
         Self {
             cluster,
             id,
             clock,
             registry: Mutex::new(registry),
             disk: Mutex::new(Some(disk)),
-            failed: AtomicBool::new(false),
+            is_disk_failing: AtomicBool::new(false),
             changes: Feed::default(),
         }
     }
 
-    /// Applies a member's claim, and returns the outcome and the members to introduce to it. The
-    /// change is not on disk until [`Network::save`] returns.
-    pub fn join(&self, join: Join) -> (Taken, Envelope<Introduction>) {
+    /// Applies a member's claim, and returns the outcome and the response, which introduces other
+    /// members to it. The change is not on disk until [`Network::save`] returns.
+    pub fn join(&self, join: Join) -> (JoinOutcome, Envelope<Introduction>) {
         let now = self.clock.now();
-        let (taken, body) = {
-            let mut registry = self.registry.lock();
-            let taken = registry.join(now, join.clone());
-            let founder = registry.names(now.instant, &join, taken);
-            (
-                taken,
-                Introduction {
-                    members: registry.introduce(now.instant, &join.member, taken),
-                    founder,
-                },
-            )
-        };
-        Change::of(&join, taken)
-            .into_iter()
-            .for_each(|change| self.changes.announce(change));
-        // The bootstrap node is not a member, so its incarnation stays 1.
-        (
-            taken,
-            Envelope {
-                version: VERSION,
-                cluster: self.cluster.clone(),
-                sender: self.id,
-                incarnation: 1,
-                body,
+        let mut registry = self.registry.lock();
+        let outcome = registry.join(now, join.clone());
+        let is_founder = registry.elect_founder(now.instant, &join, outcome);
+        let members = registry.introduce(now.instant, &join.member, outcome);
+        drop(registry);
+
+        for change in Change::from_join(&join, outcome) {
+            self.changes.announce(change);
+        }
+
+        let response = Envelope {
+            version: VERSION,
+            cluster: self.cluster.clone(),
+            sender: self.id,
+            // The bootstrap node is not a member, so its incarnation stays 1.
+            incarnation: 1,
+            body: Introduction {
+                members,
+                founder: is_founder,
             },
-        )
+        };
+        (outcome, response)
     }
 
-    /// The limit for the numbers in a claim at this moment.
+    /// Returns the present upper limit for the numbers in a claim.
     pub fn horizon(&self) -> Horizon {
         Horizon::at(self.clock.now().wall)
     }
 
     /// Expires silent members, and sends an event for each one that died.
     pub fn expire(&self) {
-        let died = self.registry.lock().expire(self.clock.now().instant);
-        died.into_iter().for_each(|id| {
+        let newly_dead = self.registry.lock().expire(self.clock.now().instant);
+        for id in newly_dead {
             self.changes.announce(Change::Member {
                 id,
                 state: MemberState::Dead,
-            })
-        });
+            });
+        }
     }
 
-    /// Whether there is nothing to write.
+    /// Returns whether no change waits to be written.
     pub fn is_saved(&self) -> bool {
         self.registry.lock().is_saved()
     }
 
-    /// Writes all unsaved changes and returns when they are durable. It blocks.
+    /// Writes all unsaved changes, and blocks until they are durable. If the write fails, the
+    /// changes are kept for the next call.
     pub fn save(&self) {
-        // A caller that had to wait here usually finds that the commit before it saved its change.
+        // This lock makes a group commit: a caller that waits here usually finds that the commit
+        // before it has saved its change.
         let disk = self.disk.lock();
         let Some(disk) = disk.as_ref() else { return };
         let unsaved = self.registry.lock().take_unsaved();
         if unsaved.members.is_empty() {
             return;
         }
+
         match disk.write(&unsaved) {
             Ok(()) => {
-                if self.failed.swap(false, Ordering::Relaxed) {
+                let was_failing = self.is_disk_failing.swap(false, Ordering::Relaxed);
+                if was_failing {
                     tracing::info!("the member registry can be written to disk again");
                 }
             }
-            Err(fault) => {
+            Err(error) => {
                 self.registry.lock().keep_unsaved(unsaved);
-                if !self.failed.swap(true, Ordering::Relaxed) {
+                let was_failing = self.is_disk_failing.swap(true, Ordering::Relaxed);
+                if !was_failing {
                     tracing::error!(
                         "the member registry cannot be written to disk and is kept in memory for \
-                         now: {fault}"
+                         now: {error}"
                     );
                 }
             }
@@ -137,27 +146,27 @@ impl Network {
         drop(self.disk.lock().take());
     }
 
-    /// An error while the registry cannot be written to disk.
+    /// Returns an error while the registry cannot be written to disk.
     pub fn ready(&self) -> Result<(), String> {
-        if self.failed.load(Ordering::Relaxed) {
+        if self.is_disk_failing.load(Ordering::Relaxed) {
             Err("the member registry cannot be written to disk".to_owned())
         } else {
             Ok(())
         }
     }
 
-    /// All members.
-    pub fn shown(&self) -> Vec<Listing> {
+    /// Lists all members, in the order of their ids.
+    pub fn listings(&self) -> Vec<Listing> {
         let now = self.clock.now().instant;
-        self.registry.lock().shown(now)
+        self.registry.lock().listings(now)
     }
 
-    /// A feed of all changes from now on.
+    /// Subscribes to all changes from now on.
     pub fn changes(&self) -> impl Source + use<> {
         self.changes.listen(|change| Some(change.event()))
     }
 
-    /// How many members are in which state.
+    /// Returns how many members are alive, dead and departed.
     pub fn counts(&self) -> [(MemberState, u64); 3] {
         let now = self.clock.now().instant;
         self.registry.lock().counts(now)

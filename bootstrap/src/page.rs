@@ -5,8 +5,8 @@
 //!    they are validated as base URLs.
 //! 2. The browser runs only the scripts that are embedded in the binary
 //!    ([`gossip_cdn_server::page`]).
-//! 3. The table shows at most `ROWS` members, so the size of the page is bounded however large the
-//!    network is.
+//! 3. The table shows at most `MAX_ROWS` members, so the size of the page is bounded however large
+//!    the network is.
 
 use actix_web::HttpResponse;
 use gossip_cdn_schema::map::{Map, NodeView};
@@ -14,40 +14,35 @@ use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::page::{Page, Text};
 
 /// Most members in the table.
-const ROWS: usize = 256;
+const MAX_ROWS: usize = 256;
 
 /// The files of the page.
 pub const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
-    "page.css" "icon.svg" "bootstrap.js" "api.js" "dom.js" "format.js" "live.js" "notices.js" "texts.js"
-    "network/map.js" "network/marks.js" "network/members.js"));
+    "page.css" "icon.svg" "bootstrap.js" "api.js" "dom.js" "format.js" "live.js" "notices.js"
+    "texts.js" "network/map.js" "network/marks.js" "network/members.js"));
 
-const FOOT: &str = "<a href=\"/-/network\">Network</a><a href=\"/-/members\">Members</a><a \
+const FOOTER: &str = "<a href=\"/-/network\">Network</a><a href=\"/-/members\">Members</a><a \
                     href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
 
-/// Answers with the page for `map`.
+/// Responds with the page that shows `map`.
 pub fn respond(cluster: &str, map: &Map) -> HttpResponse {
-    let whose = format!("{cluster} · bootstrap node");
+    let subtitle = format!("{cluster} · bootstrap node");
     let body = content(&map.nodes);
     Page {
         title: "Network · Gossip CDN",
-        whose: &whose,
+        whose: &subtitle,
         script: Some("bootstrap.js"),
         body: &body,
-        foot: FOOT,
+        foot: FOOTER,
         picture: None,
     }
     .respond(ASSETS, HttpResponse::Ok())
 }
 
+/// Renders the body of the page: the number of members in each state, and the table of members.
 fn content(nodes: &[NodeView]) -> String {
-    let count = |state: &str| {
-        nodes
-            .iter()
-            .filter(|node| node.member.state.name() == state)
-            .count()
-    };
     let counts = ["alive", "dead", "left"]
-        .map(|state| format!("<div><dt>{state}</dt><dd>{}</dd></div>\n", count(state)))
+        .map(|state| state_count(nodes, state))
         .concat();
     let members = if nodes.is_empty() {
         "<p>No node has joined yet. Start one with <code>gossip-cdn node</code> and the address of \
@@ -62,42 +57,76 @@ fn content(nodes: &[NodeView]) -> String {
     )
 }
 
+/// Renders the number of members that are in `state`.
+fn state_count(nodes: &[NodeView], state: &str) -> String {
+    let count = nodes
+        .iter()
+        .filter(|node| node.member.state.name() == state)
+        .count();
+    format!("<div><dt>{state}</dt><dd>{count}</dd></div>\n")
+}
+
+/// Renders the table of the first [`MAX_ROWS`] members, and a note about any others.
 fn table(nodes: &[NodeView]) -> String {
-    let rows: String = nodes.iter().take(ROWS).map(row).collect();
-    let rest = match nodes.len().checked_sub(ROWS) {
-        None | Some(0) => String::new(),
-        Some(more) => format!("<p>And {more} more: see <a href=\"/-/network\">network</a>.</p>\n"),
+    let rows: String = nodes.iter().take(MAX_ROWS).map(row).collect();
+    let omitted = nodes.len().saturating_sub(MAX_ROWS);
+    let note = if omitted > 0 {
+        format!("<p>And {omitted} more: see <a href=\"/-/network\">network</a>.</p>\n")
+    } else {
+        String::new()
     };
     format!(
-        "<div class=\"card scroll\" tabindex=\"0\" role=\"group\" \
-         aria-label=\"Members\">\n<table>\n<caption>Members</caption>\n<thead><tr><th \
-         scope=\"col\">State</th><th scope=\"col\">Address</th><th scope=\"col\">Version</th><th \
-         scope=\"col\" class=\"number\">Blobs</th><th scope=\"col\" \
-         class=\"number\">Bytes</th><th scope=\"col\" class=\"number\">Incarnation</th><th \
-         scope=\"col\">Last seen</th><th \
-         scope=\"col\">Id</th></tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n{rest}"
+        "<div class=\"card scroll\" tabindex=\"0\" role=\"group\" aria-label=\"Members\">\n\
+         <table>\n\
+         <caption>Members</caption>\n\
+         <thead><tr>\
+         <th scope=\"col\">State</th>\
+         <th scope=\"col\">Address</th>\
+         <th scope=\"col\">Version</th>\
+         <th scope=\"col\" class=\"number\">Blobs</th>\
+         <th scope=\"col\" class=\"number\">Bytes</th>\
+         <th scope=\"col\" class=\"number\">Incarnation</th>\
+         <th scope=\"col\">Last seen</th>\
+         <th scope=\"col\">Id</th>\
+         </tr></thead>\n\
+         <tbody>\n{rows}</tbody>\n\
+         </table>\n\
+         </div>\n\
+         {note}"
     )
 }
 
+/// Renders one member as a row of the table.
 fn row(node: &NodeView) -> String {
     let member = &node.member;
-    let state = member.state.name();
-    let address = Text(&member.address);
-    // A dash stands for a number that the member did not report.
-    let number =
-        |number: Option<u64>| number.map_or_else(|| "–".to_owned(), |number| number.to_string());
     format!(
-        "<tr><td><span class=\"state {state}\">{state}</span></td><td><a href=\"{address}\" \
-         rel=\"noreferrer\">{address}</a></td><td>{}</td><td class=\"number\">{}</td><td \
-         class=\"number\">{}</td><td \
-         class=\"number\">{}</td><td>{}</td><td><code>{}</code></td></tr>\n",
-        Text(node.report.version.as_deref().unwrap_or("–")),
-        number(node.report.blobs),
-        number(node.report.block_bytes),
-        member.incarnation,
-        member.last_seen.as_deref().unwrap_or("never"),
-        member.id,
+        "<tr>\
+         <td><span class=\"state {state}\">{state}</span></td>\
+         <td><a href=\"{address}\" rel=\"noreferrer\">{address}</a></td>\
+         <td>{version}</td>\
+         <td class=\"number\">{blobs}</td>\
+         <td class=\"number\">{bytes}</td>\
+         <td class=\"number\">{incarnation}</td>\
+         <td>{last_seen}</td>\
+         <td><code>{id}</code></td>\
+         </tr>\n",
+        state = member.state.name(),
+        address = Text(&member.address),
+        version = Text(node.report.version.as_deref().unwrap_or("–")),
+        blobs = number_or_dash(node.report.blobs),
+        bytes = number_or_dash(node.report.block_bytes),
+        incarnation = member.incarnation,
+        last_seen = member.last_seen.as_deref().unwrap_or("never"),
+        id = member.id,
     )
+}
+
+/// Formats a number, or a dash if the member did not report it.
+fn number_or_dash(number: Option<u64>) -> String {
+    match number {
+        Some(number) => number.to_string(),
+        None => "–".to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 //! claims, as in SWIM), and its state, `alive` or `left`. It renews the registration by sending the
 //! same claim again every few seconds.
 //!
-//! 1. The registry marks a member as dead if the member has not renewed for `SILENCE`. Only users
-//!    see this state. It is never sent to nodes, because they may still be able to reach the
+//! 1. The registry marks a member as dead if the member has not renewed for `DEAD_AFTER`. Only
+//!    users see this state. It is never sent to nodes, because they may still be able to reach the
 //!    member.
 //! 2. A stored claim is replaced by a claim with a higher incarnation, or by a `left` claim with
 //!    the same incarnation. Outdated or conflicting claims are ignored, and their sender receives
@@ -38,24 +38,25 @@ use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
 
 /// A member is shown as dead when it has not renewed for this long: three renewals of 5 s.
-pub const SILENCE: Duration = Duration::from_secs(15);
+pub const DEAD_AFTER: Duration = Duration::from_secs(15);
 /// A member is forgotten when it has not renewed for this long.
-pub const MEMORY: Duration = Duration::from_secs(24 * 3600);
+pub const FORGET_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// An exchange is shown for this long.
 pub const EXCHANGE_RETENTION: Duration = Duration::from_secs(60);
-/// Most members remembered.
+/// The maximum number of members in the registry.
 pub const MAX_MEMBERS: usize = 10_000;
-/// Most exchanges remembered of one member: those of about half a minute.
+/// The maximum number of exchanges stored for one member: those of about half a minute.
 pub const MAX_EXCHANGES: usize = 64;
-/// Most members told to a newcomer.
-pub const INTRODUCED: usize = 256;
-/// Members told at a renewal. A few random ones are enough for two halves of a network to find each
-/// other, and 10,000 members that renew every 5 s cost 5 MB/s instead of 150.
-pub const INTRODUCED_AGAIN: usize = 8;
+/// The maximum number of members that are introduced to a new node.
+pub const MAX_INTRODUCED: usize = 256;
+/// The maximum number of members that are introduced at a renewal. A few random ones are enough for
+/// two halves of a network to find each other, and 10,000 members that renew every 5 s cost 5 MB/s
+/// instead of 150.
+pub const MAX_INTRODUCED_AT_RENEWAL: usize = 8;
 
 /// A member's row on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved {
+pub struct SavedMember {
     /// The member's claim.
     pub claim: Member,
     /// Whether it was silent for too long.
@@ -66,32 +67,32 @@ pub struct Saved {
 
 /// The changes that must go to disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Unsaved {
+pub struct UnsavedChanges {
     /// Members with their new rows; `None` removes the row.
-    pub members: Vec<(NodeId, Option<Saved>)>,
-    /// The member that is named to found the log, if any.
+    pub members: Vec<(NodeId, Option<SavedMember>)>,
+    /// The member that was chosen to create the log, if any.
     pub founder: Option<NodeId>,
 }
 
 /// The outcome of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Taken {
+pub enum JoinOutcome {
     /// The member was unknown.
     New,
-    /// It replaces an older claim, or the member was dead.
+    /// The claim replaces an older one, or the member was dead.
     Changed,
-    /// It equals the claim that is held.
+    /// The claim equals the stored one.
     Renewed,
-    /// It is older than the claim that is held.
+    /// The claim is older than the stored one, or conflicts with it.
     Stale,
-    /// There was no room for it.
+    /// The registry is full, so the member was not stored.
     Unremembered,
 }
 
-/// A member as it is shown.
+/// A member as the API and the page show it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing {
-    /// Its claim, with the state that the registry judges.
+    /// Its claim, with the state `dead` if it has been silent for too long.
     pub member: Member,
     /// Its last report, if it sent one since the start of this process.
     pub report: Report,
@@ -101,31 +102,71 @@ pub struct Listing {
     pub exchanges: Vec<(NodeId, WallTime)>,
 }
 
+/// What the registry knows about one member.
 #[derive(Debug)]
 struct Entry {
     claim: Member,
+    /// Whether [`Registry::expire`] has marked the member as dead.
     dead: bool,
+    /// When the member last registered, or when this process started. Timeouts count from then.
     heard: Instant,
+    /// When the member last registered, for display.
     last_seen: WallTime,
     report: Report,
+    /// The peers that the member has contacted, and when it reported that.
     exchanges: BTreeMap<NodeId, Now>,
 }
 
 impl Entry {
+    /// Restores the entry from its row on disk. The member's timeout starts at `now`.
+    fn from_row(row: SavedMember, now: Instant) -> Self {
+        Self {
+            claim: row.claim,
+            dead: row.dead,
+            heard: now,
+            last_seen: WallTime(row.last_seen),
+            report: Report::default(),
+            exchanges: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the fields that are stored on disk.
+    fn to_row(&self) -> SavedMember {
+        SavedMember {
+            claim: self.claim.clone(),
+            dead: self.dead,
+            last_seen: self.last_seen.0,
+        }
+    }
+
+    /// Describes the member for the API, with its current state and its recent exchanges.
+    fn to_listing(&self, now: Instant) -> Listing {
+        let exchanges = self
+            .exchanges
+            .iter()
+            .filter(|(_, reported)| now.since(reported.instant) < EXCHANGE_RETENTION)
+            .map(|(peer, reported)| (*peer, reported.wall))
+            .collect();
+        Listing {
+            member: Member {
+                state: self.state(now),
+                ..self.claim.clone()
+            },
+            report: self.report.clone(),
+            last_seen: self.last_seen,
+            exchanges,
+        }
+    }
+
+    /// Returns the member's state: `Left` if it said so, `Dead` if it has been silent for too long,
+    /// and otherwise `Alive`.
     fn state(&self, now: Instant) -> MemberState {
-        match self.claim.state {
-            MemberState::Left => MemberState::Left,
+        if self.claim.state == MemberState::Left {
+            MemberState::Left
+        } else if self.dead || now.since(self.heard) >= DEAD_AFTER {
+            MemberState::Dead
+        } else {
             MemberState::Alive
-            | MemberState::Suspect
-            | MemberState::Dead
-            | MemberState::Forgotten => {
-                let silent = self.dead || now.since(self.heard) >= SILENCE;
-                if silent {
-                    MemberState::Dead
-                } else {
-                    MemberState::Alive
-                }
-            }
         }
     }
 }
@@ -134,7 +175,7 @@ impl Entry {
 #[derive(Debug)]
 pub struct Registry {
     members: BTreeMap<NodeId, Entry>,
-    /// The member that was named, or the first that reported a log.
+    /// The member that was chosen to create the log, or the first that reported a log.
     founder: Option<NodeId>,
     /// When this process received its first claim. Members may have been unable to reach it before.
     first_claim: Option<Instant>,
@@ -144,19 +185,11 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Starts from the rows that were found on disk.
-    pub fn new(now: Now, saved: Vec<Saved>, founder: Option<NodeId>, seed: [u8; 32]) -> Self {
-        let entry = |saved: Saved| Entry {
-            claim: saved.claim,
-            dead: saved.dead,
-            heard: now.instant,
-            last_seen: WallTime(saved.last_seen),
-            report: Report::default(),
-            exchanges: BTreeMap::new(),
-        };
+    /// Creates the registry from the rows on disk. Every member counts as heard at `now`.
+    pub fn new(now: Now, saved: Vec<SavedMember>, founder: Option<NodeId>, seed: [u8; 32]) -> Self {
         let members = saved
             .into_iter()
-            .map(|saved| (saved.claim.id, entry(saved)))
+            .map(|row| (row.claim.id, Entry::from_row(row, now.instant)))
             .collect();
         Self {
             members,
@@ -167,55 +200,27 @@ impl Registry {
         }
     }
 
-    /// Applies a member's claim. The claim has been validated.
-    pub fn join(&mut self, now: Now, join: Join) -> Taken {
+    /// Applies the claim in a join request, which the caller has validated.
+    pub fn join(&mut self, now: Now, join: Join) -> JoinOutcome {
         let id = join.member.id;
-        let taken = match self.members.get(&id) {
-            None => Taken::New,
-            Some(held) if is_stale(&join.member, &held.claim) => return Taken::Stale,
-            Some(held) if join.member != held.claim || held.dead => Taken::Changed,
-            Some(_) => Taken::Renewed,
+        let outcome = match self.members.get(&id) {
+            None => JoinOutcome::New,
+            Some(entry) if is_stale(&join.member, &entry.claim) => return JoinOutcome::Stale,
+            Some(entry) if join.member != entry.claim || entry.dead => JoinOutcome::Changed,
+            Some(_) => JoinOutcome::Renewed,
         };
-        if taken == Taken::New && !self.make_room(now.instant) {
-            return Taken::Unremembered;
+        if outcome == JoinOutcome::New && !self.make_room(now.instant) {
+            return JoinOutcome::Unremembered;
         }
-        let mut exchanges = self
-            .members
-            .remove(&id)
-            .map(|held| held.exchanges)
-            .unwrap_or_default();
-        let Join {
-            member,
-            records,
-            block_bytes,
-            root,
-            wanted,
-            messages,
-            program,
-            exchanged,
-            log,
-            may_found: _,
-        } = join;
-        remember_exchanges(&mut exchanges, now, exchanged);
-        let (version, blobs) = program
-            .map(|program| (program.version, program.blobs))
-            .unzip();
-        let report = Report {
-            protocol: None,
-            name: None,
-            version,
-            blobs,
-            records: Some(records),
-            block_bytes: Some(block_bytes),
-            wanted: Some(wanted),
-            messages: Some(messages),
-            history: log,
-            root: Some(root.to_string()),
-            unready: None,
-            reported: Some(rfc3339(now.wall)),
+
+        let report = report_of(&join, now.wall);
+        let mut exchanges = match self.members.remove(&id) {
+            Some(old_entry) => old_entry.exchanges,
+            None => BTreeMap::new(),
         };
+        remember_exchanges(&mut exchanges, now, join.exchanged);
         let entry = Entry {
-            claim: member,
+            claim: join.member,
             dead: false,
             heard: now.instant,
             last_seen: now.wall,
@@ -223,198 +228,215 @@ impl Registry {
             exchanges,
         };
         self.members.insert(id, entry);
-        if taken != Taken::Renewed {
+
+        if outcome != JoinOutcome::Renewed {
             self.unsaved.insert(id);
         }
-        taken
+        outcome
     }
 
-    /// Whether the sender of `join` is to found the log.
-    pub fn names(&mut self, now: Instant, join: &Join, taken: Taken) -> bool {
-        let remembered = !matches!(taken, Taken::Stale | Taken::Unremembered);
-        // The named member was lost before another one joined its log.
-        let is_lost = |founder: NodeId| {
-            self.members
-                .get(&founder)
-                .is_some_and(|held| !held.state(now).is_live())
-        };
-        if self.founder.is_some_and(is_lost)
-            && self
-                .members
-                .values()
-                .all(|held| held.report.history.is_none())
-        {
+    /// Makes the sender of `join` the founder (the member that creates the log), if there is none
+    /// and the sender qualifies. Returns whether the sender must be told to create the log.
+    pub fn elect_founder(&mut self, now: Instant, join: &Join, outcome: JoinOutcome) -> bool {
+        if self.has_lost_founder(now) {
             self.founder = None;
         }
-        let has_heard_everybody = now.since(*self.first_claim.get_or_insert(now)) >= JOIN_PERIOD;
-        if self.founder.is_none()
-            && remembered
-            && (join.log.is_some() || join.may_found && has_heard_everybody)
-        {
+
+        // An empty registry may belong to an old network, so its members get time to register
+        // before anybody creates a second log.
+        let first_claim = *self.first_claim.get_or_insert(now);
+        let has_heard_everybody = now.since(first_claim) >= JOIN_PERIOD;
+        let has_log = join.log.is_some();
+        let qualifies = has_log || (join.may_found && has_heard_everybody);
+        let is_registered = !matches!(outcome, JoinOutcome::Stale | JoinOutcome::Unremembered);
+        if self.founder.is_none() && is_registered && qualifies {
             self.founder = Some(join.member.id);
             self.unsaved.insert(join.member.id);
         }
-        // An answer may have been lost, so the named member is told again until it belongs to a
-        // log.
-        self.founder == Some(join.member.id) && join.log.is_none()
+
+        // A response may get lost, so the founder is told again until it reports a log.
+        self.founder == Some(join.member.id) && !has_log
     }
 
-    /// The members to introduce to `asking`: the claim about itself if it differs, then live
-    /// members, then others. If there are more than the bound, chance picks.
-    pub fn introduce(&mut self, now: Instant, asking: &Member, taken: Taken) -> Vec<Member> {
-        let bound = match taken {
-            Taken::New | Taken::Changed | Taken::Stale | Taken::Unremembered => INTRODUCED,
-            Taken::Renewed => INTRODUCED_AGAIN,
+    /// Returns whether the founder has died or left before any member reported a log.
+    fn has_lost_founder(&self, now: Instant) -> bool {
+        let Some(founder) = self.founder.and_then(|id| self.members.get(&id)) else {
+            return false;
         };
-        let itself = self
-            .members
-            .get(&asking.id)
-            .filter(|held| held.claim != *asking)
-            .map(|held| held.claim.clone());
-        let mut introduced: Vec<Member> = itself.into_iter().collect();
-        for live in [true, false] {
-            let others = self
+        if founder.state(now).is_live() {
+            return false;
+        }
+        self.members
+            .values()
+            .all(|entry| entry.report.history.is_none())
+    }
+
+    /// Returns the members to introduce to `sender`: live members first, then the others. If there
+    /// are too many, a random sample is taken.
+    ///
+    /// If the stored claim about `sender` differs from the one that it sent, the stored claim comes
+    /// first, so that the sender learns of the conflict.
+    pub fn introduce(
+        &mut self,
+        now: Instant,
+        sender: &Member,
+        outcome: JoinOutcome,
+    ) -> Vec<Member> {
+        let limit = match outcome {
+            JoinOutcome::New
+            | JoinOutcome::Changed
+            | JoinOutcome::Stale
+            | JoinOutcome::Unremembered => MAX_INTRODUCED,
+            JoinOutcome::Renewed => MAX_INTRODUCED_AT_RENEWAL,
+        };
+
+        let mut introduced = Vec::new();
+        if let Some(entry) = self.members.get(&sender.id)
+            && entry.claim != *sender
+        {
+            introduced.push(entry.claim.clone());
+        }
+        for is_live in [true, false] {
+            let candidates = self
                 .members
                 .values()
-                .filter(|held| held.claim.id != asking.id && held.state(now).is_live() == live);
-            let room = bound.saturating_sub(introduced.len());
-            introduced.extend(
-                others
-                    .sample(&mut self.random, room)
-                    .into_iter()
-                    .map(|held| held.claim.clone()),
-            );
+                .filter(|entry| entry.claim.id != sender.id)
+                .filter(|entry| entry.state(now).is_live() == is_live);
+            let room = limit.saturating_sub(introduced.len());
+            for entry in candidates.sample(&mut self.random, room) {
+                introduced.push(entry.claim.clone());
+            }
         }
         introduced
     }
 
-    /// Marks silent members as dead, and forgets those that were silent for [`MEMORY`]. Returns the
-    /// members that died.
+    /// Marks silent members as dead, forgets those that were silent for [`FORGET_AFTER`], and drops
+    /// old exchanges. Returns the members that have just died.
     pub fn expire(&mut self, now: Instant) -> Vec<NodeId> {
-        let mut died = Vec::new();
         let forgotten = self
             .members
-            .extract_if(.., |_, held| now.since(held.heard) >= MEMORY)
+            .extract_if(.., |_, entry| now.since(entry.heard) >= FORGET_AFTER)
             .map(|(id, _)| id);
         self.unsaved.extend(forgotten);
-        for (id, held) in &mut self.members {
-            held.exchanges
-                .retain(|_, said| now.since(said.instant) < EXCHANGE_RETENTION);
-            if held.state(now) == MemberState::Dead && !held.dead {
-                held.dead = true;
+
+        let mut newly_dead = Vec::new();
+        for (id, entry) in &mut self.members {
+            entry
+                .exchanges
+                .retain(|_, reported| now.since(reported.instant) < EXCHANGE_RETENTION);
+            if entry.state(now) == MemberState::Dead && !entry.dead {
+                entry.dead = true;
                 self.unsaved.insert(*id);
-                died.push(*id);
+                newly_dead.push(*id);
             }
         }
-        died
+        newly_dead
     }
 
-    /// Whether nothing has to go to disk.
+    /// Returns whether no change waits to be written.
     pub fn is_saved(&self) -> bool {
         self.unsaved.is_empty()
     }
 
     /// Takes the changes that must go to disk. If they cannot be written, give them back to
     /// [`Registry::keep_unsaved`].
-    pub fn take_unsaved(&mut self) -> Unsaved {
-        let saved = |held: &Entry| Saved {
-            claim: held.claim.clone(),
-            dead: held.dead,
-            last_seen: held.last_seen.0,
-        };
+    pub fn take_unsaved(&mut self) -> UnsavedChanges {
         let members = std::mem::take(&mut self.unsaved)
             .into_iter()
-            .map(|id| (id, self.members.get(&id).map(saved)))
+            .map(|id| (id, self.members.get(&id).map(Entry::to_row)))
             .collect();
-        Unsaved {
+        UnsavedChanges {
             members,
             founder: self.founder,
         }
     }
 
     /// Keeps changes that could not be written for the next attempt.
-    pub fn keep_unsaved(&mut self, failed: Unsaved) {
+    pub fn keep_unsaved(&mut self, failed: UnsavedChanges) {
         self.unsaved
             .extend(failed.members.into_iter().map(|(id, _)| id));
     }
 
-    /// All members, in the order of their ids.
-    pub fn shown(&self, now: Instant) -> Vec<Listing> {
-        let fresh = |said: &Now| now.since(said.instant) < EXCHANGE_RETENTION;
-        let shown = |held: &Entry| Listing {
-            member: Member {
-                state: held.state(now),
-                ..held.claim.clone()
-            },
-            report: held.report.clone(),
-            last_seen: held.last_seen,
-            exchanges: held
-                .exchanges
-                .iter()
-                .filter(|(_, said)| fresh(said))
-                .map(|(id, said)| (*id, said.wall))
-                .collect(),
-        };
-        self.members.values().map(shown).collect()
+    /// Lists all members, in the order of their ids.
+    pub fn listings(&self, now: Instant) -> Vec<Listing> {
+        self.members
+            .values()
+            .map(|entry| entry.to_listing(now))
+            .collect()
     }
 
-    /// How many members are alive, dead, and departed.
+    /// Returns how many members are alive, dead and departed.
     pub fn counts(&self, now: Instant) -> [(MemberState, u64); 3] {
-        let count = |state| {
-            (
-                state,
-                self.members
-                    .values()
-                    .map(|held| u64::from(held.state(now) == state))
-                    .sum(),
-            )
-        };
-        [
-            count(MemberState::Alive),
-            count(MemberState::Dead),
-            count(MemberState::Left),
-        ]
+        [MemberState::Alive, MemberState::Dead, MemberState::Left].map(|state| {
+            let entries = self
+                .members
+                .values()
+                .filter(|entry| entry.state(now) == state);
+            (state, entries.count() as u64)
+        })
     }
 
-    /// Makes room for one more member. Returns false if all are alive.
+    /// Makes room for one more member. If the registry is full, evicts the dead or departed member
+    /// that has been silent longest. Returns `false` if there is no such member.
     fn make_room(&mut self, now: Instant) -> bool {
         if self.members.len() < MAX_MEMBERS {
             return true;
         }
-        let gone = self
+        let longest_silent = self
             .members
             .values()
-            .filter(|held| !held.state(now).is_live());
-        let Some(longest) = gone.min_by_key(|held| held.heard).map(|held| held.claim.id) else {
+            .filter(|entry| !entry.state(now).is_live())
+            .min_by_key(|entry| entry.heard);
+        let Some(entry) = longest_silent else {
             return false;
         };
-        self.members.remove(&longest);
-        self.unsaved.insert(longest);
+        let id = entry.claim.id;
+        self.members.remove(&id);
+        self.unsaved.insert(id);
         true
     }
 }
 
-/// Whether `held` overrides `claim`. A node has one address in each incarnation.
-fn is_stale(claim: &Member, held: &Member) -> bool {
-    let elsewhere = claim.incarnation == held.incarnation && claim.address != held.address;
-    elsewhere || (claim.incarnation, claim.state) < (held.incarnation, held.state)
+/// Returns whether `claim` is older than the `stored` claim about the same member, or conflicts
+/// with it.
+fn is_stale(claim: &Member, stored: &Member) -> bool {
+    if claim.incarnation != stored.incarnation {
+        return claim.incarnation < stored.incarnation;
+    }
+    // Within one incarnation a node has one address, and `left` overrides `alive`.
+    claim.address != stored.address || claim.state < stored.state
 }
 
-fn remember_exchanges(
-    exchanges: &mut BTreeMap<NodeId, Now>,
-    now: Now,
-    exchanged: BTreeSet<NodeId>,
-) {
-    exchanges.extend(exchanged.into_iter().map(|peer| (peer, now)));
+/// Extracts the statistics that a member reports in its join request.
+fn report_of(join: &Join, now: WallTime) -> Report {
+    let program = join.program.as_ref();
+    Report {
+        protocol: None,
+        name: None,
+        version: program.map(|program| program.version.clone()),
+        blobs: program.map(|program| program.blobs),
+        records: Some(join.records),
+        block_bytes: Some(join.block_bytes),
+        wanted: Some(join.wanted),
+        messages: Some(join.messages),
+        history: join.log,
+        root: Some(join.root.to_string()),
+        unready: None,
+        reported: Some(rfc3339(now)),
+    }
+}
+
+/// Records exchanges with `peers` at `now`, and drops the oldest ones beyond [`MAX_EXCHANGES`].
+fn remember_exchanges(exchanges: &mut BTreeMap<NodeId, Now>, now: Now, peers: BTreeSet<NodeId>) {
+    for peer in peers {
+        exchanges.insert(peer, now);
+    }
     while exchanges.len() > MAX_EXCHANGES {
-        let Some(oldest) = exchanges
+        let oldest = exchanges
             .iter()
-            .min_by_key(|(_, said)| said.instant)
-            .map(|(peer, _)| *peer)
-        else {
-            return;
-        };
-        exchanges.remove(&oldest);
+            .min_by_key(|(_, reported)| reported.instant);
+        let Some((&peer, _)) = oldest else { return };
+        exchanges.remove(&peer);
     }
 }
 
@@ -477,19 +499,19 @@ mod tests {
             may_found: log.is_none(),
             ..claim(&member(number))
         };
-        let taken = registry.join(at(second), join.clone());
-        registry.names(at(second).instant, &join, taken)
+        let outcome = registry.join(at(second), join.clone());
+        registry.elect_founder(at(second).instant, &join, outcome)
     }
 
     fn state(registry: &Registry, id: NodeId, now: u64) -> Option<MemberState> {
         registry
-            .shown(at(now).instant)
+            .listings(at(now).instant)
             .into_iter()
             .find(|shown| shown.member.id == id)
             .map(|shown| shown.member.state)
     }
 
-    fn saved(registry: &mut Registry) -> Vec<(NodeId, Option<Saved>)> {
+    fn saved(registry: &mut Registry) -> Vec<(NodeId, Option<SavedMember>)> {
         registry.take_unsaved().members
     }
 
@@ -528,8 +550,8 @@ mod tests {
                 may_found,
                 ..claim(&member(number))
             };
-            let taken = registry.join(at(10), join.clone());
-            registry.names(at(10).instant, &join, taken)
+            let outcome = registry.join(at(10), join.clone());
+            registry.elect_founder(at(10).instant, &join, outcome)
         };
         assert!(
             !asks(1, None, false),
@@ -582,7 +604,7 @@ mod tests {
     #[test]
     fn a_newcomer_that_calls_before_the_old_members_is_not_named() {
         // The second registry has kept its disk, where the founder of the old network is dead.
-        let dead = Saved {
+        let dead = SavedMember {
             claim: member(1),
             dead: true,
             last_seen: 0,
@@ -605,10 +627,13 @@ mod tests {
     fn a_renewal_keeps_alive_and_costs_no_write() {
         let mut registry = registry();
         let node = member(1);
-        assert_eq!(registry.join(at(0), claim(&node)), Taken::New);
+        assert_eq!(registry.join(at(0), claim(&node)), JoinOutcome::New);
         assert_eq!(saved(&mut registry).len(), 1);
         for seconds in (5..100).step_by(5) {
-            assert_eq!(registry.join(at(seconds), claim(&node)), Taken::Renewed);
+            assert_eq!(
+                registry.join(at(seconds), claim(&node)),
+                JoinOutcome::Renewed
+            );
             registry.expire(at(seconds).instant);
         }
         assert_eq!(saved(&mut registry).len(), 0);
@@ -625,13 +650,13 @@ mod tests {
         registry.expire(at(21).instant);
         let death = saved(&mut registry);
         assert!(
-            matches!(&death[..], [(id, Some(Saved { dead: true, .. }))] if *id == node.id),
+            matches!(&death[..], [(id, Some(SavedMember { dead: true, .. }))] if *id == node.id),
             "{death:?}"
         );
-        assert_eq!(registry.join(at(22), claim(&node)), Taken::Changed);
+        assert_eq!(registry.join(at(22), claim(&node)), JoinOutcome::Changed);
         assert!(matches!(
             &saved(&mut registry)[..],
-            [(_, Some(Saved { dead: false, .. }))]
+            [(_, Some(SavedMember { dead: false, .. }))]
         ));
         registry.expire(at(22 + 24 * 3600).instant);
         assert!(matches!(&saved(&mut registry)[..], [(_, None)]));
@@ -659,12 +684,12 @@ mod tests {
             address: "http://10.0.0.1:80".to_owned(),
             ..node.clone()
         };
-        assert_eq!(registry.join(at(0), claim(&node)), Taken::New);
-        assert_eq!(registry.join(at(1), claim(&moved)), Taken::Changed);
-        assert_eq!(registry.join(at(2), claim(&node)), Taken::Stale);
-        assert_eq!(registry.shown(at(2).instant)[0].member, moved);
+        assert_eq!(registry.join(at(0), claim(&node)), JoinOutcome::New);
+        assert_eq!(registry.join(at(1), claim(&moved)), JoinOutcome::Changed);
+        assert_eq!(registry.join(at(2), claim(&node)), JoinOutcome::Stale);
+        assert_eq!(registry.listings(at(2).instant)[0].member, moved);
         assert_eq!(
-            registry.introduce(at(2).instant, &node, Taken::Stale),
+            registry.introduce(at(2).instant, &node, JoinOutcome::Stale),
             [moved],
             "it learns what is said of it"
         );
@@ -678,19 +703,19 @@ mod tests {
             address: "http://10.0.0.1:80".to_owned(),
             ..node.clone()
         };
-        assert_eq!(registry.join(at(0), claim(&node)), Taken::New);
+        assert_eq!(registry.join(at(0), claim(&node)), JoinOutcome::New);
         for state in [MemberState::Alive, MemberState::Left] {
             let copy = Member {
                 state,
                 ..copy.clone()
             };
-            assert_eq!(registry.join(at(1), claim(&copy)), Taken::Stale);
+            assert_eq!(registry.join(at(1), claim(&copy)), JoinOutcome::Stale);
             assert_eq!(
-                registry.introduce(at(1).instant, &copy, Taken::Stale),
+                registry.introduce(at(1).instant, &copy, JoinOutcome::Stale),
                 std::slice::from_ref(&node)
             );
         }
-        assert_eq!(registry.join(at(2), claim(&node)), Taken::Renewed);
+        assert_eq!(registry.join(at(2), claim(&node)), JoinOutcome::Renewed);
     }
 
     #[test]
@@ -702,10 +727,10 @@ mod tests {
             ..node.clone()
         };
         registry.join(at(0), claim(&node));
-        assert_eq!(registry.join(at(1), claim(&left)), Taken::Changed);
+        assert_eq!(registry.join(at(1), claim(&left)), JoinOutcome::Changed);
         assert_eq!(
             registry.join(at(2), claim(&node)),
-            Taken::Stale,
+            JoinOutcome::Stale,
             "a renewal that was late"
         );
         assert_eq!(state(&registry, node.id, 60), Some(MemberState::Left));
@@ -713,7 +738,7 @@ mod tests {
             incarnation: 2,
             ..node.clone()
         };
-        assert_eq!(registry.join(at(61), claim(&again)), Taken::Changed);
+        assert_eq!(registry.join(at(61), claim(&again)), JoinOutcome::Changed);
         assert_eq!(state(&registry, node.id, 62), Some(MemberState::Alive));
     }
 
@@ -724,10 +749,10 @@ mod tests {
         let newcomer = member(2);
         registry.join(at(0), claim(&silent));
         registry.expire(at(60).instant);
-        let taken = registry.join(at(60), claim(&newcomer));
+        let outcome = registry.join(at(60), claim(&newcomer));
         assert_eq!(state(&registry, silent.id, 60), Some(MemberState::Dead));
         assert_eq!(
-            registry.introduce(at(60).instant, &newcomer, taken),
+            registry.introduce(at(60).instant, &newcomer, outcome),
             [silent]
         );
     }
@@ -738,23 +763,23 @@ mod tests {
         (0..100).for_each(|number| _ = registry.join(at(0), claim(&member(number))));
         (100..400).for_each(|number| _ = registry.join(at(20), claim(&member(number))));
         let newcomer = member(1000);
-        let met = registry.introduce(at(21).instant, &newcomer, Taken::New);
+        let met = registry.introduce(at(21).instant, &newcomer, JoinOutcome::New);
         let living: BTreeSet<NodeId> = (100..400).map(|number| member(number).id).collect();
-        assert_eq!(met.len(), INTRODUCED);
+        assert_eq!(met.len(), MAX_INTRODUCED);
         assert!(met.iter().all(|member| living.contains(&member.id)));
         assert_ne!(
             met,
-            registry.introduce(at(21).instant, &newcomer, Taken::New),
+            registry.introduce(at(21).instant, &newcomer, JoinOutcome::New),
             "a random choice"
         );
         assert_eq!(
             registry
-                .introduce(at(21).instant, &newcomer, Taken::Renewed)
+                .introduce(at(21).instant, &newcomer, JoinOutcome::Renewed)
                 .len(),
-            INTRODUCED_AGAIN
+            MAX_INTRODUCED_AT_RENEWAL
         );
-        let met = registry.introduce(at(60).instant, &newcomer, Taken::New);
-        assert_eq!(met.len(), INTRODUCED, "the dead are better than nobody");
+        let met = registry.introduce(at(60).instant, &newcomer, JoinOutcome::New);
+        assert_eq!(met.len(), MAX_INTRODUCED, "the dead are better than nobody");
     }
 
     #[test]
@@ -764,18 +789,21 @@ mod tests {
         (0..full).for_each(|number| _ = registry.join(at(number / 1000), claim(&member(number))));
         assert_eq!(
             registry.join(at(10), claim(&member(full))),
-            Taken::Unremembered,
+            JoinOutcome::Unremembered,
             "all are alive"
         );
         assert_eq!(
             registry
-                .introduce(at(10).instant, &member(full), Taken::Unremembered)
+                .introduce(at(10).instant, &member(full), JoinOutcome::Unremembered)
                 .len(),
-            INTRODUCED,
+            MAX_INTRODUCED,
             "it is introduced all the same"
         );
-        assert_eq!(registry.join(at(20), claim(&member(full))), Taken::New);
-        assert_eq!(registry.shown(at(20).instant).len(), MAX_MEMBERS);
+        assert_eq!(
+            registry.join(at(20), claim(&member(full))),
+            JoinOutcome::New
+        );
+        assert_eq!(registry.listings(at(20).instant).len(), MAX_MEMBERS);
         assert!(
             (0..1000).any(|number| state(&registry, member(number).id, 20).is_none()),
             "one of the longest silent is gone"
@@ -801,14 +829,14 @@ mod tests {
                 ..claim(&node)
             },
         );
-        let exchanges = registry.shown(at(11).instant)[0].exchanges.clone();
+        let exchanges = registry.listings(at(11).instant)[0].exchanges.clone();
         assert_eq!(exchanges.len(), MAX_EXCHANGES);
         assert!(exchanges.contains(&(member(2).id, at(10).wall)));
         assert_eq!(
-            registry.shown(at(65).instant)[0].exchanges,
+            registry.listings(at(65).instant)[0].exchanges,
             [(member(2).id, at(10).wall)]
         );
-        assert!(registry.shown(at(70).instant)[0].exchanges.is_empty());
+        assert!(registry.listings(at(70).instant)[0].exchanges.is_empty());
     }
 
     #[test]
@@ -827,6 +855,6 @@ mod tests {
         let mut restarted = Registry::new(later, rows, None, [8; 32]);
         restarted.expire(at(14).instant);
         assert_eq!(state(&restarted, node.id, 14), Some(MemberState::Alive));
-        assert_eq!(restarted.join(at(14), claim(&node)), Taken::Renewed);
+        assert_eq!(restarted.join(at(14), claim(&node)), JoinOutcome::Renewed);
     }
 }

@@ -29,7 +29,7 @@ use crate::events::Change;
 use crate::metrics::Metrics;
 use crate::network::Network;
 use crate::page;
-use crate::registry::Taken;
+use crate::registry::JoinOutcome;
 use crate::views::{self, Members};
 
 /// Largest body of a claim, in bytes: [`MAX_EXCHANGED`] ids of 39 bytes, and the fields around
@@ -49,7 +49,7 @@ pub struct Context {
     pub streams: Streams,
 }
 
-/// Mounts all routes.
+/// Returns a function that mounts all routes.
 pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
     let context = context.clone();
     move |config| {
@@ -78,14 +78,44 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
 /// proposals on serialisation and on the bootstrap node specify both formats.
 #[utoipa::path(
     tag = "network",
-    request_body(content = Object, content_type = "application/json", description = "A join request, at most 64 KiB"),
+    request_body(
+        content = Object,
+        content_type = "application/json",
+        description = "A join request, at most 64 KiB"
+    ),
     responses(
-        (status = 200, description = "A list of at most 256 members, and whether the node should create the message history", body = Object, content_type = "application/json"),
-        (status = 400, description = "The join request is malformed", content_type = "application/problem+json"),
-        (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json"),
-        (status = 413, description = "The request body is too large", content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not application/json", content_type = "application/problem+json"),
-        (status = 426, description = "The protocol version is not supported", content_type = "application/problem+json"),
+        (
+            status = 200,
+            description = "A list of at most 256 members, and whether the node should create the \
+                           message history",
+            body = Object,
+            content_type = "application/json"
+        ),
+        (
+            status = 400,
+            description = "The join request is malformed",
+            content_type = "application/problem+json"
+        ),
+        (
+            status = 409,
+            description = "The node belongs to another cluster",
+            content_type = "application/problem+json"
+        ),
+        (
+            status = 413,
+            description = "The request body is too large",
+            content_type = "application/problem+json"
+        ),
+        (
+            status = 415,
+            description = "The content type is not application/json",
+            content_type = "application/problem+json"
+        ),
+        (
+            status = 426,
+            description = "The protocol version is not supported",
+            content_type = "application/problem+json"
+        ),
     )
 )]
 #[post("/join")]
@@ -94,60 +124,82 @@ pub async fn join(
     body: Payload,
     context: Data<Context>,
 ) -> Result<HttpResponse, Problem> {
-    let refused = |problem: Problem| {
-        context.metrics.refused(problem.kind());
-        problem
+    let join = match read_join(&request, body, &context.network).await {
+        Ok(join) => join,
+        Err(problem) => {
+            context.metrics.refused(problem.kind());
+            return Err(problem);
+        }
     };
-    // The sender gives its call up after that time.
-    let body = timeout(
-        SMALL_CALL,
-        Bytes::from_request(&request, &mut body.into_inner()),
-    )
-    .await
-    .map_err(|_| refused(stalled()))?;
-    let join = read_join(&request, body, &context.network).map_err(refused)?;
+
     let id = join.member.id;
     let address = join.member.address.clone();
     let incarnation = join.member.incarnation;
-    let (taken, mut answer) = context.network.join(join);
-    context.metrics.joined(taken);
-    if taken != Taken::Renewed {
-        tracing::info!(%id, address, incarnation, ?taken, "received a join request from a member");
+    let (outcome, mut response) = context.network.join(join);
+    context.metrics.joined(outcome);
+    if outcome != JoinOutcome::Renewed {
+        tracing::info!(
+            %id,
+            address,
+            incarnation,
+            taken = ?outcome,
+            "received a join request from a member"
+        );
     }
-    // A renewal changes nothing on disk and does not wait. A founder must be on disk, or a second
-    // one could be named.
+
+    // A renewal changes nothing on disk, so it does not wait.
     if !context.network.is_saved() {
         let network = Arc::clone(&context.network);
         spawn_blocking(move || network.save())
             .await
             .map_err(Problem::internal)?;
     }
-    answer.body.founder &= context.network.ready().is_ok();
-    if answer.body.founder {
+    // The choice of a founder must be on disk before the founder learns of it. Otherwise a second
+    // one could be chosen after a restart.
+    if context.network.ready().is_err() {
+        response.body.founder = false;
+    }
+    if response.body.founder {
         tracing::info!(%id, "chose a member to create the message history");
     }
-    Ok(HttpResponse::Ok().json(answer))
+    Ok(HttpResponse::Ok().json(response))
 }
 
-fn stalled() -> Problem {
-    Problem::new(
-        StatusCode::REQUEST_TIMEOUT,
-        "body-stalled",
-        format!(
-            "The request body did not arrive within {} s.",
-            SMALL_CALL.as_secs()
-        ),
-    )
-}
-
-/// Reads a claim. It checks version and cluster first, because the rest of a message of another
-/// version may be unreadable.
-fn read_join(
+/// Reads, parses and validates a join request.
+async fn read_join(
     request: &HttpRequest,
-    body: Result<Bytes, actix_web::Error>,
+    body: Payload,
     network: &Network,
 ) -> Result<Join, Problem> {
-    let cluster = network.cluster.as_str();
+    let json = read_json_body(request, body).await?;
+
+    // The head is checked first, because the rest of a message of another version may be
+    // unreadable.
+    let head: EnvelopeHead = serde_json::from_slice(&json).map_err(malformed)?;
+    check_head(&head, &network.cluster)?;
+
+    let envelope: Envelope<Join> = serde_json::from_slice(&json).map_err(malformed)?;
+    validate_join(&envelope.body, network.horizon()).map_err(malformed)?;
+    let member = &envelope.body.member;
+    if member.id != envelope.sender || member.incarnation != envelope.incarnation {
+        return Err(malformed(
+            "the member's id or incarnation differs from the sender's",
+        ));
+    }
+    Ok(envelope.body)
+}
+
+/// Reads the body of a request. Fails if it is too slow, too large or not declared as JSON.
+async fn read_json_body(request: &HttpRequest, body: Payload) -> Result<Bytes, Problem> {
+    // The sender gives up its call after this time.
+    let Ok(received) = timeout(
+        SMALL_CALL,
+        Bytes::from_request(request, &mut body.into_inner()),
+    )
+    .await
+    else {
+        return Err(body_stalled());
+    };
     if request.content_type() != "application/json" {
         return Err(Problem::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -155,30 +207,11 @@ fn read_join(
             "Content-Type must be application/json.",
         ));
     }
-    let body = body.map_err(|error| {
-        let status = error.as_response_error().status_code();
-        let kind = if status == StatusCode::PAYLOAD_TOO_LARGE {
-            "too-large"
-        } else {
-            "bad-body"
-        };
-        Problem::new(
-            status,
-            kind,
-            format!(
-                "The request body cannot be read: {error}. A join request is limited to \
-                 {MAX_BODY} bytes."
-            ),
-        )
-    })?;
-    let malformed = |why: &dyn std::fmt::Display| {
-        Problem::new(
-            StatusCode::BAD_REQUEST,
-            "malformed",
-            format!("Invalid join request: {why}."),
-        )
-    };
-    let head: EnvelopeHead = serde_json::from_slice(&body).map_err(|error| malformed(&error))?;
+    received.map_err(|error| body_unreadable(&error))
+}
+
+/// Checks that the sender has a supported protocol version and belongs to `cluster`.
+fn check_head(head: &EnvelopeHead, cluster: &str) -> Result<(), Problem> {
     if let Err(error) = check_version(head.version) {
         let detail = format!("The bootstrap node refuses the request: {error}.");
         return Err(
@@ -193,82 +226,111 @@ fn read_join(
         );
         return Err(Problem::new(StatusCode::CONFLICT, "cluster", detail));
     }
-    let Envelope {
-        sender,
-        incarnation,
-        body,
-        ..
-    } = serde_json::from_slice::<Envelope<Join>>(&body).map_err(|error| malformed(&error))?;
-    check(&body, network.horizon()).map_err(|why| malformed(&why))?;
-    if (sender, incarnation) != (body.member.id, body.member.incarnation) {
-        return Err(malformed(
-            &"the member's id or incarnation differs from the sender's",
-        ));
-    }
-    Ok(body)
+    Ok(())
 }
 
-fn check(claim: &Join, horizon: Horizon) -> Result<(), String> {
-    claim
+/// Checks the fields of a join request. `horizon` is the upper limit for its numbers. The error is
+/// the reason for the sender.
+fn validate_join(request: &Join, horizon: Horizon) -> Result<(), String> {
+    request
         .member
         .validate(horizon)
         .map_err(|why| why.to_string())?;
-    let Join {
-        records,
-        block_bytes,
-        root,
-        wanted,
-        messages,
-        ..
-    } = claim;
-    horizon
-        .counts([*records, *block_bytes, root.count, *wanted, *messages])
-        .map_err(|why| why.to_string())?;
-    match claim.member.state {
+    let counts = [
+        request.records,
+        request.block_bytes,
+        request.root.count,
+        request.wanted,
+        request.messages,
+    ];
+    horizon.counts(counts).map_err(|why| why.to_string())?;
+
+    match request.member.state {
         MemberState::Alive | MemberState::Left => {}
         MemberState::Suspect | MemberState::Dead | MemberState::Forgotten => {
             return Err("a node cannot report itself as suspect, dead or forgotten".to_owned());
         }
     }
-    if claim
-        .program
-        .as_ref()
-        .is_some_and(|program| !program.is_plain())
+    if let Some(program) = &request.program
+        && !program.is_plain()
     {
         return Err(format!(
             "the program version must be a single word of at most {} bytes",
             Program::MAX_VERSION
         ));
     }
-    let found = claim.exchanged.len();
-    if found > MAX_EXCHANGED {
-        Err(format!(
-            "too many gossip exchanges: {found} (at most {MAX_EXCHANGED})"
-        ))
-    } else {
-        Ok(())
+    let exchanges = request.exchanged.len();
+    if exchanges > MAX_EXCHANGED {
+        return Err(format!(
+            "too many gossip exchanges: {exchanges} (at most {MAX_EXCHANGED})"
+        ));
     }
+    Ok(())
+}
+
+fn body_stalled() -> Problem {
+    Problem::new(
+        StatusCode::REQUEST_TIMEOUT,
+        "body-stalled",
+        format!(
+            "The request body did not arrive within {} s.",
+            SMALL_CALL.as_secs()
+        ),
+    )
+}
+
+/// Converts an error in reading a request body into the response.
+fn body_unreadable(error: &actix_web::Error) -> Problem {
+    let status = error.as_response_error().status_code();
+    let kind = if status == StatusCode::PAYLOAD_TOO_LARGE {
+        "too-large"
+    } else {
+        "bad-body"
+    };
+    let detail = format!(
+        "The request body cannot be read: {error}. A join request is limited to {MAX_BODY} bytes."
+    );
+    Problem::new(status, kind, detail)
+}
+
+fn malformed(why: impl std::fmt::Display) -> Problem {
+    let detail = format!("Invalid join request: {why}.");
+    Problem::new(StatusCode::BAD_REQUEST, "malformed", detail)
 }
 
 /// Lists the members of the network.
-#[utoipa::path(tag = "network", responses((status = 200, description = "All members", body = Members)))]
+#[utoipa::path(
+    tag = "network",
+    responses((status = 200, description = "All members", body = Members))
+)]
 #[get("/-/members")]
 pub async fn members(context: Data<Context>) -> Json<Members> {
-    Json(views::members(&context.network.shown()))
+    Json(views::members(&context.network.listings()))
 }
 
 /// Returns a map of the network: the nodes, their storage statistics, and their recent gossip
 /// exchanges.
-#[utoipa::path(tag = "network", responses((status = 200, description = "The map of the network", body = Map)))]
+#[utoipa::path(
+    tag = "network",
+    responses((status = 200, description = "The map of the network", body = Map))
+)]
 #[get("/-/network")]
 pub async fn network_map(context: Data<Context>) -> Json<Map> {
-    Json(views::map(&context.network.shown()))
+    Json(views::map(&context.network.listings()))
 }
 
 /// Streams membership changes and gossip exchanges as they happen.
-#[utoipa::path(tag = "network", responses((status = 200, body = Change, content_type = "text/event-stream",
-    description = "Server-sent events of the types `member` and `exchanges`, with JSON data. A client that falls 4096 events \
-        behind or reads nothing for ten seconds receives a `dropped` event with the reason, and the stream ends.")))]
+#[utoipa::path(
+    tag = "network",
+    responses((
+        status = 200,
+        body = Change,
+        content_type = "text/event-stream",
+        description = "Server-sent events of the types `member` and `exchanges`, with JSON data. A \
+                       client that falls 4096 events behind or reads nothing for ten seconds \
+                       receives a `dropped` event with the reason, and the stream ends."
+    ))
+)]
 #[get("/-/events")]
 pub async fn events(context: Data<Context>) -> HttpResponse {
     context.streams.open(context.network.changes())
@@ -276,7 +338,14 @@ pub async fn events(context: Data<Context>) -> HttpResponse {
 
 /// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client
 /// requests it.
-#[utoipa::path(tag = "service", responses((status = 200, description = "Metrics", content((String = "text/plain"), (String = "application/openmetrics-text")))))]
+#[utoipa::path(
+    tag = "service",
+    responses((
+        status = 200,
+        description = "Metrics",
+        content((String = "text/plain"), (String = "application/openmetrics-text"))
+    ))
+)]
 #[get("/metrics")]
 pub async fn metrics(
     request: HttpRequest,
@@ -286,11 +355,19 @@ pub async fn metrics(
 }
 
 /// Returns a web page that shows the map of the network.
-#[utoipa::path(tag = "network", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
+#[utoipa::path(
+    tag = "network",
+    responses((
+        status = 200,
+        description = "The page",
+        body = String,
+        content_type = "text/html"
+    ))
+)]
 #[get("/")]
 pub async fn front(context: Data<Context>) -> HttpResponse {
     page::respond(
         &context.network.cluster,
-        &views::map(&context.network.shown()),
+        &views::map(&context.network.listings()),
     )
 }

@@ -16,35 +16,34 @@ pub struct Members {
     pub members: Vec<MemberView>,
 }
 
-/// The members alone.
-pub fn members(shown: &[Listing]) -> Members {
+/// Builds the response of `GET /-/members`.
+pub fn members(listings: &[Listing]) -> Members {
     Members {
-        members: shown.iter().map(member).collect(),
+        members: listings.iter().map(member).collect(),
     }
 }
 
-/// The whole map. Exchanges with nodes that the registry does not know are left out.
-pub fn map(shown: &[Listing]) -> Map {
-    let known: BTreeSet<NodeId> = shown.iter().map(|node| node.member.id).collect();
-    let exchanges = shown.iter().flat_map(|node| {
-        node.exchanges
-            .iter()
-            .map(|(to, seen)| (node.member.id, *to, *seen))
-    });
-    let exchanges = exchanges
-        .filter(|(_, to, _)| known.contains(to))
-        .map(|(from, to, seen)| Exchange::new(from, to, seen));
-    let nodes = shown.iter().map(|node| NodeView {
-        member: member(node),
-        is_self: false,
-        report: node.report.clone(),
-    });
-    Map {
-        nodes: nodes.collect(),
-        exchanges: exchanges.collect(),
+/// Builds the response of `GET /-/network`. Exchanges with nodes that the registry does not know
+/// are left out.
+pub fn map(listings: &[Listing]) -> Map {
+    let known_ids: BTreeSet<NodeId> = listings.iter().map(|listing| listing.member.id).collect();
+    let mut nodes = Vec::new();
+    let mut exchanges = Vec::new();
+    for listing in listings {
+        nodes.push(NodeView {
+            member: member(listing),
+            is_self: false,
+            report: listing.report.clone(),
+        });
+        for (peer, reported) in &listing.exchanges {
+            if known_ids.contains(peer) {
+                exchanges.push(Exchange::new(listing.member.id, *peer, *reported));
+            }
+        }
     }
+    Map { nodes, exchanges }
 }
 
-fn member(shown: &Listing) -> MemberView {
-    MemberView::new(&shown.member, Some(shown.last_seen))
+fn member(listing: &Listing) -> MemberView {
+    MemberView::new(&listing.member, Some(listing.last_seen))
 }
