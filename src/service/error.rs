@@ -35,7 +35,7 @@ pub enum Error {
     Invalid(&'static str, String),
     /// The object's bucket name, key or headers are not valid.
     Object(ObjectError),
-    /// The server to which this node was introduced is no node.
+    /// The server to which this node was introduced is not a Gossip CDN node.
     NoNode {
         /// Its base URL.
         address: String,
@@ -44,7 +44,7 @@ pub enum Error {
     },
     /// The blob was never written, as far as this node knows.
     UnknownBlob,
-    /// The path leads to nothing that this node shows.
+    /// This node serves nothing at the path.
     UnknownPath,
     /// This node's owner has no bucket of that name.
     UnknownBucket,
@@ -52,7 +52,8 @@ pub enum Error {
     UnknownKey,
     /// That version was overwritten or never existed.
     UnknownVersion,
-    /// The records whose blocks a write was to take over are gone, so it has to bring them itself.
+    /// The records whose blocks a write was to take over are gone. The writer must store the blocks
+    /// again.
     SourceGone,
     /// The key has no multipart upload with that id.
     UnknownUpload,
@@ -84,7 +85,7 @@ pub enum Error {
     BodyStalled(ClientTimeout),
     /// The body ended early, for a reason that only the log gets.
     BodyCut(String),
-    /// The disk has no space left for payloads.
+    /// The disk has no space left for uploads.
     DiskFull,
     /// The network has no capacity for the upload.
     NoPlace(NoPlace),
@@ -96,22 +97,22 @@ pub enum Error {
     Unavailable(Unavailable),
     /// An ordered write may still take effect.
     Undecided,
-    /// No other node took the bytes of a write, so it was not made.
+    /// No other node stored the bytes of a write, so nothing was written.
     NoSecondCopy,
-    /// A write in an eventual bucket, or at an only voter, is durable here only, although another
-    /// node would keep it.
+    /// A write into an eventual bucket, or at the only voter, is durable only at this node,
+    /// although another node should have a copy.
     Unreplicated,
     /// The other nodes have no room for a write.
     NetworkFull,
-    /// The payload is not here, and there is no space to fetch it.
+    /// This node has no copy of the content, and no space to fetch one.
     NoRoom,
-    /// No holder of the payload could be reached.
+    /// No node that has the content could be reached.
     NoHolder,
-    /// No member has the payload any more.
+    /// No member has the content any more.
     Lost,
-    /// A part of the payload is damaged in all its pieces.
+    /// Some bytes of the content are damaged in all copies.
     Damaged,
-    /// The payload is only in the object store, which is failing.
+    /// The content is only in the object store, which is failing.
     RemoteTierUnavailable,
     /// Only another owner can do that, as the sentence explains.
     OtherOwner(&'static str),
@@ -125,7 +126,7 @@ pub enum Error {
     Unfilled,
     /// The network refuses this node.
     Refused,
-    /// No member can call this node, so none could fetch what it is given.
+    /// No member can call this node, so none could fetch the files that are uploaded to it.
     Unreachable,
     /// This node is stopping.
     Stopped,
@@ -200,7 +201,7 @@ pub enum ErrorKind {
 }
 
 impl Error {
-    /// Converts an I/O error of a write. A full disk has an error of its own.
+    /// Converts the I/O error of a write. A full disk becomes [`Error::DiskFull`].
     pub fn of_disk(error: io::Error) -> Self {
         if matches!(
             error.kind(),
@@ -212,151 +213,157 @@ impl Error {
         }
     }
 
-    /// An internal error, whose reason the client does not get.
+    /// Creates an internal error. `reason` goes to the log, and not to the client.
     pub fn internal(reason: impl fmt::Display) -> Self {
         Self::Internal(reason.to_string())
     }
 
-    /// The kind, the code, and the sentence for the client.
+    /// Returns the message for the client.
+    pub fn message(&self) -> String {
+        let (_kind, _code, message) = self.describe();
+        message
+    }
+
+    /// Returns what the client is told: the kind of the error, its stable code, and its message.
+    #[expect(clippy::too_many_lines, reason = "one table with a row for each error")]
     pub fn describe(&self) -> (ErrorKind, &'static str, String) {
-        use ErrorKind as K;
         match self {
-            Self::Invalid(code, why) => (K::Invalid, *code, why.clone()),
+            Self::Invalid(code, why) => (ErrorKind::Invalid, *code, why.clone()),
             Self::Object(why) => (
-                K::InvalidObject(*why),
+                ErrorKind::InvalidObject(*why),
                 "bad-object",
                 format!("Nothing was written: {why}."),
             ),
             Self::NoNode { address, .. } => (
-                K::Invalid,
+                ErrorKind::Invalid,
                 "no-node",
                 format!("The server at {address} is not a Gossip CDN node."),
             ),
             Self::UnknownBlob => (
-                K::NotFound,
+                ErrorKind::NotFound,
                 "unknown-blob",
                 "No blob with that id was found on this node.".into(),
             ),
             Self::UnknownPath => (
-                K::NotFound,
+                ErrorKind::NotFound,
                 "not-found",
                 "There is nothing at this path.".into(),
             ),
             Self::UnknownBucket => (
-                K::UnknownBucket,
+                ErrorKind::UnknownBucket,
                 "unknown-bucket",
                 "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into(),
             ),
             Self::UnknownKey => (
-                K::NotFound,
+                ErrorKind::NotFound,
                 "unknown-key",
                 "This bucket has no file or folder of that name.".into(),
             ),
             Self::SourceGone => (
-                K::Busy(1),
+                ErrorKind::Busy(1),
                 "source-gone",
                 "The blocks that this write needs were released meanwhile; nothing was written. \
                  Try again."
                     .into(),
             ),
             Self::UnknownVersion => (
-                K::NotFound,
+                ErrorKind::NotFound,
                 "unknown-version",
                 "That version was replaced, is a deletion marker, or never existed; \
                  /blobs/{id}/versions lists the current versions."
                     .into(),
             ),
             Self::UnknownUpload => (
-                K::UnknownUpload,
+                ErrorKind::UnknownUpload,
                 "unknown-upload",
                 "No multipart upload with that id exists for this key. It may have been completed \
                  or aborted, have expired after a week of inactivity, or have ended with its \
                  bucket or its node."
                     .into(),
             ),
-            Self::NotFound(code, what) => (K::NotFound, *code, what.clone()),
+            Self::NotFound(code, what) => (ErrorKind::NotFound, *code, what.clone()),
             Self::Deleted(version) => (
-                K::Deleted(*version),
+                ErrorKind::Deleted(*version),
                 "deleted",
                 format!("The blob was deleted by version {version}."),
             ),
             Self::BucketNotEmpty => (
-                K::BucketNotEmpty,
+                ErrorKind::BucketNotEmpty,
                 "bucket-not-empty",
                 "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm \
                  --recursive`. Earlier versions must expire, or be deleted by an S3 client."
                     .into(),
             ),
-            Self::BucketState(why) => (K::BucketState, "bucket-state", why.clone()),
-            Self::Conflict(code, why) => (K::Conflict, *code, why.clone()),
+            Self::BucketState(why) => (ErrorKind::BucketState, "bucket-state", why.clone()),
+            Self::Conflict(code, why) => (ErrorKind::Conflict, *code, why.clone()),
             Self::Precondition(current) => (
-                K::Precondition(*current),
+                ErrorKind::Precondition(*current),
                 "precondition",
                 "The precondition failed. The ETag header, if there is one, identifies the \
                  current content."
                     .into(),
             ),
             Self::Digest(name) => (
-                K::Digest,
+                ErrorKind::Digest,
                 "digest-mismatch",
                 format!("The body does not match the checksum in {name}; nothing was written."),
             ),
-            Self::Part(why) => (K::InvalidPart, "bad-part", why.clone()),
+            Self::Part(why) => (ErrorKind::InvalidPart, "bad-part", why.clone()),
             Self::Range(size) => (
-                K::Range(*size),
+                ErrorKind::Range(*size),
                 "range",
                 format!("The requested range is outside the file, which has {size} bytes."),
             ),
-            Self::TooLarge(most) => (
-                K::TooLarge,
+            Self::TooLarge(limit) => (
+                ErrorKind::TooLarge,
                 "too-large",
                 format!(
-                    "The upload is larger than {most} bytes, the limit of this node (--max-blob)."
+                    "The upload is larger than {limit} bytes, the limit of this node (--max-blob)."
                 ),
             ),
             Self::MessageTooLarge => (
-                K::TooLarge,
+                ErrorKind::TooLarge,
                 "too-large",
                 format!(
                     "A message may have at most {MAX_BODY} bytes; upload larger content as a blob."
                 ),
             ),
             Self::ContentCoding => (
-                K::UnsupportedCoding,
+                ErrorKind::UnsupportedCoding,
                 "content-coding",
                 "Content-Encoding is only supported for objects in buckets; send the body without \
                  encoding."
                     .into(),
             ),
             Self::BodyStalled(limits) => (
-                K::Timeout,
+                ErrorKind::Timeout,
                 "body-stalled",
                 format!("The request body arrived too slowly ({limits}); nothing was written."),
             ),
             Self::BodyCut(_) => (
-                K::IncompleteBody,
+                ErrorKind::IncompleteBody,
                 "body-cut",
                 "The request body ended early; nothing was written.".into(),
             ),
             Self::DiskFull => (
-                K::Full,
+                ErrorKind::Full,
                 "disk-full",
                 "This node is out of space: its disk is nearly full, or its --space limit is \
                  reached. Downloads and deletes still work."
                     .into(),
             ),
-            Self::NoPlace(why) => (K::Full, "no-place", why.to_string()),
+            Self::NoPlace(why) => (ErrorKind::Full, "no-place", why.to_string()),
             Self::TooManyUploads => (
-                K::Busy(1),
+                ErrorKind::Busy(1),
                 "too-many-uploads",
                 "This client has used up its share of the node's limit on concurrent uploads \
                  (--max-uploads); try again later."
                     .into(),
             ),
-            Self::Busy(seconds, why) => (K::Busy(*seconds), "busy", why.clone()),
+            Self::Busy(seconds, why) => (ErrorKind::Busy(*seconds), "busy", why.clone()),
             Self::Unavailable(why) => describe_unavailable(*why),
             Self::Undecided => (
-                K::Undecided,
+                ErrorKind::Undecided,
                 "undecided",
                 "The outcome of this write is not known yet; it may still take effect. Repeat the \
                  request, with the same Idempotency-Key if it had one, to learn the result. If \
@@ -364,7 +371,7 @@ impl Error {
                     .into(),
             ),
             Self::NoSecondCopy => (
-                K::Unavailable(1),
+                ErrorKind::Unavailable(1),
                 "no-second-copy",
                 "This request changed nothing, because no other node has confirmed a copy in \
                  time. Try again, or run `gossip-cdn doctor` to find the cause. To accept writes \
@@ -372,14 +379,14 @@ impl Error {
                     .into(),
             ),
             Self::Unreplicated => (
-                K::Undecided,
+                ErrorKind::Undecided,
                 "unreplicated",
                 "The upload is stored on this node, but no other node has confirmed a copy in \
                  time. Repeat the request."
                     .into(),
             ),
             Self::NetworkFull => (
-                K::Full,
+                ErrorKind::Full,
                 "network-full",
                 "Nothing was written, because no other node has room for a second copy, or most \
                  voting nodes are out of space. Delete something or add space; `gossip-cdn \
@@ -387,21 +394,21 @@ impl Error {
                     .into(),
             ),
             Self::NoRoom => (
-                K::Unavailable(60),
+                ErrorKind::Unavailable(60),
                 "no-room",
                 "This node has no readable copy of the file and no disk space to fetch one; \
                  download it from another node."
                     .into(),
             ),
             Self::NoHolder => (
-                K::Unavailable(2),
+                ErrorKind::Unavailable(2),
                 "no-holder",
                 "This node has no copy of the file and cannot reach a node that has one; try \
                  again later. `gossip-cdn ls --lost` lists the files that no live node has."
                     .into(),
             ),
             Self::Lost => (
-                K::Unavailable(60),
+                ErrorKind::Unavailable(60),
                 "lost",
                 "The content of this file is lost: no node of the network has a copy. Upload it \
                  again, or delete it. `gossip-cdn ls --lost` lists all such files, and \
@@ -409,7 +416,7 @@ impl Error {
                     .into(),
             ),
             Self::Damaged => (
-                K::Unavailable(60),
+                ErrorKind::Unavailable(60),
                 "damaged",
                 "A part of this file is damaged in all its copies. The nodes keep these copies, \
                  serve the ranges that they can verify, and keep trying to repair them. Uploading \
@@ -417,21 +424,21 @@ impl Error {
                     .into(),
             ),
             Self::RemoteTierUnavailable => (
-                K::Unavailable(5),
+                ErrorKind::Unavailable(5),
                 "object-store",
                 "The file cannot be read from this node's external object store; try again later."
                     .into(),
             ),
-            Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
+            Self::OtherOwner(why) => (ErrorKind::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (
-                K::Unavailable(1),
+                ErrorKind::Unavailable(1),
                 "key-taken",
                 "This node is replacing its identity key, because another node uses the same key \
                  or the data folder is an old copy. Nothing was written; try again."
                     .into(),
             ),
             Self::NotAdmitted => (
-                K::Unavailable(1),
+                ErrorKind::Unavailable(1),
                 Unreadiness::NotAdmittedYet.code(),
                 "No member of the network has admitted this node yet, so it accepts no writes. \
                  Check that its peers, or the node that made its invitation, are running and \
@@ -439,28 +446,28 @@ impl Error {
                     .into(),
             ),
             Self::Unreachable => (
-                K::Unavailable(10),
+                ErrorKind::Unavailable(10),
                 Unreadiness::Unreachable.code(),
                 "No other node can connect to this one, so it accepts no writes: they could not \
                  be copied. Use another node, and run `gossip-cdn doctor` here."
                     .into(),
             ),
             Self::Unfilled => (
-                K::Unavailable(1),
+                ErrorKind::Unavailable(1),
                 Unreadiness::CatchingUp.code(),
                 "This node is new, and has not copied the records of its network yet; try again \
                  later, or use another node."
                     .into(),
             ),
             Self::Unconfirmed => (
-                K::Unavailable(1),
+                ErrorKind::Unavailable(1),
                 Unreadiness::Restored.code(),
                 "This node was restored from a backup, and has not caught up with a majority of \
                  the voting nodes yet. If this continues, run `gossip-cdn doctor` at this node."
                     .into(),
             ),
             Self::Refused => (
-                K::Unavailable(60),
+                ErrorKind::Unavailable(60),
                 Unreadiness::Refused.code(),
                 "The network refuses this node, so it accepts no writes, and its data may be \
                  outdated. Use another node, and run `gossip-cdn doctor` at this one for the \
@@ -468,56 +475,31 @@ impl Error {
                     .into(),
             ),
             Self::Stopped => (
-                K::Unavailable(5),
+                ErrorKind::Unavailable(5),
                 Unreadiness::Stopping.code(),
                 "This node is stopping.".into(),
             ),
             Self::Store(_) => (
-                K::Unavailable(5),
+                ErrorKind::Unavailable(5),
                 "storage",
                 "This node's storage failed and is being reopened; try again later. See /healthz \
                  for the reason."
                     .into(),
             ),
             Self::Internal(_) => (
-                K::Internal,
+                ErrorKind::Internal,
                 "internal",
                 "An internal error occurred. For details, search the node's log for the request \
                  id."
                 .into(),
             ),
             Self::Denied(denial) => denial.describe(),
-            Self::Quota(code, why) => (K::QuotaExceeded, *code, why.clone()),
-            Self::Disk(error)
-                if matches!(
-                    Errno::from_io_error(error),
-                    Some(Errno::MFILE | Errno::NFILE)
-                ) =>
-            {
-                (
-                    K::Unavailable(5),
-                    "too-many-open-files",
-                    "This node has reached the system's limit of open files; try again later."
-                        .into(),
-                )
-            }
-            Self::Disk(error) if error.kind() == io::ErrorKind::ResourceBusy => (
-                K::Unavailable(5),
-                "disk-offline",
-                "This node cannot use its disk at the moment. Try again, or use another node."
-                    .into(),
-            ),
-            Self::Disk(_) => (
-                K::Internal,
-                "storage",
-                "A disk operation failed on this node. For details, search the node's log for the \
-                 request id."
-                    .into(),
-            ),
+            Self::Quota(code, why) => (ErrorKind::QuotaExceeded, *code, why.clone()),
+            Self::Disk(error) => describe_disk_error(error),
         }
     }
 
-    /// The details that only the log gets.
+    /// Returns the details that go to the log and not to the client, if the error has any.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "a new error has no private details unless it is listed here"
@@ -534,8 +516,30 @@ impl Error {
     }
 }
 
+/// Returns the kind, the code and the message of [`Error::Disk`].
+fn describe_disk_error(error: &io::Error) -> (ErrorKind, &'static str, String) {
+    let errno = Errno::from_io_error(error);
+    if matches!(errno, Some(Errno::MFILE | Errno::NFILE)) {
+        let message = "This node has reached the system's limit of open files; try again later.";
+        return (
+            ErrorKind::Unavailable(5),
+            "too-many-open-files",
+            message.into(),
+        );
+    }
+    if error.kind() == io::ErrorKind::ResourceBusy {
+        let message =
+            "This node cannot use its disk at the moment. Try again, or use another node.";
+        return (ErrorKind::Unavailable(5), "disk-offline", message.into());
+    }
+    let message = "A disk operation failed on this node. For details, search the node's log for \
+                   the request id.";
+    (ErrorKind::Internal, "storage", message.into())
+}
+
+/// Returns the kind, the code and the message of [`Error::Unavailable`].
 fn describe_unavailable(why: Unavailable) -> (ErrorKind, &'static str, String) {
-    let (seconds, code, sentence) = match why {
+    let (retry_seconds, code, sentence) = match why {
         Unavailable::NoMajority => (
             1,
             Unreadiness::NoMajority.code(),
@@ -578,7 +582,7 @@ fn describe_unavailable(why: Unavailable) -> (ErrorKind, &'static str, String) {
         Unavailable::Stopping => return Error::Stopped.describe(),
     };
     (
-        ErrorKind::Unavailable(seconds),
+        ErrorKind::Unavailable(retry_seconds),
         code,
         format!("{sentence} This request changed nothing."),
     )
@@ -709,7 +713,7 @@ impl From<Stopped> for Error {
 
 impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Self {
-        let bad = |kind, detail: &str| Self::Invalid(kind, detail.to_owned());
+        let invalid = |code, message: &str| Self::Invalid(code, message.to_owned());
         match rejection {
             Rejection::Unexpected(winner) => Self::Precondition(winner),
             Rejection::Unknown => Self::UnknownBlob,
@@ -720,19 +724,19 @@ impl From<Rejection> for Error {
             Rejection::NoBucket => Self::UnknownBucket,
             Rejection::BucketNotEmpty => Self::BucketNotEmpty,
             Rejection::Locked => Denial::Locked.into(),
-            Rejection::Archived => bad(
+            Rejection::Archived => invalid(
                 "archived",
                 "This GUID names an earlier version of an object. Change it through its key and \
                  version id.",
             ),
             Rejection::MetadataTooLarge => Self::Object(ObjectError::HeadersTooLarge),
             Rejection::NoRoom => Self::NetworkFull,
-            Rejection::StampsExhausted => bad(
+            Rejection::StampsExhausted => invalid(
                 "stamps-exhausted",
                 "This blob has reached the highest possible version timestamp; upload it under \
                  another id.",
             ),
-            Rejection::ClockTooLong => bad(
+            Rejection::ClockTooLong => invalid(
                 "history-too-long",
                 "This blob has been written by more nodes than its vector clock can track; upload \
                  it under another id.",
@@ -748,7 +752,8 @@ impl From<gossip_cdn_blocks::Error> for Error {
             Blocks::NoHolder => Self::NoHolder,
             Blocks::NoRoom => Self::NoRoom,
             Blocks::RemoteTierUnavailable => Self::RemoteTierUnavailable,
-            // A part is not the client's write, which has had no effect yet.
+            // An undecided write here is that of a hidden part. The client's own write comes later,
+            // so it has certainly had no effect.
             Blocks::NoSecondCopy | Blocks::Write(WriteError::Undecided) => Self::NoSecondCopy,
             Blocks::TooManyBlocks => Self::Part(format!(
                 "A file may have at most {MAX_BLOCKS} blocks. Upload fewer and larger parts."

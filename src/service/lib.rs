@@ -4,24 +4,28 @@
 //! two APIs need is written here, once. The store and the protocol core are private to this crate,
 //! so that no API can bypass a rule.
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`auth`] | authentication and authorization |
-//! | [`quota`] | limits on what a bucket may hold and a key may write |
-//! | [`barriers`], [`prefetch`] | when a read must first bring the local store up to date; what it fetches meanwhile |
-//! | [`read`] | finding a version and its bytes |
-//! | [`blobs`] | uploading, copying and deleting blobs |
-//! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
-//! | [`multipart`], [`jobs`] | multipart uploads; background jobs, and which node runs one |
-//! | [`sites`] | the records and host names of sites, and their releases |
-//! | [`webhooks`] | the receivers of bucket events, and their queues |
-//! | [`messages`] | sending, listing and following messages |
-//! | [`pools`] | the limited resources that clients share |
-//! | [`admin`] | what operators see and change: the status, members, invitations |
-//! | [`network`] | queries about other nodes, replication and capacity; recovery from a lost majority |
-//! | [`health`], [`health::salvage`] | whether the files of the network have their copies; older versions of lost ones |
-//! | [`readiness`], [`shutdown`] | whether a node is fit to serve; what it waits for before it stops |
-//! | [`backup`] | a consistent copy of the running node |
+//! - [`auth`]: authentication and authorization.
+//! - [`quota`]: limits on what a bucket may hold and a key may write.
+//! - [`barriers`]: when a read must first bring the local store up to date.
+//! - [`prefetch`]: what a read fetches while it waits at a barrier.
+//! - [`read`]: finding a version and its bytes.
+//! - [`blobs`]: uploading, copying and deleting blobs.
+//! - [`buckets`]: buckets and their settings.
+//! - [`objects`], [`media`]: the metadata and the media type of an upload.
+//! - [`multipart`]: multipart uploads.
+//! - [`jobs`]: background jobs, and which node runs each of them.
+//! - [`sites`]: the records and host names of sites, and their releases.
+//! - [`webhooks`]: the receivers of bucket events, and their queues.
+//! - [`messages`]: sending, listing and following messages.
+//! - [`pools`]: the limited resources that clients share.
+//! - [`admin`]: what operators see and change, such as the status, members and invitations.
+//! - [`network`]: queries about other nodes, replication and capacity, and recovery from a lost
+//!   majority.
+//! - [`health`]: whether the files of the network have their copies, and older versions of lost
+//!   files.
+//! - [`readiness`]: whether a node is fit to serve.
+//! - [`shutdown`]: what a node waits for before it stops.
+//! - [`backup`]: a consistent copy of the running node.
 
 pub mod admin;
 pub mod auth;
@@ -83,7 +87,7 @@ pub struct Service {
     driver: Handle,
     /// This worker's connections to other nodes.
     pub peers: Peers,
-    /// Reads files over these connections.
+    /// Reads files from the local store, or from other nodes through `peers`.
     reader: Reader,
     /// The operator's settings.
     pub settings: Arc<Settings>,
@@ -105,40 +109,45 @@ pub struct Service {
     pub pools: Pools,
     /// The steps before the node stops.
     pub shutdown: Shutdown,
-    /// Has one permit, for the backup that is under way.
+    /// Has one permit, so that only one backup runs at a time.
     backups: Arc<Semaphore>,
     /// The status reports of other nodes.
     reports: Arc<Reports>,
     /// The state of the links to other nodes.
     links: Links,
+    /// The cache of the times at which photos and videos were taken.
     capture_times: CaptureTimes,
     started: Instant,
 }
 
 impl Service {
-    /// The network's time or, without that, the time on this node's clock.
+    /// Returns the network's time, or the time on this node's clock if the network's time is
+    /// unknown.
     pub fn now(&self) -> WallTime {
         self.driver.now()
     }
 
-    /// The network's time; `None` if it is unknown. Only this time may make something expire.
+    /// Returns the network's time, or `None` if it is unknown. Only this time may make something
+    /// expire.
     pub fn reached_time(&self) -> Option<WallTime> {
         self.driver.reached_time()
     }
 
-    /// Whether the disk of the data folder has room outside its reserve.
+    /// Returns whether the disk of the data folder has room outside its reserve.
     pub fn has_room(&self) -> bool {
         self.store.has_room(0)
     }
 
-    /// The time on this node's own clock, if that is known to be more than a second off.
+    /// Returns the time on this node's own clock if that is known to be more than a second off, and
+    /// otherwise `None`.
     pub fn wrong_clock(&self) -> Option<WallTime> {
-        let (time, own) = self.driver.network_time();
-        (time.correct(own) != own).then_some(own.wall)
+        let (network_time, local_time) = self.driver.network_time();
+        let is_off = network_time.correct(local_time) != local_time;
+        is_off.then_some(local_time.wall)
     }
 
-    /// Returns a function that each worker calls on its own thread to get its instance. `tasks`
-    /// finishes the writes of clients that have disconnected.
+    /// Creates the shared state, and returns a function that each worker calls on its own thread to
+    /// get its instance. `tasks` finishes the writes of clients that have disconnected.
     pub fn factory(
         store: Store,
         driver: Handle,
@@ -152,15 +161,13 @@ impl Service {
             settings.limits,
         );
         let buckets = Buckets::new(store.clone(), blobs.clone());
-        let health = DataHealth::new(
-            FileChecker {
-                store: store.clone(),
-                driver: driver.clone(),
-                blocks: blobs.blocks.clone(),
-                owner: buckets.owner,
-            },
-            tasks,
-        );
+        let checker = FileChecker {
+            store: store.clone(),
+            driver: driver.clone(),
+            blocks: blobs.blocks.clone(),
+            owner: buckets.owner,
+        };
+        let health = DataHealth::new(checker, tasks);
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone());
         let auth = Arc::new(AuthState::new(settings.failed_logins));
         let pools = Pools::new(&settings);
@@ -172,45 +179,45 @@ impl Service {
         let links = Links::default();
         let capture_times = CaptureTimes::default();
         let started = Instant::now();
-        let connect = {
-            let store = store.clone();
-            let driver = driver.clone();
-            move || Peers::new(&own_key(&store), driver.routes().clone())
-        };
-        let with_peers = move |peers: Peers| Self {
-            reader: Reader::new(
+
+        move || {
+            // Connections cannot be shared between threads, so each worker has its own.
+            let peers = Peers::new(&own_key(&store), driver.routes().clone());
+            let reader = Reader::new(
                 blobs.blocks.clone(),
                 peers.clone(),
                 settings.cluster.clone(),
-            ),
-            peers,
-            store: store.clone(),
-            driver: driver.clone(),
-            settings: Arc::clone(&settings),
-            barriers: blobs.barriers.clone(),
-            blobs: blobs.clone(),
-            buckets: buckets.clone(),
-            sites: Arc::clone(&sites),
-            multipart: multipart.clone(),
-            health: health.clone(),
-            auth: Arc::clone(&auth),
-            pools: pools.clone(),
-            shutdown: shutdown.clone(),
-            backups: Arc::clone(&backups),
-            reports: Arc::clone(&reports),
-            links: links.clone(),
-            capture_times: capture_times.clone(),
-            started,
-        };
-        move || with_peers(connect())
+            );
+            Self {
+                reader,
+                peers,
+                store: store.clone(),
+                driver: driver.clone(),
+                settings: Arc::clone(&settings),
+                barriers: blobs.barriers.clone(),
+                blobs: blobs.clone(),
+                buckets: buckets.clone(),
+                sites: Arc::clone(&sites),
+                multipart: multipart.clone(),
+                health: health.clone(),
+                auth: Arc::clone(&auth),
+                pools: pools.clone(),
+                shutdown: shutdown.clone(),
+                backups: Arc::clone(&backups),
+                reports: Arc::clone(&reports),
+                links: links.clone(),
+                capture_times: capture_times.clone(),
+                started,
+            }
+        }
     }
 
-    /// The id of this node. It changes if the node has to replace its key.
+    /// Returns the id of this node. It changes if the node has to replace its key.
     pub fn id(&self) -> NodeId {
         self.store.identity().id
     }
 
-    /// How long this node has been serving.
+    /// Returns how long this node has been serving.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }

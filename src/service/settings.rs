@@ -18,15 +18,15 @@ pub struct Settings {
     /// Whether the node has found no address of its own, so that `address` is only the loopback
     /// address.
     pub is_address_unknown: bool,
-    /// The base URL of links; if `None`, links use the one that each client uses.
+    /// The base URL of links; if `None`, a link has the base URL of the request that creates it.
     pub public_url: Option<String>,
     /// The base URL with the first name for which the node gets a certificate itself.
     pub https_url: Option<String>,
-    /// The cluster.
+    /// The name of the cluster.
     pub cluster: String,
     /// Limits of uploads.
     pub limits: Limits,
-    /// Most requests in progress; unlimited if `None`.
+    /// The maximum number of requests in progress; unlimited if `None`.
     pub max_requests: Option<usize>,
     /// How many logins of one address may fail in a minute before it is throttled; 0 for no limit.
     pub failed_logins: u32,
@@ -49,7 +49,7 @@ pub struct Settings {
     pub link_aliases: LinkAliases,
     /// What the node serves while it joins its network.
     pub joining: JoinGate,
-    /// Whether the node has yet to apply its setup file.
+    /// A gate that is closed until the node has applied its setup file.
     pub unapplied: Gate,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
