@@ -6,11 +6,11 @@
 //!
 //! 1. A count begins only when a client asks, so an idle network sends nothing for it. One runs at
 //!    a time.
-//! 2. A result is used for `REST` times as long as it took, unless the members, the settings or
-//!    this node's damaged copies have changed, or a client demands a fresh one. That demand is
-//!    ignored if many files were all found safe.
+//! 2. A result is reused for `REUSE_FACTOR` times as long as its count took, unless the members,
+//!    the settings or this node's damaged copies have changed, or a client demands a fresh one.
+//!    That demand is ignored if many files were all found safe.
 //! 3. No client waits longer than `MAX_WAIT`.
-//! 4. Bad news does not wait for the end of a count.
+//! 4. A running count is reported as soon as it is worse than the last result.
 
 mod files;
 pub mod salvage;
@@ -30,23 +30,26 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::files::{CheckedFile, CheckedPage, FileChecker, Safety};
 use crate::Error;
-use crate::readiness::Signs;
+use crate::readiness::Indicators;
 
-/// A client that keeps asking makes this node count for one part in so many of its time.
-const REST: u32 = 100;
+/// A result is reused for this many times the duration of its count. So a client that keeps asking
+/// makes this node count for about 1% of the time.
+const REUSE_FACTOR: u32 = 100;
 /// How long a client waits for a count under way.
 const MAX_WAIT: Duration = Duration::from_millis(500);
-/// With so many files, a count takes longer than [`MAX_WAIT`].
+/// With this many files, a count takes longer than [`MAX_WAIT`].
 const MANY_FILES: u64 = 50_000;
 
-/// What a count depends on, apart from the files.
+/// What the result of a count depends on, apart from the files. A change makes the result outdated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Circumstances {
     /// Each member's state, its incarnation, and whether this node has met it. A member may restart
     /// without its files.
     members: Vec<(NodeId, MemberState, u64, bool)>,
     settings: NetworkSettings,
+    /// The number of damaged copies at this node.
     damaged: u64,
+    /// Whether this node's records may be outdated.
     is_outdated: bool,
 }
 
@@ -66,6 +69,26 @@ pub struct HealthReport {
     pub is_partial: bool,
 }
 
+impl HealthReport {
+    /// Adds a checked file to the totals.
+    fn add(&mut self, file: &CheckedFile) {
+        file.add_to(&mut self.storage);
+        match file.safety {
+            Safety::Replicated => {
+                self.files.replicated += 1;
+                if self.fewest_copies.is_none_or(|fewest| file.copies < fewest) {
+                    self.fewest_copies = Some(file.copies);
+                }
+            }
+            Safety::Copying => self.files.copying += 1,
+            Safety::UnderReplicated => self.files.under_replicated += 1,
+            Safety::Unavailable => self.files.unavailable += 1,
+            Safety::Damaged => self.files.damaged += 1,
+            Safety::Lost => self.files.lost += 1,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct FinishedCount {
     report: HealthReport,
@@ -80,34 +103,37 @@ struct Progress {
     /// What the count under way has found so far.
     partial: Option<HealthReport>,
     /// A client wants a count that begins after the one under way.
-    is_repeated: bool,
+    must_repeat: bool,
 }
 
 impl Progress {
-    /// Whether the last count can answer a request.
+    /// Returns whether the last count can answer a request, so that no new count is needed.
     fn suffices(&self, circumstances: &Circumstances, must_be_fresh: bool) -> bool {
-        self.latest.as_ref().is_some_and(
-            |FinishedCount {
-                 report: HealthReport { files, .. },
-                 circumstances: then,
-                 expires,
-             }| {
-                let are_many_and_safe =
-                    files.replicated >= MANY_FILES && !files.is_worse_than(&FileCounts::default());
-                then == circumstances
-                    && Instant::now() < *expires
-                    && (!must_be_fresh || are_many_and_safe)
-            },
-        )
+        let Some(latest) = &self.latest else {
+            return false;
+        };
+        if latest.circumstances != *circumstances || Instant::now() >= latest.expires {
+            return false;
+        }
+        if !must_be_fresh {
+            return true;
+        }
+        // A fresh count is skipped only if it would take long, and the last one found nothing
+        // wrong.
+        let files = &latest.report.files;
+        let are_all_safe = !files.is_worse_than(&FileCounts::default());
+        files.replicated >= MANY_FILES && are_all_safe
     }
 
-    /// The last count, unless the one under way has already found worse.
+    /// Returns the result of the last count, or the partial result of the running count if that is
+    /// already worse.
     fn report(&self) -> Option<HealthReport> {
         let latest = self.latest.as_ref().map(|count| count.report);
-        let known = latest.map(|report| report.files).unwrap_or_default();
-        self.partial
-            .filter(|partial| partial.files.is_worse_than(&known))
-            .or(latest)
+        let latest_files = latest.map(|report| report.files).unwrap_or_default();
+        match self.partial {
+            Some(partial) if partial.files.is_worse_than(&latest_files) => Some(partial),
+            Some(_) | None => latest,
+        }
     }
 }
 
@@ -131,24 +157,32 @@ impl DataHealth {
         }
     }
 
-    /// What is known about the files, and whether a count is under way. Begins a count if one is
-    /// due, and waits a moment for it.
+    /// Starts a count if one is needed, and waits a moment for it. Returns the report, or `None` if
+    /// there is none yet, and whether a count is still running.
     pub async fn report(&self, must_be_fresh: bool) -> Result<(Option<HealthReport>, bool), Error> {
         let deadline = Instant::now() + MAX_WAIT;
         let circumstances = self.circumstances().await?;
+
+        // Subscribe first, because the count may finish at once.
         let finished = self.finished.notified();
-        if self.begin(&circumstances, must_be_fresh) {
+        let is_counting = self.start_if_needed(&circumstances, must_be_fresh);
+        if is_counting {
             drop(timeout_at(deadline, finished).await);
         }
+
         let progress = self.progress.lock();
         Ok((progress.report(), progress.is_counting))
     }
 
-    /// Begins a count if one is due. Returns whether one is under way.
-    fn begin(&self, circumstances: &Circumstances, must_be_fresh: bool) -> bool {
+    /// Starts a count in the background, unless one is running or the last one suffices. Returns
+    /// whether a count is running now.
+    fn start_if_needed(&self, circumstances: &Circumstances, must_be_fresh: bool) -> bool {
         let mut progress = self.progress.lock();
         if progress.is_counting {
-            progress.is_repeated |= must_be_fresh;
+            // The running count began before this request, so it is not fresh.
+            if must_be_fresh {
+                progress.must_repeat = true;
+            }
         } else if !progress.suffices(circumstances, must_be_fresh) {
             progress.is_counting = true;
             drop(self.tasks.spawn(self.clone().run()));
@@ -156,94 +190,79 @@ impl DataHealth {
         progress.is_counting
     }
 
+    /// Counts, and counts again as long as clients have asked for a fresh count meanwhile. Then
+    /// wakes the waiting clients.
     async fn run(self) {
-        let mut is_counting = true;
-        while is_counting {
-            // After a failure the answer is unknown, which is safer than an old one.
-            let latest = self
-                .count()
-                .await
-                .inspect_err(|error| {
-                    tracing::debug!(?error, "cannot count the copies of the files")
-                })
-                .ok();
+        loop {
+            let latest = match self.count().await {
+                Ok(count) => Some(count),
+                Err(error) => {
+                    tracing::debug!(?error, "cannot count the copies of the files");
+                    // Reporting no result is safer than reporting an old one.
+                    None
+                }
+            };
+
             let mut progress = self.progress.lock();
-            is_counting = progress.is_repeated;
+            let must_repeat = progress.must_repeat;
             *progress = Progress {
                 latest,
-                is_counting,
+                is_counting: must_repeat,
                 ..Progress::default()
             };
+            if !must_repeat {
+                break;
+            }
         }
         self.finished.notify_waiters();
     }
 
+    /// Counts the copies of all files, and publishes the partial result after each page.
     async fn count(&self) -> Result<FinishedCount, Error> {
         let circumstances = self.circumstances().await?;
-        let began = self.checker.driver.now();
-        let started = Instant::now();
-        let mut files = FileCounts::default();
-        let mut pages = pin!(self.checker.pages(None, Safety::Replicated));
-        let mut fewest_copies = None;
-        let mut storage = Storage::default();
-        while let Some(page) = pages.try_next().await? {
-            for file in page.files {
-                file.add_to(&mut storage);
-                if file.safety == Safety::Replicated {
-                    fewest_copies = Some(file.copies.min(fewest_copies.unwrap_or(file.copies)));
-                }
-                *match file.safety {
-                    Safety::Replicated => &mut files.replicated,
-                    Safety::Copying => &mut files.copying,
-                    Safety::UnderReplicated => &mut files.under_replicated,
-                    Safety::Unavailable => &mut files.unavailable,
-                    Safety::Damaged => &mut files.damaged,
-                    Safety::Lost => &mut files.lost,
-                } += 1;
-            }
-            self.progress.lock().partial = Some(HealthReport {
-                files,
-                fewest_copies,
-                storage,
-                began,
-                is_partial: true,
-            });
-        }
-        let report = HealthReport {
-            files,
-            fewest_copies,
-            storage,
-            began,
-            is_partial: false,
+        let mut report = HealthReport {
+            files: FileCounts::default(),
+            fewest_copies: None,
+            storage: Storage::default(),
+            began: self.checker.driver.now(),
+            is_partial: true,
         };
+        let started = Instant::now();
+
+        let mut pages = pin!(self.checker.pages(None, Safety::Replicated));
+        while let Some(page) = pages.try_next().await? {
+            for file in &page.files {
+                report.add(file);
+            }
+            self.progress.lock().partial = Some(report);
+        }
+
+        report.is_partial = false;
         Ok(FinishedCount {
             report,
             circumstances,
-            expires: Instant::now() + started.elapsed() * REST,
+            expires: Instant::now() + started.elapsed() * REUSE_FACTOR,
         })
     }
 
+    /// Reads the present state of the members, the settings and this node's damaged copies.
     async fn circumstances(&self) -> Result<Circumstances, Error> {
         let damaged = self.checker.store.usage().damaged;
-        let found = self.checker.driver.look(move |node, _| {
-            let known = node.membership();
-            let members = known.others().map(|(member, _)| {
-                (
-                    member.id,
-                    member.state,
-                    member.incarnation,
-                    known.has_met(member.id),
-                )
-            });
-            let is_outdated = Signs::why_outdated(node).is_some();
+        let circumstances = self.checker.driver.look(move |node, _| {
+            let membership = node.membership();
+            let mut members = Vec::new();
+            for (member, _) in membership.others() {
+                let has_met = membership.has_met(member.id);
+                members.push((member.id, member.state, member.incarnation, has_met));
+            }
             Circumstances {
-                members: members.collect(),
+                members,
                 settings: node.settings(),
                 damaged,
-                is_outdated,
+                is_outdated: Indicators::why_outdated(node).is_some(),
             }
         });
-        Ok(found.await?)
+        Ok(circumstances.await?)
     }
 }
 

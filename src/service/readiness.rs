@@ -24,170 +24,178 @@ use crate::{Error, Service};
 /// second or two.
 const MAX_DISK_DELAY: Duration = Duration::from_secs(10);
 
-/// A node whose clock is further off can check no signature of an S3 client.
+/// A node whose clock is off by more than this cannot check the signatures of S3 clients.
 const MAX_CLOCK_ERROR: Duration = Duration::from_mins(15);
 
-/// What the readiness of a node depends on.
+/// The facts on which the readiness of a node depends.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Signs {
+pub(crate) struct Indicators {
+    /// The node has been running for less than [`STARTUP_WAIT`].
     is_starting: bool,
     /// No live member has been heard since the start.
     is_alone: bool,
+    /// No member has admitted it yet.
     is_pending: bool,
+    /// Its network refuses it.
     is_refused: bool,
     /// It reaches members, but has yet to be called by one.
     awaits_call: bool,
+    /// No member can connect to it.
     is_unreachable: bool,
     /// Its links to all other members drop large messages.
     is_stalled: bool,
     has_wrong_clock: bool,
+    /// It was restored from a backup, and has not caught up yet.
     is_unconfirmed: bool,
+    /// It has joined with an empty disk, and has not copied the records yet.
     is_unfilled: bool,
+    /// Its disk does not respond.
     is_hanging: bool,
+    /// Its disk is too full to apply the writes of other nodes.
     is_full: bool,
     /// It gives no space, so it serves current data but accepts no uploads.
     is_draining: bool,
     /// It serves current data, but its network could not yet lose another node.
     is_taking_over: bool,
+    /// Its records may lack versions from slots of the log that it has passed.
     lacks_records: bool,
+    /// It has yet to store the records that it missed while it was down.
     awaits_reconciliation: bool,
     /// It has yet to hear from the voters, or to join the history of the nodes that it expects to
     /// meet.
-    awaits_news: bool,
+    awaits_log: bool,
 }
 
 impl Service {
-    /// Why this node should get no requests, if that is so: the state and a sentence. `ready` tells
-    /// whether its store works.
-    pub async fn obstacle(&self, ready: &Ready) -> Result<Option<(Unreadiness, String)>, Error> {
+    /// Returns why this node should get no requests, as a state and a message, or `None` if it is
+    /// ready. `store_ready` reports whether its store works.
+    pub async fn obstacle(
+        &self,
+        store_ready: &Ready,
+    ) -> Result<Option<(Unreadiness, String)>, Error> {
         if self.shutdown.has_begun() {
-            return Ok(Some((Unreadiness::Stopping, Error::Stopped.describe().2)));
+            return Ok(Some((Unreadiness::Stopping, Error::Stopped.message())));
         }
-        if let Err(why) = ready.check() {
+        if let Err(why) = store_ready.check() {
             return Ok(Some((Unreadiness::StoreFailed, why)));
         }
-        let signs = self.signs().await?;
-        let drained = "This node is drained, so it accepts no uploads. Run `gossip-cdn member \
+        let indicators = self.indicators().await?;
+        if let Some(obstacle) = indicators.obstacle() {
+            return Ok(Some(obstacle));
+        }
+
+        // In the remaining states, the node's data is current.
+        if let Err(error) = self.settings.unapplied.check() {
+            return Ok(Some((Unreadiness::SetupPending, error.message())));
+        }
+        if indicators.is_taking_over {
+            let why = "This node replaces a member, and is taking over its vote and its copies.";
+            return Ok(Some((Unreadiness::TakingOver, why.to_owned())));
+        }
+        if indicators.is_draining {
+            let why = "This node is drained, so it accepts no uploads. Run `gossip-cdn member \
                        drain --undo`, or remove --space 0 if it has that flag.";
-        let taking_over =
-            "This node replaces a member, and is taking over its vote and its copies.";
-        let passing = || {
-            signs
-                .is_taking_over
-                .then(|| (Unreadiness::TakingOver, taking_over.to_owned()))
-        };
-        let unapplied = || {
-            self.settings
-                .unapplied
-                .check()
-                .err()
-                .map(|why| (Unreadiness::SetupPending, why.describe().2))
-        };
-        Ok(signs
-            .obstacle()
-            .or_else(unapplied)
-            .or_else(passing)
-            .or_else(|| {
-                signs
-                    .is_draining
-                    .then(|| (Unreadiness::Draining, drained.to_owned()))
-            }))
+            return Ok(Some((Unreadiness::Draining, why.to_owned())));
+        }
+        Ok(None)
     }
 
-    /// Like [`Self::obstacle`], but fails if a node that is otherwise well reaches no majority of
-    /// the voters.
+    /// Returns the result of [`Self::obstacle`], but fails if a node with current data reaches no
+    /// majority of the voters.
     pub async fn obstacle_to_strong_buckets(
         &self,
-        ready: &Ready,
+        store_ready: &Ready,
     ) -> Result<Option<(Unreadiness, String)>, Error> {
-        let obstacle = self.obstacle(ready).await?;
-        // A drain is reported last, so that it tells `gossip-cdn data recover` that the node is
-        // otherwise well.
-        if matches!(
+        let obstacle = self.obstacle(store_ready).await?;
+        // A missing majority is reported before a drain. So `gossip-cdn data recover` can tell from
+        // the state `draining` that the node is otherwise healthy.
+        let is_healthy = matches!(
             obstacle,
             None | Some((Unreadiness::Draining | Unreadiness::TakingOver, _))
-        ) {
+        );
+        if is_healthy {
             self.driver.barrier(Barrier::Quorum).await?;
         }
         Ok(obstacle)
     }
 
-    async fn signs(&self) -> Result<Signs, Error> {
-        // The core reads from the disk, so it hangs with it.
-        let signs = tokio::time::timeout(MAX_DISK_DELAY, Signs::read(self, self.uptime())).await;
-        signs.unwrap_or(Ok(Signs {
-            is_hanging: true,
-            ..Signs::default()
-        }))
+    /// Reads the indicators. If that takes too long, reports that the disk hangs, because the core
+    /// reads from the disk and hangs with it.
+    async fn indicators(&self) -> Result<Indicators, Error> {
+        match tokio::time::timeout(MAX_DISK_DELAY, Indicators::read(self, self.uptime())).await {
+            Ok(indicators) => indicators,
+            Err(_elapsed) => Ok(Indicators {
+                is_hanging: true,
+                ..Indicators::default()
+            }),
+        }
     }
 }
 
-impl Signs {
+impl Indicators {
+    /// Reads the indicators that the core knows, and adds those of the join state, the links, the
+    /// clock and the disk.
     async fn read(service: &Service, uptime: Duration) -> Result<Self, Error> {
-        let signs = service
+        let of_core = service
             .driver
-            .look(move |node, now| Self::of(node, now, uptime))
+            .look(move |node, now| Self::of_core(node, now, uptime))
             .await??;
         let joining = service.settings.joining.check(Duty::Clients);
-        let is_unconfirmed = matches!(joining, Err(Error::Unconfirmed));
-        let is_unfilled = matches!(joining, Err(Error::Unfilled));
-        let is_stalled = service.links.are_all_stalled();
-        let has_wrong_clock = service.wrong_clock().is_some_and(|clock| {
-            Duration::from_millis(clock.0.abs_diff(service.now().0)) > MAX_CLOCK_ERROR
-        });
+        let clock_error = match service.wrong_clock() {
+            Some(local_time) => Duration::from_millis(local_time.0.abs_diff(service.now().0)),
+            None => Duration::ZERO,
+        };
         Ok(Self {
-            has_wrong_clock,
-            is_unconfirmed,
-            is_unfilled,
-            is_stalled,
+            has_wrong_clock: clock_error > MAX_CLOCK_ERROR,
+            is_unconfirmed: matches!(joining, Err(Error::Unconfirmed)),
+            is_unfilled: matches!(joining, Err(Error::Unfilled)),
+            is_stalled: service.links.are_all_stalled(),
             is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY,
-            ..signs
+            ..of_core
         })
     }
 
-    /// Why the records of a node that is past its start may be outdated; `None` if nothing suggests
-    /// that.
+    /// Returns why the records of a node that is past its start may be outdated, or `None` if
+    /// nothing suggests that.
     pub(crate) fn why_outdated(node: &Node<Store>) -> Option<String> {
         Self::after_start(node).obstacle().map(|(_, why)| why)
     }
 
-    fn of(node: &Node<Store>, now: Now, uptime: Duration) -> Result<Self, Error> {
+    /// Returns the indicators that the core knows. Shortly after the start, they also say whether
+    /// the node still waits for the log.
+    fn of_core(node: &Node<Store>, now: Now, uptime: Duration) -> Result<Self, Error> {
         if uptime >= STARTUP_WAIT {
             return Ok(Self::after_start(node));
         }
-        let Status {
-            log,
-            live_members,
-            bootstraps,
-            ..
-        } = node.status(now)?;
-        let expects_others = node.network().is_some()
-            || live_members > 1
-            || bootstraps.values().any(|joined| *joined != Some(false));
-        let awaits_news = if log.founding.is_some() {
-            !log.synchronised
+
+        let status = node.status(now)?;
+        let has_log = status.log.founding.is_some();
+        let awaits_log = if has_log {
+            !status.log.synchronised
         } else {
-            expects_others
+            expects_other_nodes(node, &status)
         };
         Ok(Self {
             is_starting: true,
-            awaits_news,
+            awaits_log,
             ..Self::after_start(node)
         })
     }
 
+    /// Returns the indicators that the core knows, for a node that is past its start.
     fn after_start(node: &Node<Store>) -> Self {
         let log = node.log();
-        // A node without a history has no log that it could fall behind, and one without peers
-        // misses no gossip.
+        // A full disk matters only if the node can fall behind: in gossip if it has peers, and in
+        // the log if it has one.
         let drops_records = node.has_other_members() && !node.records().store().has_room(0);
+        let drops_log_entries = log.founding().is_some() && log.is_full();
         Self {
             is_alone: node.is_cut_off(),
             is_pending: node.acceptance() == Acceptance::Pending,
             is_refused: node.acceptance() == Acceptance::Refused,
             awaits_call: node.reachability() == Reachability::Checking,
             is_unreachable: node.reachability() == Reachability::Unreachable,
-            is_full: drops_records || log.founding().is_some() && log.is_full(),
+            is_full: drops_records || drops_log_entries,
             is_draining: node.is_draining(),
             is_taking_over: node.is_taking_over(),
             lacks_records: log.lacks().is_some(),
@@ -196,59 +204,73 @@ impl Signs {
         }
     }
 
-    /// Why the node cannot serve current data: the state and a sentence.
+    /// Returns why the node cannot serve current data, as a state and a message, or `None` if it
+    /// can. If there are several reasons, the first one below is returned.
     fn obstacle(self) -> Option<(Unreadiness, String)> {
-        let is_behind = self.awaits_reconciliation
-            || self.is_unfilled
-            || self.is_starting && (self.awaits_news || self.lacks_records)
-            || self.lacks_records && !self.is_alone;
-        let (state, why) = if self.is_refused {
-            return Some((Unreadiness::Refused, Error::Refused.describe().2));
-        } else if self.is_pending {
-            return Some((Unreadiness::NotAdmittedYet, Error::NotAdmitted.describe().2));
-        } else if self.is_unreachable {
-            return Some((Unreadiness::Unreachable, Error::Unreachable.describe().2));
-        } else if self.is_stalled {
-            (
-                Unreadiness::LinksStalled,
-                "The links of this node to the other members drop large packets, so it cannot \
-                 transfer files.",
-            )
-        } else if self.is_hanging {
-            (
-                Unreadiness::DiskHangs,
-                "The disk of this node has not responded for ten seconds, so its data may be \
-                 outdated.",
-            )
-        } else if self.is_full {
-            (
-                Unreadiness::BehindFullDisk,
-                "The disk of this node is too full to apply new writes, so its data may be \
-                 outdated.",
-            )
-        } else if self.is_unconfirmed {
-            return Some((Unreadiness::Restored, Error::Unconfirmed.describe().2));
-        } else if self.has_wrong_clock {
-            (
-                Unreadiness::WrongClock,
-                "The clock of this node is more than 15 minutes off, so it cannot check the \
-                 signatures of S3 clients.",
-            )
-        } else if is_behind {
-            (
-                Unreadiness::CatchingUp,
-                "This node is catching up with the others.",
-            )
-        } else if self.awaits_call {
-            (
-                Unreadiness::CatchingUp,
-                "This node is finding out whether the others can connect to it.",
-            )
-        } else {
-            return None;
-        };
-        Some((state, why.to_owned()))
+        if self.is_refused {
+            return Some((Unreadiness::Refused, Error::Refused.message()));
+        }
+        if self.is_pending {
+            return Some((Unreadiness::NotAdmittedYet, Error::NotAdmitted.message()));
+        }
+        if self.is_unreachable {
+            return Some((Unreadiness::Unreachable, Error::Unreachable.message()));
+        }
+        if self.is_stalled {
+            let why = "The links of this node to the other members drop large packets, so it \
+                       cannot transfer files.";
+            return Some((Unreadiness::LinksStalled, why.to_owned()));
+        }
+        if self.is_hanging {
+            let why = "The disk of this node has not responded for ten seconds, so its data may \
+                       be outdated.";
+            return Some((Unreadiness::DiskHangs, why.to_owned()));
+        }
+        if self.is_full {
+            let why = "The disk of this node is too full to apply new writes, so its data may be \
+                       outdated.";
+            return Some((Unreadiness::BehindFullDisk, why.to_owned()));
+        }
+        if self.is_unconfirmed {
+            return Some((Unreadiness::Restored, Error::Unconfirmed.message()));
+        }
+        if self.has_wrong_clock {
+            let why = "The clock of this node is more than 15 minutes off, so it cannot check the \
+                       signatures of S3 clients.";
+            return Some((Unreadiness::WrongClock, why.to_owned()));
+        }
+        if self.is_catching_up() {
+            let why = "This node is catching up with the others.";
+            return Some((Unreadiness::CatchingUp, why.to_owned()));
+        }
+        if self.awaits_call {
+            let why = "This node is finding out whether the others can connect to it.";
+            return Some((Unreadiness::CatchingUp, why.to_owned()));
+        }
+        None
     }
+
+    /// Returns whether the node should wait for data from other nodes before it serves.
+    fn is_catching_up(self) -> bool {
+        if self.awaits_reconciliation || self.is_unfilled {
+            return true;
+        }
+        if self.is_starting {
+            return self.awaits_log || self.lacks_records;
+        }
+        // After its start, a node waits for missing records only while another node answers.
+        self.lacks_records && !self.is_alone
+    }
+}
+
+/// Returns whether a node expects to meet others: it belongs to a closed network, knows a live
+/// member, or has a bootstrap node at which its last registration has not failed.
+fn expects_other_nodes(node: &Node<Store>, status: &Status) -> bool {
+    let may_be_introduced = status
+        .bootstraps
+        .values()
+        .any(|has_registered| *has_registered != Some(false));
+    node.network().is_some() || status.live_members > 1 || may_be_introduced
 }
 
 #[cfg(test)]
@@ -257,84 +279,84 @@ mod tests {
 
     #[test]
     fn a_node_waits_for_a_source_that_answers_but_for_others_only_after_its_start() {
-        let healthy = Signs::default();
-        for (signs, is_ready) in [
+        let healthy = Indicators::default();
+        for (indicators, is_ready) in [
             (
-                Signs {
+                Indicators {
                     is_starting: true,
                     ..healthy
                 },
                 true,
             ),
             (
-                Signs {
+                Indicators {
                     is_starting: true,
-                    awaits_news: true,
+                    awaits_log: true,
                     ..healthy
                 },
                 false,
             ),
             (
-                Signs {
-                    awaits_news: true,
+                Indicators {
+                    awaits_log: true,
                     ..healthy
                 },
                 true,
             ),
             (
-                Signs {
+                Indicators {
                     lacks_records: true,
                     ..healthy
                 },
                 false,
             ),
             (
-                Signs {
-                    lacks_records: true,
-                    is_alone: true,
-                    is_starting: true,
-                    ..healthy
-                },
-                false,
-            ),
-            (
-                Signs {
+                Indicators {
                     lacks_records: true,
                     is_alone: true,
+                    is_starting: true,
+                    ..healthy
+                },
+                false,
+            ),
+            (
+                Indicators {
+                    lacks_records: true,
+                    is_alone: true,
                     ..healthy
                 },
                 true,
             ),
             (
-                Signs {
+                Indicators {
                     awaits_reconciliation: true,
                     ..healthy
                 },
                 false,
             ),
             (
-                Signs {
+                Indicators {
                     is_refused: true,
                     ..healthy
                 },
                 false,
             ),
             (
-                Signs {
+                Indicators {
                     awaits_call: true,
                     ..healthy
                 },
                 false,
             ),
             (
-                Signs {
+                Indicators {
                     is_unreachable: true,
                     ..healthy
                 },
                 false,
             ),
             (
-                Signs {
+                Indicators {
                     is_unconfirmed: true,
                     is_alone: true,
                     ..healthy
@@ -342,7 +364,7 @@ mod tests {
                 false,
             ),
             (
-                Signs {
+                Indicators {
                     is_unfilled: true,
                     is_alone: true,
                     ..healthy
@@ -350,21 +372,21 @@ mod tests {
                 false,
             ),
             (
-                Signs {
+                Indicators {
                     is_hanging: true,
                     ..healthy
                 },
                 false,
             ),
             (
-                Signs {
+                Indicators {
                     is_full: true,
                     ..healthy
                 },
                 false,
             ),
         ] {
-            assert_eq!(signs.obstacle().is_none(), is_ready, "{signs:?}");
+            assert_eq!(indicators.obstacle().is_none(), is_ready, "{indicators:?}");
         }
     }
 }

@@ -4,7 +4,7 @@
 //!    notice.
 //! 2. It refuses new requests of clients, and finishes those in progress. Other nodes are still
 //!    served.
-//! 3. It has the files that no other node keeps copied, and logs how many are left.
+//! 3. It asks other nodes to copy the files that only it keeps, and logs how many are left.
 //!
 //! Each wait is bounded. Together they take at most 42 s, which leaves the rest of the shutdown
 //! enough of the 60 s that the files in `deploy/` allow.
@@ -49,7 +49,7 @@ pub struct Shutdown {
     recent: RecentUploads,
     balancers: Arc<Mutex<Balancers>>,
     /// When a name server last probed this node.
-    probed: Arc<Mutex<Option<Instant>>>,
+    last_probe: Arc<Mutex<Option<Instant>>>,
     has_begun: Arc<AtomicBool>,
 }
 
@@ -71,48 +71,52 @@ impl Shutdown {
             pools,
             recent,
             balancers: Arc::default(),
-            probed: Arc::default(),
+            last_probe: Arc::default(),
             has_begun: Arc::default(),
         }
     }
 
-    /// Whether the node is about to stop.
+    /// Returns whether the node is about to stop.
     pub fn has_begun(&self) -> bool {
         self.has_begun.load(Ordering::Relaxed)
     }
 
-    /// Notes that the client at that address was told that this node is ready.
+    /// Records that the client at that address, which may be a load balancer, was told that this
+    /// node is ready.
     pub fn on_ready(&self, address: IpAddr) {
         self.balancers.lock().on_check(address, Instant::now());
     }
 
-    /// Notes that a name server has probed this node.
+    /// Records that a name server has probed this node.
     pub fn on_probe(&self) {
-        *self.probed.lock() = Some(Instant::now());
+        *self.last_probe.lock() = Some(Instant::now());
     }
 
-    /// Runs the three steps. `end_streams` ends the responses that never end by themselves. When
-    /// `interrupted` completes, the node waits no longer.
+    /// Prepares the node to stop: waits for load balancers to notice, for running requests to
+    /// finish, and for other nodes to copy the blocks that only this node has.
+    ///
+    /// `end_streams` ends the responses that never end by themselves. When `interrupted` completes,
+    /// the remaining waits are skipped.
     pub async fn prepare(&self, end_streams: impl FnOnce(), interrupted: impl Future<Output = ()>) {
-        let mut sole =
+        let mut sole_copies =
             SoleCopies::new(self.store.clone(), self.driver.clone(), self.recent.clone());
         let steps = async {
             self.leave_balancers().await;
+
             self.pools.close();
             end_streams();
-            if timeout(REQUESTS_TIMEOUT, self.finish_requests())
-                .await
-                .is_err()
-            {
+            let finished = timeout(REQUESTS_TIMEOUT, self.finish_requests()).await;
+            if finished.is_err() {
                 tracing::warn!(
                     requests = self.pools.requests_running(),
                     "some requests are still in progress, and may be cut off"
                 );
             }
-            if let Ok(Err(error)) = timeout(COPIES_TIMEOUT, sole.replicate()).await {
+
+            if let Ok(Err(error)) = timeout(COPIES_TIMEOUT, sole_copies.replicate()).await {
                 tracing::warn!(
                     "cannot check the copies of this node's files: {}",
-                    error.describe().2
+                    error.message()
                 );
             }
         };
@@ -120,25 +124,24 @@ impl Shutdown {
             () = steps => {}
             () = interrupted => {}
         }
-        sole.report();
+        sole_copies.report();
     }
 
+    /// Makes `/readyz` fail, and waits until the load balancers and name servers that check this
+    /// node have had time to notice.
     async fn leave_balancers(&self) {
         self.has_begun.store(true, Ordering::Relaxed);
-        let is_probed = self
-            .probed
-            .lock()
-            .is_some_and(|probed| probed.elapsed() < NAME_SERVERS_WAIT);
-        let least = if is_probed {
+
+        let last_probe = *self.last_probe.lock();
+        let has_name_server = last_probe.is_some_and(|probe| probe.elapsed() < NAME_SERVERS_WAIT);
+        let min_wait = if has_name_server {
             NAME_SERVERS_WAIT
         } else {
             Duration::ZERO
         };
-        let wait = self
-            .balancers
-            .lock()
-            .time_to_notice(Instant::now())
-            .clamp(least, BALANCERS_TIMEOUT);
+        let time_to_notice = self.balancers.lock().time_to_notice(Instant::now());
+        let wait = time_to_notice.clamp(min_wait, BALANCERS_TIMEOUT);
+
         if !wait.is_zero() {
             tracing::info!(
                 "failing /readyz for {wait:.1?}, so that load balancers notice; a second signal \
@@ -148,15 +151,13 @@ impl Shutdown {
         }
     }
 
-    /// Does not wait for clients that only wait for other nodes. They get their response when the
-    /// core concludes.
+    /// Waits for the requests in progress, except those whose write is durable and only waits for
+    /// other nodes. The core answers those when it stops.
     async fn finish_requests(&self) {
-        while self
-            .driver
-            .look(|node, _| node.waiting_clients())
-            .await
-            .is_ok_and(|waiting| self.pools.requests_running() > waiting)
-        {
+        while let Ok(waiting_for_peers) = self.driver.look(|node, _| node.waiting_clients()).await {
+            if self.pools.requests_running() <= waiting_for_peers {
+                return;
+            }
             sleep(POLL).await;
         }
     }

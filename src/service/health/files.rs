@@ -5,7 +5,7 @@
 //!
 //! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A
 //!    block that moves between two nodes can escape one count. A suspect piece, such as one on an
-//!    offline disk, is no denial.
+//!    offline disk, does not count as a denial.
 //! 2. A file that is overwritten or deleted during the check is not reported, because its old bytes
 //!    may be gone.
 //! 3. For the same reason, a node whose records may be outdated checks nothing.
@@ -26,19 +26,19 @@ use gossip_cdn_schema::health::Storage;
 use gossip_cdn_store::Store;
 
 use crate::Error;
-use crate::readiness::Signs;
+use crate::readiness::Indicators;
 
-/// A file may lack copies for so long after its upload, before that counts as a risk.
-const COPYING: Duration = Duration::from_secs(60);
-/// How long to wait before the second count, for the news of an overwrite. A guess: one round of
-/// gossip.
-const NEWS: Duration = Duration::from_millis(100);
+/// A file may lack copies for this long after its upload, before that counts as a risk.
+const COPYING_GRACE: Duration = Duration::from_secs(60);
+/// How long to wait before the second count, so that a concurrent overwrite can reach this node. A
+/// guess: one round of gossip.
+const RECOUNT_DELAY: Duration = Duration::from_millis(100);
 /// How many pages are checked at once, so that a count does not take a round trip for each. The
 /// other members look up all their blocks before they answer anything else, which limits this
 /// number.
 const PAGES_AT_ONCE: usize = 8;
-/// Every code that `doctor` may suggest applies to a block of so many bytes.
-const CODABLE: u64 = 512 << 10;
+/// Every erasure code that `doctor` may suggest applies to a block of at least this many bytes.
+const MIN_CODABLE_SIZE: u64 = 512 << 10;
 
 /// The state of a file's copies, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ pub enum Safety {
     UnderReplicated,
     /// No node that answers has it, but another member or a failing disk may.
     Unavailable,
-    /// It has no intact copy. Its damaged pieces are kept, and their good parts are served.
+    /// It has no intact copy. Its damaged pieces are kept, and their intact ranges are served.
     Damaged,
     /// No member has it.
     Lost,
@@ -64,30 +64,46 @@ pub struct CheckedFile {
     pub blob: BlobId,
     /// Its winning version.
     pub version: VersionId,
-    /// The block of that version.
+    /// The content of that version.
     pub payload: Payload,
     /// See [`FileCopies::copies`].
     pub copies: usize,
-    /// What that means.
+    /// How safe the file is with these copies.
     pub safety: Safety,
     /// See [`FileCopies::converting_bytes`].
     pub converting_bytes: u64,
 }
 
 impl CheckedFile {
+    /// Creates the entry for a version whose copies have not been counted yet.
+    fn uncounted(blob: BlobId, version: VersionId, payload: Payload) -> Self {
+        Self {
+            blob,
+            version,
+            payload,
+            copies: 0,
+            safety: Safety::Unavailable,
+            converting_bytes: 0,
+        }
+    }
+
+    /// Adds this file's sizes to the totals, and lowers the number of nodes that the network may
+    /// lose to what this file survives.
     pub(super) fn add_to(&self, storage: &mut Storage) {
-        let losses = self.copies.saturating_sub(1) as u64;
-        storage.may_lose_nodes = Some(
-            storage
-                .may_lose_nodes
-                .map_or(losses, |fewest| fewest.min(losses)),
-        );
+        let tolerated_losses = self.copies.saturating_sub(1) as u64;
+        if storage
+            .may_lose_nodes
+            .is_none_or(|fewest| tolerated_losses < fewest)
+        {
+            storage.may_lose_nodes = Some(tolerated_losses);
+        }
+
         storage.converting_bytes = storage
             .converting_bytes
             .saturating_add(self.converting_bytes);
         for block in self.payload.blocks() {
             storage.bytes = storage.bytes.saturating_add(block.size);
-            if block.size >= CODABLE && allows_coding(self.blob, [&self.payload]) {
+            if block.size >= MIN_CODABLE_SIZE && allows_coding(self.blob, [&self.payload]) {
                 storage.codable_bytes = storage.codable_bytes.saturating_add(block.size);
             }
         }
@@ -113,64 +129,70 @@ pub struct FileChecker {
 }
 
 impl FileChecker {
-    /// Checks the records from `from` on, or all of them, and yields the files that are in the
-    /// state `least` or a worse one. Fails with [`Error::Busy`] while this node's records may be
-    /// outdated.
+    /// Checks the records from `from` on, or all of them, and yields the files whose state is
+    /// `threshold` or worse. Fails with [`Error::Busy`] while this node's records may be outdated.
     pub fn pages(
         &self,
         from: Option<BlobId>,
-        least: Safety,
+        threshold: Safety,
     ) -> impl Stream<Item = Result<CheckedPage, Error>> {
-        let unchecked = stream::try_unfold(Some(from), move |from| async move {
-            let Some(from) = from else { return Ok(None) };
-            // A page of tombstones asks nobody, and would not let the worker's requests run.
+        let first = match from {
+            Some(blob) => self.store.key(blob),
+            None => first_key(KeyHash(0)),
+        };
+        let uncounted_pages = stream::try_unfold(Some(first), move |start| async move {
+            let Some(start) = start else { return Ok(None) };
+            // A page of tombstones causes no calls, so without this it would block the worker's
+            // other requests.
             tokio::task::yield_now().await;
-            let page = self.read(from, least)?;
-            let rest = page.next.map(Some);
-            Ok(Some((page, rest)))
+            let page = self.read_page(start, threshold)?;
+            let next_start = page.next.map(|blob| self.store.key(blob));
+            Ok(Some((page, next_start)))
         });
-        unchecked
-            .map_ok(move |page| self.check(page, least))
+        uncounted_pages
+            .map_ok(move |page| self.check_page(page, threshold))
             .try_buffered(PAGES_AT_ONCE)
     }
 
-    /// The files of a page, not yet counted.
-    fn read(&self, from: Option<BlobId>, least: Safety) -> Result<CheckedPage, Error> {
-        let from = from.map_or(first_key(KeyHash(0)), |blob| self.store.key(blob));
-        let mut records = self.store.records(from, MAX_COUNTED + 1, usize::MAX)?;
-        let next = records
-            .split_off(records.len().min(MAX_COUNTED))
-            .pop()
-            .map(|(key, _)| key.blob);
+    /// Reads the files in one page of records, without counting their copies. Leaves out files that
+    /// cannot be as bad as `threshold`.
+    fn read_page(&self, start: RecordKey, threshold: Safety) -> Result<CheckedPage, Error> {
+        // One extra record is read, to find where the next page begins.
+        let records = self.store.records(start, MAX_COUNTED + 1, usize::MAX)?;
+        let next = records.get(MAX_COUNTED).map(|(key, _)| key.blob);
+
         let mut files = Vec::new();
-        for file in records
-            .iter()
-            .filter_map(|(key, record)| self.file_of(*key, record))
-        {
-            if least < Safety::Unavailable || !self.blocks.has_all(file.payload.blocks())? {
-                files.push(file);
+        for (key, record) in records.iter().take(MAX_COUNTED) {
+            let Some(file) = self.file_of(key.blob, record) else {
+                continue;
+            };
+            // A file whose blocks are all at this node is available.
+            if threshold >= Safety::Unavailable && self.blocks.has_all(file.payload.blocks())? {
+                continue;
             }
+            files.push(file);
         }
         Ok(CheckedPage { files, next })
     }
 
-    async fn check(&self, page: CheckedPage, least: Safety) -> Result<CheckedPage, Error> {
+    /// Counts the copies of a page's files, and keeps those whose state is `threshold` or worse.
+    async fn check_page(&self, page: CheckedPage, threshold: Safety) -> Result<CheckedPage, Error> {
         if let Some(why) = self.why_outdated().await? {
             return Err(Error::Busy(
                 5,
                 format!("{why} It cannot tell which files have their copies; ask another node."),
             ));
         }
-        let mut files = self.judge(page.files).await?;
-        files.retain(|file| file.safety >= least);
+        let mut files = self.check_files(page.files).await?;
+        files.retain(|file| file.safety >= threshold);
         Ok(CheckedPage {
             files,
             next: page.next,
         })
     }
 
-    /// The state of a version. `None` if it has no copy and is not the winner any more, or if this
-    /// node cannot know.
+    /// Counts the copies of one version, and returns its state. Returns `None` if this node's
+    /// records may be outdated, or if the version has no copy and has been replaced.
     pub(crate) async fn safety(
         &self,
         blob: BlobId,
@@ -180,99 +202,88 @@ impl FileChecker {
         if self.why_outdated().await?.is_some() {
             return Ok(None);
         }
-        let judged = self
-            .judge(vec![CheckedFile {
-                blob,
-                version,
-                payload,
-                copies: 0,
-                safety: Safety::Unavailable,
-                converting_bytes: 0,
-            }])
-            .await?;
-        Ok(judged.first().map(|file| file.safety))
+        let file = CheckedFile::uncounted(blob, version, payload);
+        let checked = self.check_files(vec![file]).await?;
+        Ok(checked.first().map(|file| file.safety))
     }
 
+    /// Returns why this node's records may be outdated, or `None` if they seem current.
     async fn why_outdated(&self) -> Result<Option<String>, Error> {
         Ok(self
             .driver
-            .look(|node, _| Signs::why_outdated(node))
+            .look(|node, _| Indicators::why_outdated(node))
             .await?)
     }
 
-    /// The file in a record, not yet counted. The settings of a bucket are no file: they are all in
-    /// their record.
-    fn file_of(&self, RecordKey { blob, .. }: RecordKey, record: &Record) -> Option<CheckedFile> {
-        let winner = record.winner().filter(|_| {
-            !blob.is_hidden() && (!blob.is_of_key() || blob.owner() == Some(self.owner))
-        })?;
+    /// Returns the uncounted file in a record. Returns `None` for a hidden record, an object of
+    /// another owner, and a record whose winner has no bytes, such as a tombstone or the settings
+    /// of a bucket.
+    fn file_of(&self, blob: BlobId, record: &Record) -> Option<CheckedFile> {
+        let is_foreign_object = blob.is_of_key() && blob.owner() != Some(self.owner);
+        if blob.is_hidden() || is_foreign_object {
+            return None;
+        }
+        let winner = record.winner()?;
         let payload = winner.content.payload()?.clone();
-        Some(CheckedFile {
-            blob,
-            version: winner.id(),
-            payload,
-            copies: 0,
-            safety: Safety::Unavailable,
-            converting_bytes: 0,
-        })
+        Some(CheckedFile::uncounted(blob, winner.id(), payload))
     }
 
-    async fn judge(&self, mut files: Vec<CheckedFile>) -> Result<Vec<CheckedFile>, Error> {
-        self.count(&mut files).await?;
-        let mut doubtful = Vec::from_iter(files.extract_if(.., |file| file.copies == 0));
+    /// Counts the copies of the files, and returns the files with their states.
+    ///
+    /// Files without a copy are counted a second time, because a block that moves between two nodes
+    /// can escape one count. They are left out if they have been overwritten or deleted meanwhile.
+    async fn check_files(&self, mut files: Vec<CheckedFile>) -> Result<Vec<CheckedFile>, Error> {
+        self.count_copies(&mut files).await?;
+
+        let mut doubtful: Vec<_> = files.extract_if(.., |file| file.copies == 0).collect();
         if doubtful.iter().any(|file| file.safety == Safety::Lost) {
-            tokio::time::sleep(NEWS).await;
+            tokio::time::sleep(RECOUNT_DELAY).await;
         }
-        self.count(&mut doubtful).await?;
+        self.count_copies(&mut doubtful).await?;
+
         for file in doubtful {
-            if self
-                .store
-                .blob(file.blob)?
-                .unwrap_or_default()
-                .winner()
-                .map(Version::id)
-                == Some(file.version)
-            {
+            let record = self.store.blob(file.blob)?.unwrap_or_default();
+            if record.winner().map(Version::id) == Some(file.version) {
                 files.push(file);
             }
         }
         Ok(files)
     }
 
-    async fn count(&self, files: &mut [CheckedFile]) -> Result<(), Error> {
-        let counts = self
-            .blocks
-            .count(
-                &Vec::from_iter(files.iter().map(|file| (file.blob, file.payload.extent()))),
-                Counting::All,
-            )
-            .await?;
+    /// Asks the members for their copies once, and stores the result in each file.
+    async fn count_copies(&self, files: &mut [CheckedFile]) -> Result<(), Error> {
+        let extents: Vec<_> = files
+            .iter()
+            .map(|file| (file.blob, file.payload.extent()))
+            .collect();
+        let counts = self.blocks.count(&extents, Counting::All).await?;
+
         let now = self.driver.now();
-        for (
-            file,
-            FileCopies {
-                copies,
-                is_gone,
-                suspect,
-                is_short,
-                converting_bytes,
-            },
-        ) in files.iter_mut().zip(counts.files)
-        {
-            let is_new =
-                Duration::from_millis(now.0.abs_diff(file.version.stamp.wall().0)) < COPYING;
-            file.copies = copies;
-            file.converting_bytes = converting_bytes;
-            file.safety = match (is_gone, counts.is_complete) {
-                (true, true) => Safety::Lost,
-                (true, false) => Safety::Unavailable,
-                (false, true) if suspect == Some(SuspectCause::Mismatch) => Safety::Damaged,
-                _ if suspect.is_some() => Safety::Unavailable,
-                _ if !is_short => Safety::Replicated,
-                (false, true) if is_new => Safety::Copying,
-                (false, _) => Safety::UnderReplicated,
-            };
+        for (file, count) in files.iter_mut().zip(counts.files) {
+            let written = file.version.stamp.wall();
+            let age = Duration::from_millis(now.0.abs_diff(written.0));
+            file.copies = count.copies;
+            file.converting_bytes = count.converting_bytes;
+            file.safety = safety_of(count, counts.is_complete, age);
         }
         Ok(())
+    }
+}
+
+/// Classifies a file by the count of its copies and by its age. `have_all_answered` says whether
+/// every member has answered, so that there can be no other copies.
+fn safety_of(count: FileCopies, have_all_answered: bool, age: Duration) -> Safety {
+    if have_all_answered && count.is_gone {
+        Safety::Lost
+    } else if have_all_answered && count.suspect == Some(SuspectCause::Mismatch) {
+        Safety::Damaged
+    } else if count.is_gone || count.suspect.is_some() {
+        Safety::Unavailable
+    } else if !count.is_short {
+        Safety::Replicated
+    } else if have_all_answered && age < COPYING_GRACE {
+        Safety::Copying
+    } else {
+        Safety::UnderReplicated
     }
 }

@@ -16,15 +16,17 @@ use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::bucket::BucketSettings;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::PayloadKind;
-use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Version, VersionId};
+use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Version, VersionId, WallTime};
 use gossip_cdn_runtime::peers;
 use gossip_cdn_server::pool::Client;
 
 use super::Safety;
 use crate::auth::{Principal, Resource};
-use crate::blobs::{Arrived, Shape, WriteOptions};
+use crate::blobs::{Arrived, Opened, Shape, WriteOptions};
 use crate::buckets::RequiredBucket;
+use crate::read::Found;
 use crate::{Error, Service};
 
 /// An older version that can replace a lost file.
@@ -42,7 +44,8 @@ pub struct Survivor {
 }
 
 impl Service {
-    /// Finds the version that would replace a lost file.
+    /// Finds the newest older version of a lost file whose bytes some node still has. Fails if the
+    /// file is not lost.
     pub async fn find_survivor(&self, blob: BlobId) -> Result<Survivor, Error> {
         if self.is_foreign_object(blob) {
             return Err(Error::UnknownBlob);
@@ -50,92 +53,75 @@ impl Service {
         if self.barriers.is_strong(Resource::Blob(blob))? {
             self.barriers.pass().await?;
         }
-        let found = self.find(blob, None)?;
-        let version = found.version;
-        let payload = found.payload.clone();
-        let lost = found.record.clone();
-        drop(found);
-        if self
+        let lost = self.find(blob, None)?;
+        lost.release();
+        let Found {
+            version,
+            payload,
+            record,
+            ..
+        } = lost;
+        self.require_lost(blob, version, &payload).await?;
+
+        let mut survivors = Vec::new();
+        for (older, holder) in self.surviving_versions(blob).await? {
+            if record.covers(&older)
+                && let Some(replacement) = replacement_for(&payload, &older)
+            {
+                survivors.push(Survivor {
+                    version: older.id(),
+                    payload: replacement,
+                    holder,
+                    blob,
+                    lost: Some(record.clone()),
+                });
+            }
+        }
+
+        // `max_by_key` picks the last of equal versions, so this node's own copy is preferred.
+        let newest = survivors
+            .into_iter()
+            .max_by_key(|survivor| survivor.version);
+        newest.ok_or_else(|| {
+            let why = "No node has an older version of this file. Upload it again, or delete it.";
+            Error::NotFound("no-older-version", why.to_owned())
+        })
+    }
+
+    /// Fails unless every member confirms that the content of that version is gone.
+    async fn require_lost(
+        &self,
+        blob: BlobId,
+        version: VersionId,
+        payload: &Payload,
+    ) -> Result<(), Error> {
+        let safety = self
             .health
             .checker
             .safety(blob, version, payload.clone())
-            .await?
-            != Some(Safety::Lost)
-        {
-            let why = "This file is not known to be lost: a node has its content, a part of it, \
-                       or may have it. Bring back the disks that are offline and the nodes that \
-                       are down, or run `gossip-cdn member forget ID` if they are gone for good. \
-                       If its copies are damaged, upload the same content again.";
-            return Err(Error::Conflict("not-lost", why.to_owned()));
+            .await?;
+        if safety == Some(Safety::Lost) {
+            return Ok(());
         }
-        let place = |payload: &Payload| {
-            payload
-                .object()
-                .map(|object| (object.bucket.clone(), object.key.clone()))
-        };
-        let survivors =
-            self.surviving_versions(blob)
-                .await?
-                .into_iter()
-                .filter_map(|(older, holder)| {
-                    let mut old = older
-                        .content
-                        .payload()
-                        .filter(|old| place(old) == place(&payload) && lost.covers(&older))?
-                        .clone();
-                    if let PayloadKind::Blob(blob) = &mut old.kind {
-                        blob.is_public &= payload.is_public_blob();
-                        blob.expires = None;
-                    }
-                    Some(Survivor {
-                        version: older.id(),
-                        payload: old,
-                        holder,
-                        blob,
-                        lost: Some(lost.clone()),
-                    })
-                });
-        // Among equal ones the last is chosen, which is this node's own.
-        survivors
-            .max_by_key(|survivor| survivor.version)
-            .ok_or_else(|| {
-                Error::NotFound(
-                    "no-older-version",
-                    "No node has an older version of this file. Upload it again, or delete it."
-                        .to_owned(),
-                )
-            })
+        let why = "This file is not known to be lost: a node has its content, a part of it, or \
+                   may have it. Bring back the disks that are offline and the nodes that are \
+                   down, or run `gossip-cdn member forget ID` if they are gone for good. If its \
+                   copies are damaged, upload the same content again.";
+        Err(Error::Conflict("not-lost", why.to_owned()))
     }
 
-    /// Finds an object that this node has dropped.
+    /// Finds an object whose record this node has dropped, but whose bytes it still keeps. Fails if
+    /// salvaging the object would revive a removed bucket's content or hide a later version.
     pub fn find_dropped(&self, blob: BlobId) -> Result<Survivor, Error> {
-        let dropped = self
-            .store
-            .dropped(blob)?
-            .filter(|_| !self.is_foreign_object(blob));
-        let found = dropped.as_ref().and_then(|dropped| {
-            Some((
-                dropped,
-                dropped.content.payload()?,
-                dropped.content.place()?,
-                blob.owner()?,
-            ))
-        });
-        let Some((dropped, payload, (bucket, key), owner)) = found else {
-            return Err(Error::NotFound(
-                "not-dropped",
-                "This node keeps no such object: it has not dropped it within the last day, or it \
-                 was salvaged."
-                    .to_owned(),
-            ));
-        };
-        let settings = BucketSettings::of(
-            &self
-                .store
-                .blob(BlobId::of_key(owner, bucket, ""))?
-                .unwrap_or_default(),
-        );
-        if settings.is_none_or(|settings| settings.created > Some(dropped.stamp.wall())) {
+        let dropped = self.store.dropped(blob)?.ok_or_else(not_dropped)?;
+        if self.is_foreign_object(blob) {
+            return Err(not_dropped());
+        }
+        let payload = dropped.content.payload().ok_or_else(not_dropped)?;
+        let (bucket, key) = dropped.content.place().ok_or_else(not_dropped)?;
+        let owner = blob.owner().ok_or_else(not_dropped)?;
+
+        if !self.has_bucket_since(owner, bucket, dropped.stamp.wall())? {
             return Err(Error::Conflict(
                 "bucket-removed",
                 format!(
@@ -150,7 +136,9 @@ impl Service {
                 format!("{bucket}/{key} exists; move it away to salvage this version."),
             ));
         }
-        if current != blob && self.store.dropped(current)?.is_some() {
+        // An archived version has another GUID than its key's current version.
+        let is_archived = blob != current;
+        if is_archived && self.store.dropped(current)?.is_some() {
             return Err(Error::Conflict(
                 "not-current",
                 format!(
@@ -158,6 +146,7 @@ impl Service {
                 ),
             ));
         }
+
         Ok(Survivor {
             version: dropped.id(),
             payload: payload.as_new_version(),
@@ -167,98 +156,115 @@ impl Service {
         })
     }
 
-    /// The ids of the next objects that this node has dropped; empty after the last one.
+    /// Returns whether the bucket exists, and was not created after `time`.
+    fn has_bucket_since(
+        &self,
+        owner: OwnerId,
+        bucket: &str,
+        time: WallTime,
+    ) -> Result<bool, Error> {
+        // The settings of a bucket are stored under its empty key.
+        let record = self.store.blob(BlobId::of_key(owner, bucket, ""))?;
+        let Some(settings) = BucketSettings::of(&record.unwrap_or_default()) else {
+            return Ok(false);
+        };
+        Ok(settings.created.is_none_or(|created| created <= time))
+    }
+
+    /// Returns the next page of the ids of objects that this node has dropped, leaving out those of
+    /// other owners. The result is empty after the last page.
     pub fn dropped(&self, mut after: Option<BlobId>) -> Result<Vec<BlobId>, Error> {
         loop {
             let page = self.store.dropped_page(after, 1000)?;
-            let own = Vec::from_iter(
-                page.iter()
-                    .map(|(blob, _)| *blob)
-                    .filter(|blob| !self.is_foreign_object(*blob)),
-            );
-            match page.last() {
-                Some((last, _)) if own.is_empty() => after = Some(*last),
-                Some(_) | None => return Ok(own),
+            let Some((last, _)) = page.last() else {
+                return Ok(Vec::new());
+            };
+            let own_objects: Vec<BlobId> = page
+                .iter()
+                .map(|(blob, _)| *blob)
+                .filter(|blob| !self.is_foreign_object(*blob))
+                .collect();
+            if !own_objects.is_empty() {
+                return Ok(own_objects);
             }
+            after = Some(*last);
         }
     }
 
-    /// The versions of a blob whose bytes a trusted member has, and then those that this node has.
+    /// Asks each live, trusted member for the newest version of a blob whose bytes it has. Returns
+    /// each version with its holder. This node's own version comes last, with `None` as its holder.
     async fn surviving_versions(
         &self,
         blob: BlobId,
     ) -> Result<Vec<(Version, Option<Member>)>, Error> {
-        let members = self.driver.look(|node, _| {
-            let members = node.membership();
-            let trusted = members
-                .others()
-                .map(|(member, _)| member)
-                .filter(|member| members.trusts(member.id));
-            Vec::from_iter(trusted.filter(|member| members.is_live(member.id)).cloned())
-        });
-        let members = members.await?;
+        let members = self.live_trusted_members().await?;
         let question = peers::head(&self.store, &self.settings.cluster).saying(blob);
-        let answers = join_all(
-            members
-                .iter()
-                .map(|member| self.peers.surviving_version(member, question.clone())),
-        )
-        .await;
+        let calls = members
+            .iter()
+            .map(|member| self.peers.surviving_version(member, question.clone()));
+        let answers = join_all(calls).await;
+
         let mut versions = Vec::new();
         for (member, answer) in members.into_iter().zip(answers) {
-            let busy = |_| {
-                Error::Busy(
-                    1,
-                    format!(
+            match answer {
+                Ok(Some(version)) => versions.push((version, Some(member))),
+                Ok(None) => {}
+                Err(_) => {
+                    let why = format!(
                         "Node {} did not say which versions of this file it has. Try again.",
                         member.id
-                    ),
-                )
-            };
-            versions.extend(answer.map_err(busy)?.map(|version| (version, Some(member))));
+                    );
+                    return Err(Error::Busy(1, why));
+                }
+            }
         }
-        versions.extend(
-            self.store
-                .surviving_version(blob)?
-                .map(|version| (version, None)),
-        );
+        if let Some(version) = self.store.surviving_version(blob)? {
+            versions.push((version, None));
+        }
         Ok(versions)
     }
 
-    /// Writes the older version over the lost one.
+    /// Returns the other members that are live, and that this node trusts.
+    async fn live_trusted_members(&self) -> Result<Vec<Member>, Error> {
+        let members = self.driver.look(|node, _| {
+            let membership = node.membership();
+            membership
+                .others()
+                .map(|(member, _)| member)
+                .filter(|member| membership.trusts(member.id) && membership.is_live(member.id))
+                .cloned()
+                .collect()
+        });
+        Ok(members.await?)
+    }
+
+    /// Uploads the survivor's content as a new version of its file. Fails if the file has changed
+    /// since the survivor was found.
     pub async fn salvage(
         &self,
         author: Principal,
         client: Client,
         survivor: Survivor,
     ) -> Result<Written, Error> {
+        let permit = self.blobs.admit(client, survivor.payload.size).await?;
+        let opened = self.open_survivor(&survivor).await?;
         let Survivor {
-            version,
             mut payload,
-            holder,
             blob,
             lost,
+            ..
         } = survivor;
-        let permit = self.blobs.admit(client, payload.size).await?;
-        let file = File {
-            extent: payload.extent(),
-            key: self.store.key(blob),
-            writer: version.writer,
+
+        let precondition = match &lost {
+            Some(record) => Precondition::Clock(record.join()),
+            None => Precondition::Absent,
         };
-        let all = 0..payload.size;
-        let opened = match holder {
-            Some(holder) => self.reader.open_at(file, vec![holder], &all).await?,
-            None => self.reader.open(file, None, &all).await?,
-        };
-        let precondition = lost.as_ref().map_or(Precondition::Absent, |lost| {
-            Precondition::Clock(lost.join())
-        });
         let options = WriteOptions {
             condition: Condition(vec![precondition]),
             ..WriteOptions::default()
         };
         let target = self.blobs.target(Some(blob), None, &options)?;
-        let bytes = opened.stream(all).map_err(|_| Error::NoHolder);
+        let bytes = opened.stream(0..payload.size).map_err(|_| Error::NoHolder);
         let kept = self
             .blobs
             .receive(
@@ -269,9 +275,11 @@ impl Service {
             )
             .await?;
         drop(permit);
+
         let is_object = payload.object().is_some();
         if let Some(object) = payload.object_mut() {
-            // Otherwise this write would count as a repeat of that upload's completion.
+            // With the id of its multipart upload, this write would count as a retry of that
+            // upload's completion.
             object.upload = None;
         }
         let arrived = Arrived {
@@ -280,23 +288,74 @@ impl Service {
             kind: payload.kind,
             author,
         };
+
         if is_object {
             let written = self
                 .buckets
                 .put(arrived, options, RequiredBucket::Existing)
                 .await?;
-            if lost.is_none() {
+            let was_dropped = lost.is_none();
+            if was_dropped {
                 self.store.forget_dropped(vec![blob]).await?;
             }
-            return Ok(written);
+            Ok(written)
+        } else {
+            let versions = self
+                .blobs
+                .publish(Some(blob), vec![arrived], options)
+                .await?;
+            versions
+                .into_iter()
+                .next()
+                .ok_or_else(|| Error::internal("an upload made no version"))
         }
-        let written = self
-            .blobs
-            .publish(Some(blob), vec![arrived], options)
-            .await?;
-        written
-            .into_iter()
-            .next()
-            .ok_or_else(|| Error::internal("an upload made no version"))
     }
+
+    /// Opens the whole content of a survivor, at the node that has it.
+    async fn open_survivor(&self, survivor: &Survivor) -> Result<Opened, Error> {
+        let file = File {
+            extent: survivor.payload.extent(),
+            key: self.store.key(survivor.blob),
+            writer: survivor.version.writer,
+        };
+        let range = 0..survivor.payload.size;
+        let opened = match &survivor.holder {
+            Some(holder) => {
+                self.reader
+                    .open_at(file, vec![holder.clone()], &range)
+                    .await?
+            }
+            None => self.reader.open(file, None, &range).await?,
+        };
+        Ok(opened)
+    }
+}
+
+/// Returns the payload with which `older` would replace the `lost` one. Returns `None` if `older`
+/// has no bytes, or names another bucket or key.
+fn replacement_for(lost: &Payload, older: &Version) -> Option<Payload> {
+    let payload = older.content.payload()?;
+    let older_name = payload.object().map(|object| (&object.bucket, &object.key));
+    let lost_name = lost.object().map(|object| (&object.bucket, &object.key));
+    if older_name != lost_name {
+        return None;
+    }
+
+    let mut replacement = payload.clone();
+    if let PayloadKind::Blob(blob) = &mut replacement.kind {
+        // A blob stays public only if both versions are public.
+        blob.is_public &= lost.is_public_blob();
+        blob.expires = None;
+    }
+    Some(replacement)
+}
+
+/// Returns the error for an object that this node does not keep as dropped.
+fn not_dropped() -> Error {
+    Error::NotFound(
+        "not-dropped",
+        "This node keeps no such object: it has not dropped it within the last day, or it was \
+         salvaged."
+            .to_owned(),
+    )
 }

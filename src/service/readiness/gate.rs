@@ -1,5 +1,5 @@
-//! A restriction that a node starts with, and that is lifted for good. Also the wait for a state of
-//! the core.
+//! Two tools for the start of a node: a gate that refuses requests until it is opened, and a wait
+//! for a state of the core.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,18 +12,19 @@ use tokio::time::sleep;
 
 use crate::Error;
 
-/// How often the core is asked.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often [`until`] asks the core.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Refuses requests while it is closed. The default is open. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub struct Gate {
     is_open: Arc<AtomicBool>,
+    /// Creates the error while the gate is closed; `None` for a gate that was never closed.
     refusal: Option<fn() -> Error>,
 }
 
 impl Gate {
-    /// A gate that refuses with this error until it is opened.
+    /// Creates a gate that refuses with this error until it is opened.
     pub fn closed(refusal: fn() -> Error) -> Self {
         Self {
             is_open: Arc::default(),
@@ -33,24 +34,29 @@ impl Gate {
 
     /// Fails while the gate is closed.
     pub fn check(&self) -> Result<(), Error> {
-        self.refusal
-            .filter(|_| !self.is_open.load(Ordering::Relaxed))
-            .map_or(Ok(()), |refusal| Err(refusal()))
+        match self.refusal {
+            Some(refusal) if !self.is_open.load(Ordering::Relaxed) => Err(refusal()),
+            Some(_) | None => Ok(()),
+        }
     }
 
-    /// Lifts the restriction.
+    /// Opens the gate for good.
     pub fn open(&self) {
         self.is_open.store(true, Ordering::Relaxed);
     }
 }
 
-/// Returns when the core has a state for which `holds` is true.
+/// Polls the core until `condition` is true of its state.
 pub(crate) async fn until(
     driver: &Handle,
-    holds: impl Fn(&Node<Store>, Now) -> bool + Copy + Send + 'static,
+    condition: impl Fn(&Node<Store>, Now) -> bool + Copy + Send + 'static,
 ) {
-    // The core does not answer while the store is being reopened.
-    while driver.look(move |node, now| holds(node, now)).await.ok() != Some(true) {
-        sleep(LOOK).await;
+    loop {
+        // An error only means that the store is being reopened, so keep polling.
+        let answer = driver.look(move |node, now| condition(node, now)).await;
+        if answer.unwrap_or(false) {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }

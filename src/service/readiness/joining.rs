@@ -22,7 +22,7 @@
 //! | `SecondNetwork` | no | no | no | no | `second-network` |
 //!
 //! 1. The daemon stores the state in the data folder before the node acts on it. So a restart
-//!    never lets a node serve an empty store or the past.
+//!    never lets a node serve an empty or outdated store.
 //! 2. Only the core retires predecessors, and it does so in every state before `Member`.
 
 use std::sync::Arc;
@@ -112,7 +112,8 @@ pub enum Duty {
 }
 
 impl JoinState {
-    /// Fails if a node in this state refuses that duty. This is the table of the module.
+    /// Fails if a node in this state refuses that duty. The module's documentation shows this as a
+    /// table.
     fn check(&self, duty: Duty) -> Result<(), Error> {
         match self {
             Self::Copying => match duty {
@@ -132,7 +133,7 @@ impl JoinState {
         }
     }
 
-    /// The restore from which the node has yet to catch up.
+    /// Returns the restore from which the node has yet to catch up, if there is one.
     pub fn restore(&self) -> Option<&Restore> {
         match self {
             Self::Waiting(waiting) => waiting.restore.as_ref(),
@@ -142,12 +143,16 @@ impl JoinState {
         }
     }
 
-    /// The ids that the folder had before a restore, and that the node has yet to retire.
+    /// Returns the ids that the data folder had before a restore, and that the node has yet to
+    /// retire.
     pub fn old_ids(&self) -> &[NodeId] {
         if let Self::TakingOver { old_ids } = self {
             return old_ids;
         }
-        self.restore().map_or(&[], |restore| &restore.old_ids)
+        match self.restore() {
+            Some(restore) => &restore.old_ids,
+            None => &[],
+        }
     }
 
     /// Waits until a running node may leave this state, and returns the next one. Returns `None` at
@@ -184,22 +189,28 @@ impl JoinState {
     }
 }
 
-/// Whether a restored node may serve. It must have:
-///
-/// 1. caught up with a majority of the voters. It has no vote itself, so if they are lost, the
-///    operator must recover the network first. A node without a history only needs to hear from
-///    some member, unless it `founds` one; and
-/// 2. compared its records and its ledger with those of a live member, if there is one.
-fn has_caught_up(node: &Node<Store>, now: Now, founds: bool) -> bool {
-    let has_log = node
-        .status(now)
-        .is_ok_and(|status| match status.log.founding {
-            Some(_) => status.log.synchronised && !status.log.lacks_records,
-            None => !(founds || node.has_other_members() && node.is_cut_off()),
-        });
-    has_log && node.has_compared_state()
+/// Returns whether a restored node may serve: its log is current, and it has compared its records
+/// and its ledger with those of a live member, if there is one. `founds_log` says that the node has
+/// to create a new log.
+fn has_caught_up(node: &Node<Store>, now: Now, founds_log: bool) -> bool {
+    let Ok(status) = node.status(now) else {
+        return false;
+    };
+    let has_log = status.log.founding.is_some();
+    let is_log_current = if has_log {
+        // This needs a majority of the voters. A restored node has no vote itself, so if they are
+        // lost, the operator must recover the network first.
+        status.log.synchronised && !status.log.lacks_records
+    } else if founds_log {
+        false
+    } else {
+        // Without a log, it is enough to hear from some member, if there are any.
+        !node.has_other_members() || !node.is_cut_off()
+    };
+    is_log_current && node.has_compared_state()
 }
 
+/// Logs a warning for each of the folder's earlier ids that still belongs to a live member.
 async fn warn_if_running(driver: &Handle, old_ids: &[NodeId]) {
     for &id in old_ids {
         let is_live = driver.look(move |node, _| node.membership().is_live(id));
@@ -223,7 +234,7 @@ impl JoinGate {
         self.0.read().check(duty)
     }
 
-    /// Serves from now on what that state allows.
+    /// Changes the state, and with it the duties that the node performs.
     pub fn set(&self, state: JoinState) {
         *self.0.write() = state;
     }

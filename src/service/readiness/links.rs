@@ -26,13 +26,14 @@ use crate::{Error, Service};
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Bytes of a large echo: more than a jumbo frame holds.
 const LARGE: usize = 10_000;
-/// Most links that one round tests.
+/// The maximum number of links that one round tests.
 const MAX_TESTED: usize = 8;
 
 /// The result of the latest round. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Links(Arc<Mutex<Round>>);
 
+/// The result of testing the links once.
 #[derive(Debug, Default)]
 struct Round {
     /// The addresses of the members whose links are stalled.
@@ -49,13 +50,27 @@ enum Link {
 }
 
 impl Links {
-    /// The addresses of the members whose links are stalled.
+    /// Stores the result of a round, and logs each link that has become stalled.
+    fn update(&self, round: Round) {
+        let previous = std::mem::replace(&mut *self.0.lock(), round);
+        for address in self.stalled() {
+            if !previous.stalled.contains(&address) {
+                tracing::warn!(
+                    address,
+                    "the link to a member passes small messages, but drops large ones; check its \
+                     MTU"
+                );
+            }
+        }
+    }
+
+    /// Returns the addresses of the members whose links are stalled.
     pub(crate) fn stalled(&self) -> Vec<String> {
         self.0.lock().stalled.clone()
     }
 
-    /// Whether the links to all members that answer are stalled. A single link does not tell at
-    /// which end the fault is, and would make both unready.
+    /// Returns whether at least two links are stalled, and none works. A single stalled link does
+    /// not show which end is at fault, and would make both nodes unready.
     pub(super) fn are_all_stalled(&self) -> bool {
         let round = self.0.lock();
         round.stalled.len() > 1 && !round.has_working
@@ -68,87 +83,83 @@ impl Service {
         Box::pin(self.watch_links_unboxed())
     }
 
+    /// Tests the links to other members every [`INTERVAL`], unless the node is idle. Never returns.
     async fn watch_links_unboxed(&self) {
-        let mut tested = None;
+        let mut last_activity = None;
         loop {
             tokio::time::sleep(INTERVAL).await;
             let Ok(status) = self.driver.status().await else {
                 continue;
             };
-            let activity = Some((
-                status.live_members,
-                status.counters.fetches,
-                self.blobs.counts.admitted.get(),
-            ));
-            if (std::mem::replace(&mut tested, activity) != activity
-                || !self.links.stalled().is_empty())
-                && let Ok(round) = self.test_links().await
-            {
-                let earlier = std::mem::replace(&mut *self.links.0.lock(), round).stalled;
-                for address in self
-                    .links
-                    .stalled()
-                    .iter()
-                    .filter(|address| !earlier.contains(address))
-                {
-                    tracing::warn!(
-                        address,
-                        "the link to a member passes small messages, but drops large ones; check \
-                         its MTU"
-                    );
-                }
+
+            // An idle node sends nothing, so links are tested only if one of these numbers has
+            // changed, or a link is stalled.
+            let uploads = self.blobs.counts.admitted.get();
+            let activity = Some((status.live_members, status.counters.fetches, uploads));
+            if activity == last_activity && self.links.stalled().is_empty() {
+                continue;
+            }
+            last_activity = activity;
+
+            if let Ok(round) = self.test_links().await {
+                self.links.update(round);
             }
         }
     }
 
+    /// Tests the links to some of the members, all at once.
     async fn test_links(&self) -> Result<Round, Error> {
-        let draw = format!("links {:?}", self.uptime());
-        let chosen = self.driver.look(move |node, _| {
-            let members = node.membership();
-            let mut live = Vec::from_iter(
-                members
-                    .others()
-                    .map(|(member, _)| member.id)
-                    .filter(|id| members.is_live(*id)),
-            );
-            live.retain(|id| members.trusts(*id) && members.has_met(*id));
-            live.sort_by_cached_key(|id| rank(&draw, *id));
-            Vec::from_iter(
-                live.into_iter()
-                    .filter_map(|id| members.target(id))
-                    .take(MAX_TESTED),
-            )
-        });
-        let targets = chosen.await?;
+        let targets = self.members_to_test().await?;
         let links = join_all(targets.iter().map(|target| self.test_link(target))).await;
-        let stalled = targets
-            .iter()
-            .zip(&links)
-            .filter(|(_, link)| **link == Link::Stalled)
-            .map(|(target, _)| target.address.clone());
-        let mut stalled = Vec::from_iter(stalled);
-        stalled.sort_unstable();
-        Ok(Round {
-            stalled,
-            has_working: links.contains(&Link::Working),
-        })
+
+        let mut round = Round::default();
+        for (target, link) in targets.iter().zip(links) {
+            match link {
+                Link::Working => round.has_working = true,
+                Link::Stalled => round.stalled.push(target.address.clone()),
+                Link::Unknown => {}
+            }
+        }
+        round.stalled.sort_unstable();
+        Ok(round)
     }
 
+    /// Picks at most [`MAX_TESTED`] of the live, trusted members that this node has met.
+    async fn members_to_test(&self) -> Result<Vec<Target>, Error> {
+        // Hashing with the uptime shuffles the members differently in each round.
+        let salt = format!("links {:?}", self.uptime());
+        let targets = self.driver.look(move |node, _| {
+            let members = node.membership();
+            let mut ids: Vec<_> = members
+                .others()
+                .map(|(member, _)| member.id)
+                .filter(|&id| members.is_live(id) && members.trusts(id) && members.has_met(id))
+                .collect();
+            ids.sort_by_cached_key(|id| rank(&salt, *id));
+            ids.into_iter()
+                .filter_map(|id| members.target(id))
+                .take(MAX_TESTED)
+                .collect()
+        });
+        Ok(targets.await?)
+    }
+
+    /// Tests the link to one member. It counts as stalled if a large echo fails twice, and a small
+    /// one succeeds after each failure.
     async fn test_link(&self, target: &Target) -> Link {
         let head = peers::head(&self.store, &self.settings.cluster);
-        let echo = |bytes| self.peers.echo(&head, target, bytes);
-        // A busy node has at least received the large message.
-        let passes = async || matches!(echo(LARGE).await, Ok(()) | Err(CallError::Busy));
-        if passes().await {
-            Link::Working
-        } else if echo(0).await.is_err() {
-            Link::Unknown
-        } else if passes().await {
-            Link::Working
-        } else if echo(0).await.is_ok() {
-            Link::Stalled
-        } else {
-            Link::Unknown
+        for _ in 0..2 {
+            // A busy node has at least received the large message.
+            let large_echo = self.peers.echo(&head, target, LARGE).await;
+            if matches!(large_echo, Ok(()) | Err(CallError::Busy)) {
+                return Link::Working;
+            }
+            // If a small echo fails too, the cause is not the size.
+            let small_echo = self.peers.echo(&head, target, 0).await;
+            if small_echo.is_err() {
+                return Link::Unknown;
+            }
         }
+        Link::Stalled
     }
 }

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The node waits for so many intervals. HAProxy and Kubernetes need three failed checks by
-/// default.
+/// The node waits for this many intervals between checks. HAProxy and Kubernetes need three failed
+/// checks by default.
 const INTERVALS: u32 = 4;
 /// Fewer checks than this may come from a person or a script.
 const MIN_CHECKS: usize = 3;
 /// How many checks of one address are remembered.
 const MAX_CHECKS: usize = 9;
-/// Most addresses that are remembered.
+/// The maximum number of addresses that are remembered.
 const MAX_ADDRESSES: usize = 256;
 /// An address is forgotten after this time without a check, if another one needs its place.
 const MEMORY: Duration = Duration::from_mins(1);
@@ -27,11 +27,13 @@ const MEMORY: Duration = Duration::from_mins(1);
 pub(super) struct Balancers(BTreeMap<IpAddr, VecDeque<Instant>>);
 
 impl Balancers {
+    /// Records a successful health check from `address`. A new address is ignored if too many
+    /// others have checked recently.
     pub(super) fn on_check(&mut self, address: IpAddr, now: Instant) {
         if !self.0.contains_key(&address) {
             self.0
                 .retain(|_, checks| checks.back().is_some_and(|last| now - *last < MEMORY));
-            // A crowd of strangers must not displace the real balancer.
+            // A flood of checks from other addresses must not displace the real balancer.
             if self.0.len() == MAX_ADDRESSES {
                 return;
             }
@@ -43,30 +45,35 @@ impl Balancers {
         checks.push_back(now);
     }
 
-    /// How long `/readyz` has to fail from now on, until every balancer has taken this node out.
+    /// Returns how long `/readyz` has to fail from now on, until the slowest balancer has taken
+    /// this node out.
     pub(super) fn time_to_notice(&self, now: Instant) -> Duration {
-        self.0
+        let longest_interval = self
+            .0
             .values()
             .filter_map(|checks| interval_of(checks, now))
             .max()
-            .unwrap_or_default()
-            * INTERVALS
+            .unwrap_or_default();
+        longest_interval * INTERVALS
     }
 }
 
-/// The median time between checks, which a stray request does not change; `None` if they are too
-/// few, or have ended.
+/// Returns the median time between the checks, which a stray request does not change. Returns
+/// `None` if there are too few checks, or if they have stopped.
 fn interval_of(checks: &VecDeque<Instant>, now: Instant) -> Option<Duration> {
-    let last = checks.back().filter(|_| checks.len() >= MIN_CHECKS)?;
+    if checks.len() < MIN_CHECKS {
+        return None;
+    }
     let mut gaps: Vec<Duration> = checks
         .iter()
         .zip(checks.iter().skip(1))
         .map(|(earlier, later)| *later - *earlier)
         .collect();
     gaps.sort_unstable();
-    gaps.get(gaps.len() / 2)
-        .copied()
-        .filter(|interval| now - *last <= *interval * 2)
+    let median = gaps[gaps.len() / 2];
+
+    let silence = now - *checks.back()?;
+    (silence <= median * 2).then_some(median)
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //! 1. The latest uploads are checked first, because they are the likeliest to have one copy. A scan
 //!    of all blocks follows, which a large store does not finish.
 //! 2. A block is copied like an upload into an eventual bucket: a peer is asked for an ack, and
-//!    keeps the block even if it is no replica. The node does not wait if no peer would keep it,
-//!    or none answers.
+//!    keeps the block even if it is not one of its replicas. The node does not wait if no peer
+//!    would keep it, or none answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::blobs::RecentUploads;
 
 /// How long the scan of all blocks may take. This also bounds how many blocks it finds.
 const SCAN_TIME: Duration = Duration::from_secs(2);
-/// Most blocks that are being copied at once.
+/// The maximum number of blocks that are copied at once.
 const COPIED_AT_ONCE: usize = 64;
 
 /// The search for blocks that only this node keeps, and its result so far.
@@ -33,7 +33,7 @@ pub(super) struct SoleCopies {
     driver: Handle,
     recent: RecentUploads,
     /// The blocks that were found and are not copied yet, each with a version that names it.
-    left: BTreeMap<ContentHash, (Missing, VersionId)>,
+    uncopied: BTreeMap<ContentHash, (Missing, VersionId)>,
     /// Whether every block has been checked.
     is_complete: bool,
 }
@@ -44,33 +44,38 @@ impl SoleCopies {
             store,
             driver,
             recent,
-            left: BTreeMap::new(),
+            uncopied: BTreeMap::new(),
             is_complete: false,
         }
     }
 
-    /// Finds the blocks, and waits for their copies. If it is cancelled, [`Self::report`] still
-    /// knows what is left.
+    /// Finds the blocks that only this node keeps, and waits until other nodes have copied them. If
+    /// the future is cancelled, [`Self::report`] still knows which blocks are left.
     pub(super) async fn replicate(&mut self) -> Result<(), Error> {
-        if !self.driver.look(|node, _| node.has_other_members()).await? {
+        let has_peers = self.driver.look(|node, _| node.has_other_members()).await?;
+        if !has_peers {
             self.is_complete = true;
             return Ok(());
         }
+
         self.check_recent().await?;
         self.scan().await?;
         loop {
-            self.copy().await;
-            // A request that has outlasted its wait may have published another upload.
-            if !self.check_recent().await? {
+            self.request_copies().await;
+            // A request that was still running may have published another upload meanwhile.
+            let has_new_uploads = self.check_recent().await?;
+            if !has_new_uploads {
                 return Ok(());
             }
         }
     }
 
-    /// Logs what the network lacks while this node is down.
+    /// Logs how many files will be unavailable while this node is down, or that the search did not
+    /// finish.
     pub(super) fn report(&self) {
-        let files = BTreeSet::from_iter(self.left.values().map(|(block, _)| block.key)).len();
-        let bytes = self.left.values().map(|(block, _)| block.size).sum::<u64>();
+        let records: BTreeSet<_> = self.uncopied.values().map(|(block, _)| block.key).collect();
+        let files = records.len();
+        let bytes: u64 = self.uncopied.values().map(|(block, _)| block.size).sum();
         if files > 0 {
             tracing::warn!(
                 files,
@@ -87,77 +92,88 @@ impl SoleCopies {
         }
     }
 
-    /// Returns whether there were any recent uploads.
+    /// Checks the blocks of the recent uploads that have not been checked yet. Returns whether
+    /// there were any.
     async fn check_recent(&mut self) -> Result<bool, Error> {
-        let mut has_any = false;
-        while let page @ [_, ..] = &self.recent.take()[..] {
-            self.check(page).await?;
-            has_any = true;
+        let mut has_checked_any = false;
+        loop {
+            let hashes = self.recent.take();
+            if hashes.is_empty() {
+                return Ok(has_checked_any);
+            }
+            self.check_blocks(&hashes).await?;
+            has_checked_any = true;
         }
-        Ok(has_any)
     }
 
+    /// Checks all blocks that records name, page by page, for at most [`SCAN_TIME`].
     async fn scan(&mut self) -> Result<(), Error> {
+        let deadline = Instant::now() + SCAN_TIME;
         let mut after = None;
-        let until = Instant::now() + SCAN_TIME;
-        while !self.is_complete && Instant::now() < until {
+        while !self.is_complete && Instant::now() < deadline {
             let page = self.store.claimed(after, MAX_COUNTED)?;
-            self.check(&page).await?;
-            (after, self.is_complete) = (page.last().copied(), page.len() < MAX_COUNTED);
+            self.check_blocks(&page).await?;
+            after = page.last().copied();
+            self.is_complete = page.len() < MAX_COUNTED;
         }
         Ok(())
     }
 
-    async fn check(&mut self, hashes: &[ContentHash]) -> Result<(), Error> {
-        let mut kept = Vec::new();
-        for hash in hashes {
-            if self.store.copy(*hash)?.is_some_and(|copy| copy.is_kept) {
-                kept.extend(describe_block(&self.store, *hash)?);
+    /// Counts the copies of these blocks, and adds those that only this node keeps to `uncopied`.
+    async fn check_blocks(&mut self, hashes: &[ContentHash]) -> Result<(), Error> {
+        let mut local_blocks = Vec::new();
+        for &hash in hashes {
+            let is_kept = self.store.copy(hash)?.is_some_and(|copy| copy.is_kept);
+            if is_kept && let Some((block, version)) = describe_block(&self.store, hash)? {
+                local_blocks.push((block, version));
             }
         }
-        let blocks: Vec<Missing> = kept.iter().map(|(block, _)| block.clone()).collect();
+
+        let blocks: Vec<Missing> = local_blocks
+            .iter()
+            .map(|(block, _)| block.clone())
+            .collect();
         let counts = self.driver.count(&blocks, Counting::All).await?.blocks;
-        self.left.extend(
-            kept.into_iter()
-                .zip(counts)
-                .filter(|(_, counted)| counted.copies == 1)
-                .map(|(found, _)| (found.0.hash, found)),
-        );
+        for ((block, version), count) in local_blocks.into_iter().zip(counts) {
+            if count.copies == 1 {
+                self.uncopied.insert(block.hash, (block, version));
+            }
+        }
         Ok(())
     }
 
-    async fn copy(&mut self) {
-        let Self { driver, left, .. } = self;
-        let driver = &*driver;
-        if !left.is_empty() {
+    /// Asks other nodes to copy the blocks in `uncopied`, and removes each block whose copy is
+    /// confirmed.
+    async fn request_copies(&mut self) {
+        if !self.uncopied.is_empty() {
             tracing::info!(
-                blocks = left.len(),
+                blocks = self.uncopied.len(),
                 "asking other nodes to copy the files that only this one has; a second signal \
                  ends the wait"
             );
         }
-        let asked = stream::iter(left.clone()).map(|(hash, (block, version))| async move {
-            (
-                hash,
-                driver
-                    .replicate(Ack {
-                        id: block.key.blob,
-                        version,
-                        block: Some(hash),
-                    })
-                    .await,
-            )
-        });
-        let mut answers = std::pin::pin!(asked.buffer_unordered(COPIED_AT_ONCE));
+
+        let driver = &self.driver;
+        let requests =
+            stream::iter(self.uncopied.clone()).map(|(hash, (block, version))| async move {
+                let ack = Ack {
+                    id: block.key.blob,
+                    version,
+                    block: Some(hash),
+                };
+                (hash, driver.replicate(ack).await)
+            });
+        let mut answers = std::pin::pin!(requests.buffer_unordered(COPIED_AT_ONCE));
         while let Some((hash, copies)) = answers.next().await {
-            if copies > Some(1) {
-                left.remove(&hash);
+            if copies.is_some_and(|copies| copies > 1) {
+                self.uncopied.remove(&hash);
             }
         }
     }
 }
 
-/// A block and a live version that names it; `None` if there is no such version.
+/// Looks up a live version that names the block with that hash. Returns the block's size and
+/// record, and the id of that version, or `None` if there is no such version.
 pub(crate) fn describe_block(
     store: &Store,
     hash: ContentHash,
@@ -166,8 +182,10 @@ pub(crate) fn describe_block(
         return Ok(None);
     };
     let record = store.record(key)?.unwrap_or_default();
-    Ok(record.versions().iter().find_map(|version| {
-        let block = version.content.blocks().find(|block| block.hash == hash)?;
-        Some((Missing::new(block, key), version.id()))
-    }))
+    for version in record.versions() {
+        if let Some(block) = version.content.blocks().find(|block| block.hash == hash) {
+            return Ok(Some((Missing::new(block, key), version.id())));
+        }
+    }
+    Ok(None)
 }
