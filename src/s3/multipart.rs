@@ -52,7 +52,7 @@ pub(super) async fn create_multipart_upload(
     let id = call
         .service
         .multipart
-        .begin(&call.principal, client, (object, media_type), checksum)
+        .begin(&call.principal, client, object, media_type, checksum)
         .await?;
 
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
@@ -130,7 +130,7 @@ async fn store_part(
 
     service
         .multipart
-        .add_part(&call.principal, (upload, number), kept, digests.clone())
+        .add_part(&call.principal, upload, number, kept, digests.clone())
         .await?;
     Ok(digests)
 }
@@ -255,7 +255,7 @@ async fn copy_part_by_reference(
 
     let added = service
         .multipart
-        .add_part(&call.principal, (upload, number), kept, digests.clone())
+        .add_part(&call.principal, upload, number, kept, digests.clone())
         .await;
     match added {
         Ok(()) => Ok(Some(digests)),

@@ -1,13 +1,14 @@
 //! Multipart uploads. An upload and its parts are hidden records
 //! ([`gossip_cdn_protocol::model::blocks::upload`]).
 //!
-//! 1. An upload into a strong bucket is ordered. Every node takes its requests, and it outlives the
-//!    node where it began. Any other upload is plain, and only that node takes them.
+//! 1. An upload into a strong bucket is ordered. Every node accepts its requests, and it outlives
+//!    the node where it began. Any other upload is plain, and only that node accepts them.
 //! 2. A part is acknowledged when it is on two disks, like an object.
 //! 3. An upload is open while its record is live, and its bucket is the one in which it began. Its
 //!    parts are removed only after it was closed.
 //! 4. The log closes an ordered upload in the slot of its completion. A plain upload is closed by a
-//!    second write, and counts as closed meanwhile because its key's object names it.
+//!    second write, and already counts as closed before that, because the new object stores the
+//!    upload's id.
 //! 5. An unfinished upload and its parts count towards the quotas of the bucket and the key.
 //!
 //! | file | contents |
@@ -20,7 +21,7 @@ mod completion;
 mod permits;
 mod sweep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use gossip_cdn_protocol::io::Write;
@@ -33,7 +34,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, ChecksumType};
 use gossip_cdn_protocol::model::version::PayloadKind;
-use gossip_cdn_protocol::{BlobId, Payload, Version, WallTime};
+use gossip_cdn_protocol::{MemberState, Payload, Version, WallTime};
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_store::{Destination, Store, record_cost};
 use tokio::sync::RwLock;
@@ -54,13 +55,13 @@ pub struct MultipartUploads {
     store: Store,
     blobs: Arc<Blobs>,
     buckets: Buckets,
-    /// At most one for each request in flight. Parts share the lock of their upload, and its end
-    /// takes it alone.
+    /// The locks of the uploads that have a request in flight. Adding a part takes the lock shared;
+    /// completing or aborting the upload takes it exclusively.
     locks: Arc<parking_lot::Mutex<BTreeMap<UploadId, Weak<RwLock<()>>>>>,
     pub(crate) permits: Permits,
 }
 
-/// The upload that a client's request names.
+/// How a client's request identifies an upload.
 #[derive(Debug, Clone, Copy)]
 pub struct NamedUpload<'a> {
     /// The client.
@@ -86,23 +87,38 @@ pub struct StoredPart {
     pub digests: Digests,
 }
 
+impl StoredPart {
+    /// Returns the part that a version describes, or `None` if it is not a part that a client has
+    /// uploaded.
+    fn from_version(version: &Version) -> Option<Self> {
+        let payload = version.content.payload()?;
+        let part = payload.part()?;
+        let digests = part.multipart.as_ref()?.digests.clone();
+        Some(Self {
+            number: part.number,
+            extent: payload.extent(),
+            written: version.date().time,
+            digests,
+        })
+    }
+}
+
 /// Parses the id of an upload that a client has sent.
 pub fn parse_id(text: &str) -> Result<UploadId, Error> {
     text.parse().map_err(|_| Error::UnknownUpload)
 }
 
-/// Whether a client that may upload has begun this upload, or may continue those of others.
+/// Returns whether `client`, which has the right to upload, may continue this upload. An issued key
+/// may continue the uploads that it began, and others only with the write right.
 fn may_continue(client: &Principal, upload: &Upload) -> bool {
     let Some(issued) = client.issued_key() else {
         return true;
     };
-    let has_begun = upload
+    let Object { bucket, key, .. } = &upload.object;
+    let is_initiator = upload
         .charged_to
         .is_some_and(|charged| charged.key == issued.id.0);
-    has_begun
-        || issued
-            .scope
-            .allows(Right::Write, &upload.object.bucket, &upload.object.key)
+    is_initiator || issued.scope.allows(Right::Write, bucket, key)
 }
 
 impl MultipartUploads {
@@ -116,8 +132,8 @@ impl MultipartUploads {
         }
     }
 
-    /// The open uploads whose keys are in that bucket and begin with `prefix`, each with its
-    /// beginning. A client without the list right sees only those that it may continue.
+    /// Lists the open uploads in `bucket` whose keys begin with `prefix`, each with the time at
+    /// which it began. A client without the list right sees only those that it may continue.
     pub async fn list(
         &self,
         client: &Principal,
@@ -129,79 +145,81 @@ impl MultipartUploads {
             .barriers
             .before_read(freshness, Resource::Bucket(bucket))
             .await?;
+
         let mut uploads = Vec::new();
-        for (upload, version) in self.all()? {
-            let is_wanted = upload.object.bucket == bucket && upload.object.key.starts_with(prefix);
-            let listing = Resource::Listing(self.buckets.owner, bucket, &upload.object.key);
+        for (upload, version) in self.live_uploads()? {
+            let key = &upload.object.key;
+            if upload.object.bucket != bucket || !key.starts_with(prefix) {
+                continue;
+            }
+            let listing = Resource::Listing(self.buckets.owner, bucket, key);
             let may_see =
                 may_continue(client, &upload) || client.check(Right::List, listing).is_ok();
-            if is_wanted
-                && may_see
-                && self.is_open(&upload)?
-                && (upload.id.is_ordered() || !self.has_lost_its_node(upload.id).await?)
-            {
-                uploads.push((upload, version.date().time));
+            if !may_see || !self.is_open(&upload)? {
+                continue;
             }
+            // Only the node where a plain upload began can complete it.
+            if !upload.id.is_ordered() && self.has_lost_its_node(upload.id).await? {
+                continue;
+            }
+            uploads.push((upload, version.date().time));
         }
         Ok(uploads)
     }
 
-    /// How many uploads only this node can complete, and the bytes of all unfinished uploads.
-    pub(crate) fn count(&self) -> Result<(usize, u64), Error> {
-        let uploads = self.all()?;
+    /// Returns the number of uploads that only this node can complete, and the bytes of all
+    /// unfinished uploads.
+    pub(crate) fn count_unfinished(&self) -> Result<(usize, u64), Error> {
+        let uploads = self.live_uploads()?;
         let me = self.store.identity().id;
-        let own = uploads
+        let local_uploads = uploads
             .iter()
             .filter(|(upload, _)| !upload.id.is_ordered() && upload.id.node == me)
             .count();
-        let buckets = std::collections::BTreeSet::from_iter(
-            uploads.iter().map(|(upload, _)| &upload.object.bucket),
-        );
-        let bytes = buckets
-            .into_iter()
-            .map(|bucket| self.store.unfinished_bytes(self.buckets.owner, bucket));
-        Ok((own, bytes.sum::<Result<_, _>>()?))
+
+        let buckets: BTreeSet<_> = uploads
+            .iter()
+            .map(|(upload, _)| &upload.object.bucket)
+            .collect();
+        let mut bytes = 0;
+        for bucket in buckets {
+            bytes += self.store.unfinished_bytes(self.buckets.owner, bucket)?;
+        }
+        Ok((local_uploads, bytes))
     }
 
-    /// Begins an upload, durably. Fails if the network has no capacity, or the client has too many
-    /// unfinished uploads.
+    /// Begins an upload of `object`, and returns its id once its record is durable. Fails if the
+    /// network has no capacity, or the client has too many unfinished uploads.
     pub async fn begin(
         &self,
         author: &Principal,
         client: Client,
-        (object, media_type): (Object, String),
+        object: Object,
+        media_type: String,
         checksum: Option<(Algorithm, ChecksumType)>,
     ) -> Result<UploadId, Error> {
         self.blobs.check_accepted().await?;
         self.blobs.check_place(0).await?;
+
+        let barriers = &self.blobs.barriers;
         let freshness = Freshness::latest();
-        self.blobs
-            .barriers
+        barriers
             .before_read(&freshness, Resource::Bucket(&object.bucket))
             .await?;
-        let incarnation = self
-            .buckets
-            .incarnation(&self.buckets.find(&freshness, &object.bucket).await?)
-            .await?;
-        let id = self.blobs.blocks.new_upload_id(
-            self.blobs
-                .barriers
-                .is_strong(Resource::Bucket(&object.bucket))?,
-        )?;
+        let bucket = self.buckets.find(&freshness, &object.bucket).await?;
+        let incarnation = self.buckets.incarnation(&bucket).await?;
+
+        let is_ordered = barriers.is_strong(Resource::Bucket(&object.bucket))?;
+        let id = self.blobs.blocks.new_upload_id(is_ordered)?;
         let permit = self.take_permit(client)?;
-        // If the bucket has no room for another object, the client should learn that before it
-        // sends the parts.
-        drop(
-            self.blobs
-                .quotas
-                .reserve(self.blobs.quotas.demand_of(&object))
-                .await?,
-        );
-        let demand = Demand::new(
-            &object.bucket,
-            Destination::Upload(id),
-            record_cost(&media_type, Some(&object)),
-        );
+
+        // This reservation is only a check. If the bucket has no room for another object, the
+        // client should learn that before it sends the parts.
+        let quotas = &self.blobs.quotas;
+        drop(quotas.reserve(quotas.demand_of(&object)).await?);
+
+        let cost = record_cost(&media_type, Some(&object));
+        let demand = Demand::new(&object.bucket, Destination::Upload(id), cost);
         let upload = Upload {
             id,
             object,
@@ -211,13 +229,9 @@ impl MultipartUploads {
             charged_to: permits::charged_key(client),
         };
         let record = id.record(self.buckets.owner);
-        self.write(
-            author,
-            demand,
-            Write::new(Some(record), Change::Begin(upload.into())),
-            None,
-        )
-        .await?;
+        let write = Write::new(Some(record), Change::Begin(upload.into()));
+        self.write_record(author, demand, write, None).await?;
+
         self.permits.keep(id, permit);
         if !id.is_ordered() {
             self.blobs.make_visible(record).await;
@@ -225,198 +239,203 @@ impl MultipartUploads {
         Ok(id)
     }
 
-    /// The open upload that a request names. It may have been closed at another node a moment ago.
-    pub async fn find(&self, named: NamedUpload<'_>) -> Result<Upload, Error> {
-        match self.find_here(named) {
-            Err(Error::UnknownUpload) if self.refresh(named).await? => self.find_here(named),
-            found => found,
+    /// Finds the open upload that a request names. Another node may have closed it a moment ago.
+    pub async fn find(&self, request: NamedUpload<'_>) -> Result<Upload, Error> {
+        let result = self.find_locally(request);
+        // The upload may have begun at another node, and not have arrived here yet.
+        if matches!(result, Err(Error::UnknownUpload)) && self.catch_up(request).await? {
+            return self.find_locally(request);
         }
+        result
     }
 
-    /// The same by this node's records. An author without the write right finds only its own
-    /// uploads.
-    fn find_here(
-        &self,
-        NamedUpload {
-            author,
-            id,
-            bucket,
-            key,
-        }: NamedUpload<'_>,
-    ) -> Result<Upload, Error> {
-        let id = Some(parse_id(id)?)
-            .filter(|id| self.may_change(*id))
-            .ok_or(Error::UnknownUpload)?;
-        let (upload, _) = self.upload(id)?.ok_or(Error::UnknownUpload)?;
-        let is_named = upload.object.bucket == bucket && upload.object.key == key;
-        if may_continue(author, &upload) && is_named && self.is_open(&upload)? {
+    /// Finds the open upload that a request names, in this node's records and without a read
+    /// barrier. An author without the write right finds only its own uploads.
+    fn find_locally(&self, request: NamedUpload<'_>) -> Result<Upload, Error> {
+        let id = parse_id(request.id)?;
+        if !self.may_change(id) {
+            return Err(Error::UnknownUpload);
+        }
+        let (upload, _) = self.live_upload(id)?.ok_or(Error::UnknownUpload)?;
+        let has_same_path =
+            upload.object.bucket == request.bucket && upload.object.key == request.key;
+        if may_continue(request.author, &upload) && has_same_path && self.is_open(&upload)? {
             Ok(upload)
         } else {
             Err(Error::UnknownUpload)
         }
     }
 
-    /// Waits until this node has all ordered writes that concern an upload. Returns whether there
-    /// may be any.
-    async fn refresh(&self, named: NamedUpload<'_>) -> Result<bool, Error> {
-        let has_any = parse_id(named.id)?.is_ordered()
-            || self
-                .blobs
-                .barriers
-                .is_strong(Resource::Bucket(named.bucket))?;
-        if has_any {
-            self.blobs.barriers.pass().await?;
+    /// Passes a read barrier if the upload is ordered or its bucket is strong, so that this node
+    /// has all writes that concern the upload. Returns whether it passed one.
+    async fn catch_up(&self, request: NamedUpload<'_>) -> Result<bool, Error> {
+        let barriers = &self.blobs.barriers;
+        let needs_barrier = parse_id(request.id)?.is_ordered()
+            || barriers.is_strong(Resource::Bucket(request.bucket))?;
+        if needs_barrier {
+            barriers.pass().await?;
         }
-        Ok(has_any)
+        Ok(needs_barrier)
     }
 
-    /// The write of the part with that number, and what it needs besides its bytes.
+    /// Returns where the part with that number is written, and the quota that its record needs
+    /// before any bytes have arrived.
     pub fn target_of(&self, upload: &Upload, number: u16) -> (Target, Demand) {
         let blob = upload.id.part(self.buckets.owner, number);
-        (
-            Target {
-                blob: Some(blob),
-                is_ordered: upload.id.is_ordered(),
-                copies: None,
-            },
-            Demand::of_part(&upload.object.bucket, blob, 0),
-        )
+        let target = Target {
+            blob: Some(blob),
+            is_ordered: upload.id.is_ordered(),
+            copies: None,
+        };
+        (target, Demand::of_part(&upload.object.bucket, blob, 0))
     }
 
-    /// Makes received bytes the part with that number. It replaces an earlier one.
+    /// Stores the received `content` as the part with that number, replacing any earlier one. The
+    /// write continues if the client disconnects.
     pub async fn add_part(
         &self,
         author: &Principal,
-        (upload, number): (&Upload, u16),
-        kept: Kept,
+        upload: &Upload,
+        number: u16,
+        content: Kept,
         digests: Digests,
     ) -> Result<(), Error> {
-        let Object { bucket, key, .. } = &upload.object;
-        let blob = upload.id.part(self.buckets.owner, number);
-        let multipart = Some(ClientPart {
-            bucket: bucket.clone(),
-            digests,
-        });
-        let part = UploadPart {
-            upload: upload.id,
-            number,
-            target: self.buckets.id(bucket, key),
-            multipart,
-        };
-        // An earlier part with this number may have become the object just before a crash.
-        let replaces = !upload.id.is_ordered() && self.store.blob(blob)?.is_some();
-        let heir = if replaces {
-            self.blobs.blocks.heir_at(part.target)?
-        } else {
-            None
-        };
-        let put = Change::Put(kept.describe(String::new(), PayloadKind::Part(part.into())));
-        let demand = Demand::of_part(bucket, blob, kept.extent.size);
-        let write = Write {
-            sources: kept.sources(),
-            heir,
-            ..Write::new(Some(blob), put)
-        };
+        let (write, demand) = self.prepare_part(upload, number, &content, digests)?;
+
         let uploads = self.clone();
         let author = author.clone();
         let upload = upload.clone();
-        let adding = self.blobs.tasks.spawn(async move {
-            let _lock = uploads.lock(upload.id).read_owned().await;
+        let task = self.blobs.tasks.spawn(async move {
+            let _lock = uploads.lock_of(upload.id).read_owned().await;
             uploads.check_open(&upload)?;
-            uploads.write(&author, demand, write, Some(kept)).await?;
+            uploads
+                .write_record(&author, demand, write, Some(content))
+                .await?;
             // Another node may have closed an ordered upload meanwhile. The sweep then removes this
             // part.
             uploads.check_open(&upload)
         });
-        adding.await.map_err(|_| Error::Stopped)?
+        task.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Writes a hidden record if the quotas allow it, and waits for its second copy, even if the
-    /// client disconnects.
-    async fn write(
+    /// Builds the write of a part's record, and returns it with the quota that it needs.
+    fn prepare_part(
+        &self,
+        upload: &Upload,
+        number: u16,
+        content: &Kept,
+        digests: Digests,
+    ) -> Result<(Write, Demand), Error> {
+        let Object { bucket, key, .. } = &upload.object;
+        let blob = upload.id.part(self.buckets.owner, number);
+        let part = UploadPart {
+            upload: upload.id,
+            number,
+            target: self.buckets.id(bucket, key),
+            multipart: Some(ClientPart {
+                bucket: bucket.clone(),
+                digests,
+            }),
+        };
+
+        // An earlier part with this number may have become the object just before a crash. The
+        // write then names that object as the heir of the earlier part's blocks, so that they are
+        // not deleted.
+        let replaces_plain_part = !upload.id.is_ordered() && self.store.blob(blob)?.is_some();
+        let heir = if replaces_plain_part {
+            self.blobs.blocks.heir_at(part.target)?
+        } else {
+            None
+        };
+
+        let payload = content.describe(String::new(), PayloadKind::Part(part.into()));
+        let write = Write {
+            sources: content.sources(),
+            heir,
+            ..Write::new(Some(blob), Change::Put(payload))
+        };
+        Ok((write, Demand::of_part(bucket, blob, content.extent.size)))
+    }
+
+    /// Writes the record of an upload or a part if the quotas allow it, and waits for its second
+    /// copy. The write continues if the client disconnects.
+    async fn write_record(
         &self,
         author: &Principal,
         demand: Demand,
         write: Write,
-        kept: Option<Kept>,
+        content: Option<Kept>,
     ) -> Result<(), Error> {
         let cost = demand.bytes();
-        let space = self.blobs.quotas.reserve(demand).await?;
+        let reservation = self.blobs.quotas.reserve(demand).await?;
         self.blobs.quotas.charge(author, cost).await?;
+
         let blobs = Arc::clone(&self.blobs);
         let author = author.clone();
-        let writing = self.blobs.tasks.spawn(async move {
-            let written = blobs
-                .write(&author, write, kept.as_ref().and_then(Kept::generation))
-                .await?;
-            drop((space, kept));
+        let task = self.blobs.tasks.spawn(async move {
+            let generation = content.as_ref().and_then(Kept::generation);
+            let written = blobs.write(&author, write, generation).await?;
+            // From now on the record counts towards the quota and keeps the blocks.
+            drop(reservation);
+            drop(content);
             blobs
                 .await_second_copy(written, usize::MAX, &WriteOptions::default())
-                .await
-                .map(drop)
+                .await?;
+            Ok(())
         });
-        writing.await.map_err(|_| Error::Stopped)?
+        task.await.map_err(|_| Error::Stopped)?
     }
 
-    /// At most `limit` parts of an upload after that number, in order. Every part that was
-    /// acknowledged is among them.
+    /// Lists at most `limit` parts of an upload whose numbers are above `after`, in order. No
+    /// acknowledged part is missing.
     pub async fn parts(
         &self,
-        named: NamedUpload<'_>,
+        request: NamedUpload<'_>,
         after: u16,
         limit: usize,
     ) -> Result<Vec<StoredPart>, Error> {
-        self.refresh(named).await?;
-        self.parts_here(self.find_here(named)?.id, after, limit)
+        self.catch_up(request).await?;
+        let upload = self.find_locally(request)?;
+        self.local_parts(upload.id, after, limit)
     }
 
-    fn parts_here(&self, id: UploadId, after: u16, limit: usize) -> Result<Vec<StoredPart>, Error> {
-        let stored = |(_, version): (BlobId, Version)| {
-            let payload = version.content.payload()?;
-            let part = payload.part()?;
-            let digests = part.multipart.as_ref()?.digests.clone();
-            Some(StoredPart {
-                number: part.number,
-                extent: payload.extent(),
-                written: version.date().time,
-                digests,
-            })
-        };
-        Ok(self
-            .store
-            .parts(self.buckets.owner, id, after, limit)?
-            .into_iter()
-            .filter_map(stored)
+    /// Lists at most `limit` parts whose numbers are above `after`, from this node's records and
+    /// without a read barrier.
+    fn local_parts(
+        &self,
+        id: UploadId,
+        after: u16,
+        limit: usize,
+    ) -> Result<Vec<StoredPart>, Error> {
+        let records = self.store.parts(self.buckets.owner, id, after, limit)?;
+        Ok(records
+            .iter()
+            .filter_map(|(_, version)| StoredPart::from_version(version))
             .collect())
     }
 
-    /// Removes an upload and its parts.
-    pub async fn abort(&self, named: NamedUpload<'_>) -> Result<(), Error> {
-        let lock = self.lock(parse_id(named.id)?).write_owned().await;
-        self.refresh(named).await?;
-        let id = self.find_here(named)?.id;
+    /// Removes an upload and its parts. The removal continues if the client disconnects.
+    pub async fn abort(&self, request: NamedUpload<'_>) -> Result<(), Error> {
+        let lock = self.lock_of(parse_id(request.id)?).write_owned().await;
+        self.catch_up(request).await?;
+        let id = self.find_locally(request)?.id;
+
         let uploads = self.clone();
-        let aborting = self.blobs.tasks.spawn(async move {
+        let task = self.blobs.tasks.spawn(async move {
             let _lock = lock;
             uploads.close(id).await?;
             uploads.remove_parts(id).await;
             Ok(())
         });
-        aborting.await.map_err(|_| Error::Stopped)?
+        task.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Deletes the record of an upload. No later write can make an object from it.
+    /// Deletes the record of an upload, so that it can no longer be completed. Succeeds if the
+    /// record is already gone.
     async fn close(&self, id: UploadId) -> Result<(), Error> {
         let record = id.record(self.buckets.owner);
-        match self
-            .blobs
-            .write(
-                &Principal::Admin,
-                Write::new(Some(record), Change::Delete),
-                None,
-            )
-            .await
-        {
+        let delete = Write::new(Some(record), Change::Delete);
+        match self.blobs.write(&Principal::Admin, delete, None).await {
             Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => self.permits.release(id),
             Err(error) => return Err(error),
         }
@@ -426,14 +445,21 @@ impl MultipartUploads {
         Ok(())
     }
 
-    /// Removes the parts of a closed upload. If that fails, the sweep does.
+    /// Removes the parts of a closed upload. If that fails, the background sweep removes them
+    /// later.
     async fn remove_parts(&self, id: UploadId) {
         if let Err(error) = self.blobs.blocks.remove_parts(id).await {
-            tracing::debug!(upload = %id, ?error, "cannot remove the parts of a multipart upload yet");
+            tracing::debug!(
+                upload = %id,
+                ?error,
+                "cannot remove the parts of a multipart upload yet"
+            );
         }
     }
 
-    fn lock(&self, id: UploadId) -> Arc<RwLock<()>> {
+    /// Returns the lock of an upload, creating it if no other request uses it. Also forgets the
+    /// locks that are no longer used.
+    fn lock_of(&self, id: UploadId) -> Arc<RwLock<()>> {
         let mut locks = self.locks.lock();
         locks.retain(|_, lock| lock.strong_count() > 0);
         let lock = locks.get(&id).and_then(Weak::upgrade).unwrap_or_default();
@@ -441,73 +467,72 @@ impl MultipartUploads {
         lock
     }
 
-    /// Whether this node may write the records of an upload.
+    /// Returns whether this node may write the records of an upload: the upload is ordered, or
+    /// began at this node.
     fn may_change(&self, id: UploadId) -> bool {
         id.is_ordered() || id.node == self.store.identity().id
     }
 
-    /// Whether the node where an upload began will not return.
+    /// Returns whether the node where an upload began is forgotten or unknown, so that it will not
+    /// return.
     async fn has_lost_its_node(&self, id: UploadId) -> Result<bool, Error> {
-        let is_forgotten = |member: &gossip_cdn_protocol::Member| {
-            member.state == gossip_cdn_protocol::MemberState::Forgotten
-        };
-        Ok(self
-            .blobs
-            .driver
-            .look(move |node, _| {
-                id.node != node.id() && node.membership().member(id.node).is_none_or(is_forgotten)
-            })
-            .await?)
+        let is_lost = self.blobs.driver.look(move |node, _| {
+            if id.node == node.id() {
+                return false;
+            }
+            let member = node.membership().member(id.node);
+            member.is_none_or(|member| member.state == MemberState::Forgotten)
+        });
+        Ok(is_lost.await?)
     }
 
-    /// All uploads whose records are live, each with its version.
-    fn all(&self) -> Result<Vec<(Upload, Version)>, Error> {
-        self.store
-            .unfinished_uploads(self.buckets.owner)?
-            .into_iter()
-            .filter_map(|id| self.upload(id).transpose())
-            .collect()
+    /// Returns all uploads whose records are live, each with the version of its record.
+    fn live_uploads(&self) -> Result<Vec<(Upload, Version)>, Error> {
+        let mut uploads = Vec::new();
+        for id in self.store.unfinished_uploads(self.buckets.owner)? {
+            if let Some(upload) = self.live_upload(id)? {
+                uploads.push(upload);
+            }
+        }
+        Ok(uploads)
     }
 
-    /// The upload with that id and its version, if its record is live.
-    fn upload(&self, id: UploadId) -> Result<Option<(Upload, Version)>, Error> {
-        let record = self
-            .store
-            .blob(id.record(self.buckets.owner))?
-            .unwrap_or_default();
-        Ok(record
-            .winner()
-            .and_then(|winner| Some((winner.content.upload()?.clone(), winner.clone()))))
+    /// Returns the upload with that id and the version of its record, or `None` if the record is
+    /// unknown or deleted.
+    fn live_upload(&self, id: UploadId) -> Result<Option<(Upload, Version)>, Error> {
+        if let Some(record) = self.store.blob(id.record(self.buckets.owner))?
+            && let Some(winner) = record.winner()
+            && let Some(upload) = winner.content.upload()
+        {
+            return Ok(Some((upload.clone(), winner.clone())));
+        }
+        Ok(None)
     }
 
-    /// Whether an upload whose record is live still has its bucket, and has not become an object.
-    /// The record of a plain upload outlives its completion if its node crashes just then.
-    fn is_open(
-        &self,
-        Upload {
-            id,
-            object,
-            incarnation,
-            ..
-        }: &Upload,
-    ) -> Result<bool, Error> {
-        let has_bucket = self
+    /// Returns whether an upload whose record is live can still be completed: its bucket has not
+    /// been removed or recreated, and the upload has not become an object.
+    fn is_open(&self, upload: &Upload) -> Result<bool, Error> {
+        let Object { bucket, key, .. } = &upload.object;
+        let has_same_bucket = self
             .buckets
-            .bucket(&object.bucket)?
-            .is_some_and(|bucket| bucket.incarnation == Some(*incarnation));
-        let record = self
+            .bucket(bucket)?
+            .is_some_and(|bucket| bucket.incarnation == Some(upload.incarnation));
+
+        // The record of a plain upload outlives its completion if its node crashes just then.
+        let object_record = self
             .store
-            .blob(self.buckets.id(&object.bucket, &object.key))?
+            .blob(self.buckets.id(bucket, key))?
             .unwrap_or_default();
-        Ok(has_bucket
-            && record
-                .payloads()
-                .filter_map(Payload::upload)
-                .all(|upload| upload != *id))
+        let is_completed = object_record
+            .payloads()
+            .filter_map(Payload::upload)
+            .any(|id| id == upload.id);
+        Ok(has_same_bucket && !is_completed)
     }
 
+    /// Fails with [`Error::UnknownUpload`] if the upload has been closed since it was found.
     fn check_open(&self, upload: &Upload) -> Result<(), Error> {
-        if self.upload(upload.id)?.is_some() && self.is_open(upload)? {
+        if self.live_upload(upload.id)?.is_some() && self.is_open(upload)? {
             Ok(())
         } else {
             Err(Error::UnknownUpload)

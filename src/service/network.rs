@@ -16,13 +16,13 @@ use gossip_cdn_store::Store;
 use crate::shutdown::describe_block;
 use crate::{Error, Service};
 
-/// Most damaged blocks whose other copies are counted.
+/// The maximum number of damaged blocks whose other copies are counted.
 const MAX_DAMAGED: usize = 4096;
 
 /// The state of the node where a multipart upload into an eventual bucket began.
 #[derive(Debug)]
 pub enum Home {
-    /// It can take a request.
+    /// It can accept a request.
     Running(Target),
     /// It is down, stopping or starting, and may return in a moment.
     Away,
@@ -36,12 +36,12 @@ pub enum Home {
 type OwnMember = (NodeId, MemberState, Target);
 
 impl Service {
-    /// Whether this node knows no other live member. This does not wait for the core.
+    /// Returns whether this node knows no other live member. This does not wait for the core.
     pub fn is_alone(&self) -> bool {
         self.driver.is_alone()
     }
 
-    /// Whether members reach this node only through relays.
+    /// Returns whether other members reach this node only through relays.
     pub async fn is_hidden(&self) -> Result<bool, Error> {
         Ok(self
             .driver
@@ -49,13 +49,13 @@ impl Service {
             .await?)
     }
 
-    /// Whether this node trusts the member that has connected with that key; `None` if no member
-    /// has it.
+    /// Returns whether this node trusts the member that has connected with that key, or `None` if
+    /// no member has the key.
     pub fn trusts(&self, key: NodeId) -> Result<Option<bool>, Error> {
         Ok(self.driver.access()?.trusts(key).ok())
     }
 
-    /// Whether this node tells that member the secrets of its owner, and takes them from it.
+    /// Returns whether this node exchanges its owner's secrets with that member.
     pub async fn shares_secrets(&self, id: NodeId) -> Result<bool, Error> {
         Ok(self
             .driver
@@ -63,36 +63,37 @@ impl Service {
             .await?)
     }
 
-    /// The fingerprint of the owner's key, and the number of expulsions under it. A secret that the
-    /// owner's nodes share is exposed when either changes.
+    /// Returns the fingerprint of the owner's key, and the number of expulsions under that key.
+    /// When either changes, a secret that the owner's nodes share counts as exposed.
     pub fn key_generation(&self) -> Result<(u32, usize), Error> {
         Ok(self.driver.access()?.key_generation())
     }
 
-    /// The owner of that name. Fails with [`Error::UnknownPath`] if it has no node that is still a
-    /// member.
+    /// Returns the owner with that name. Fails with [`Error::UnknownPath`] if none of its nodes is
+    /// still a member.
     pub fn owner_named(&self, name: &str) -> Result<OwnerId, Error> {
         let access = self.driver.access()?;
         access.owner_named(name).ok_or(Error::UnknownPath)
     }
 
-    /// The other live nodes of this node's owner, or only that one of them.
+    /// Returns how to call the other live nodes of this node's owner. If `only` is given, the
+    /// result has at most that node.
     pub async fn own_nodes(&self, only: Option<NodeId>) -> Result<Vec<Target>, Error> {
         let targets = self.driver.look(move |node, _| {
-            let members = node.membership();
-            let live = members
+            let membership = node.membership();
+            membership
                 .others()
-                .filter(|(member, _)| member.state.is_live())
-                .map(|(member, _)| member.id);
-            live.filter(|id| members.is_own(*id) && only.is_none_or(|only| only == *id))
-                .filter_map(|id| members.target(id))
+                .map(|(member, _)| member)
+                .filter(|member| member.state.is_live() && membership.is_own(member.id))
+                .filter(|member| only.is_none_or(|id| id == member.id))
+                .filter_map(|member| membership.target(member.id))
                 .collect()
         });
         Ok(targets.await?)
     }
 
-    /// The nodes in a zone, including this one. Nodes do not say where they are while all of them
-    /// keep everything.
+    /// Returns the nodes in a zone, which may include this node. While every node keeps everything,
+    /// nodes do not announce their zones.
     pub async fn nodes_in_zone(&self, zone: String) -> Result<Vec<NodeId>, Error> {
         let nodes = self.driver.look(move |node, _| {
             let candidates = node.placement().candidates;
@@ -105,34 +106,34 @@ impl Service {
         Ok(nodes.await?)
     }
 
-    /// The other nodes of this node's owner that are not forgotten, each with its state.
+    /// Returns the other nodes of this node's owner that are neither expelled nor forgotten, each
+    /// with its state and how to call it.
     pub fn own_members(&self) -> LocalBoxFuture<'_, Result<Vec<OwnMember>, Error>> {
         Box::pin(self.own_members_unboxed())
     }
 
+    /// Lists the other nodes of this node's owner that are neither expelled nor forgotten.
     async fn own_members_unboxed(&self) -> Result<Vec<OwnMember>, Error> {
         let members = self.driver.look(|node, _| {
-            let members = node.membership();
-            let own = members
+            let membership = node.membership();
+            membership
                 .others()
                 .map(|(member, _)| member)
-                .filter(|member| members.is_own(member.id) && !member.is_expelled());
-            own.filter(|member| member.state != MemberState::Forgotten)
+                .filter(|member| membership.is_own(member.id))
+                .filter(|member| !member.is_expelled() && member.state != MemberState::Forgotten)
                 .map(|member| (member.id, member.state, member.target()))
                 .collect()
         });
         Ok(members.await?)
     }
 
-    /// Another live node of this node's owner that has its share of the blocks of a blob's winner.
+    /// Finds another live node of this node's owner that stores its share of the blocks of a blob's
+    /// winning version.
     pub async fn own_holder(&self, blob: BlobId) -> Result<Option<(NodeId, Target)>, Error> {
-        for holder in self
-            .driver
-            .holders(blob)
-            .await?
-            .into_iter()
-            .flat_map(|found| found.holders)
-        {
+        let Some(answer) = self.driver.holders(blob).await? else {
+            return Ok(None);
+        };
+        for holder in answer.holders {
             if let Some(target) = self.own_nodes(Some(holder.id)).await?.pop() {
                 return Ok(Some((holder.id, target)));
             }
@@ -140,28 +141,30 @@ impl Service {
         Ok(None)
     }
 
-    /// The state of the node that has a multipart upload. If the request may not wait any longer,
-    /// any live node counts as running, because one that is catching up can store a part.
+    /// Returns the state of the node `id`, where a plain multipart upload began.
+    ///
+    /// While the request `may_wait`, a node that is stopping or catching up counts as away. After
+    /// that, any live node counts as running, because a node that is catching up can store a part.
     pub async fn home_of(&self, id: NodeId, may_wait: bool) -> Result<Home, Error> {
         if let Some(target) = self.own_nodes(Some(id)).await?.pop() {
-            let is_running = !may_wait || self.peers.is_running(self.id(), &target).await;
-            return Ok(if is_running {
-                Home::Running(target)
-            } else {
-                Home::Away
-            });
+            if may_wait && !self.peers.is_running(self.id(), &target).await {
+                return Ok(Home::Away);
+            }
+            return Ok(Home::Running(target));
         }
-        let home = self
-            .driver
-            .look(move |node, _| match node.membership().member(id) {
+
+        let home = self.driver.look(move |node, _| {
+            let membership = node.membership();
+            match membership.member(id) {
                 Some(member) if member.state == MemberState::Forgotten => Home::Forgotten,
-                Some(_) if node.membership().is_own(id) => Home::Away,
+                Some(_) if membership.is_own(id) => Home::Away,
                 Some(_) | None => Home::Unknown,
-            });
+            }
+        });
         Ok(home.await?)
     }
 
-    /// How many nodes keep each block; `None` if all do.
+    /// Returns how many nodes keep each block, or `None` if all nodes do.
     pub async fn replication_factor(&self) -> Result<Option<usize>, Error> {
         Ok(self
             .driver
@@ -170,31 +173,30 @@ impl Service {
     }
 
     /// Refuses an upload that asks for more copies than the network keeps.
-    pub async fn check_copies(&self, wanted: usize) -> Result<(), Error> {
-        if wanted > 1
-            && let Some(most) = self
-                .replication_factor()
-                .await?
-                .filter(|most| wanted > *most)
+    pub async fn check_copies(&self, requested: usize) -> Result<(), Error> {
+        if requested > 1
+            && let Some(factor) = self.replication_factor().await?
+            && requested > factor
         {
             let detail = format!(
-                "This network's replication factor is copies={most}. Request at most that many \
-                 copies, or run `gossip-cdn data settings copies={wanted}`."
+                "This network's replication factor is copies={factor}. Request at most that many \
+                 copies, or run `gossip-cdn data settings copies={requested}`."
             );
             return Err(Error::Invalid("too-many-copies", detail));
         }
         Ok(())
     }
 
-    /// The replication settings, the capacity of each node, and what this node keeps.
+    /// Returns the replication settings, the capacity of each node, and what this node stores.
+    /// Damaged blocks are counted only while this node is being drained.
     pub async fn placement(&self) -> Result<PlacementResponse, Error> {
-        let placement = self.driver.look(|node, _| shown(node)).await?;
+        let placement = self.driver.look(|node, _| describe_placement(node)).await?;
         let damaged = if placement.draining {
             self.damaged_without_copy().await?
         } else {
             0
         };
-        let (unfinished_uploads, unfinished_bytes) = self.multipart.count()?;
+        let (unfinished_uploads, unfinished_bytes) = self.multipart.count_unfinished()?;
         Ok(PlacementResponse {
             damaged,
             unfinished_uploads,
@@ -203,29 +205,27 @@ impl Service {
         })
     }
 
-    /// How many blocks were found damaged here, and are kept by no live node.
+    /// Counts the blocks that are damaged at this node, and of which no live node has a copy.
     async fn damaged_without_copy(&self) -> Result<usize, Error> {
         let mut blocks = Vec::new();
         for hash in self.store.damaged(MAX_DAMAGED)? {
-            blocks.extend(describe_block(&self.store, hash)?.map(|(block, _)| block));
+            if let Some((block, _version)) = describe_block(&self.store, hash)? {
+                blocks.push(block);
+            }
         }
-        Ok(self
-            .driver
-            .count(&blocks, Counting::All)
-            .await?
-            .blocks
-            .iter()
-            .filter(|counted| counted.copies == 0)
-            .count())
+        let counts = self.driver.count(&blocks, Counting::All).await?.blocks;
+        Ok(counts.iter().filter(|count| count.copies == 0).count())
     }
 }
 
-/// Whether a member is this node, or is alive and has been heard since this node started.
+/// Returns whether a member is this node, or is alive and has been heard since this node started.
 pub fn is_answering(view: &MemberView) -> bool {
-    view.is_self || view.member.state == MemberState::Alive && view.last_heard.is_some()
+    view.is_self || (view.member.state == MemberState::Alive && view.last_heard.is_some())
 }
 
-fn shown(node: &Node<Store>) -> PlacementResponse {
+/// Describes placement as the core knows it. The caller fills in the numbers of unfinished uploads
+/// and damaged blocks.
+fn describe_placement(node: &Node<Store>) -> PlacementResponse {
     let PlacementStatus {
         settings,
         candidates,
@@ -234,23 +234,30 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
         is_sweeping,
     } = node.placement();
     let store = node.records().store();
-    let others = || {
-        candidates
-            .iter()
-            .filter(|candidate| candidate.id != node.id() && candidate.offer.gives())
-            .map(|candidate| candidate.owner)
-    };
     let usage = store.usage();
+
+    let code_error = settings
+        .code
+        .and_then(|code| capacity::check_nodes(code, &candidates).err());
+    let cheapest_code = capacity::cheapest_code(settings.copies, &candidates);
+    let object_store = usage.remote.map(|remote_tier| ObjectStoreResponse {
+        bytes: remote_tier.bytes,
+        cached_bytes: remote_tier.spare_bytes,
+        unsent_bytes: remote_tier.unsent_bytes,
+        undeleted: remote_tier.undeleted,
+        failing: store.remote_error().is_some(),
+    });
+    let nodes = candidates
+        .iter()
+        .filter_map(|candidate| describe_capacity(node, candidate))
+        .collect();
+
     PlacementResponse {
         copies: settings.copies.to_string(),
         away: settings.away,
         code: settings.code.map(|code| code.to_string()),
-        code_error: settings
-            .code
-            .and_then(|code| capacity::check_nodes(code, &candidates).err())
-            .map(|why| why.to_string()),
-        cheapest_code: capacity::cheapest_code(settings.copies, &candidates)
-            .map(|code| code.to_string()),
+        code_error: code_error.map(|why| why.to_string()),
+        cheapest_code: cheapest_code.map(|code| code.to_string()),
         usable_space: capacity::usable_space(settings, &candidates),
         shards: usage.shards,
         space: store.space().given,
@@ -264,24 +271,27 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
         open,
         sweeping: is_sweeping,
         draining: node.is_draining(),
-        copies_elsewhere: (1..=u8::MAX.into())
-            .take_while(|copies| suffice(others(), *copies))
-            .count(),
-        object_store: usage.remote.map(|remote_tier| ObjectStoreResponse {
-            bytes: remote_tier.bytes,
-            cached_bytes: remote_tier.spare_bytes,
-            unsent_bytes: remote_tier.unsent_bytes,
-            undeleted: remote_tier.undeleted,
-            failing: store.remote_error().is_some(),
-        }),
-        nodes: candidates
-            .iter()
-            .filter_map(|candidate| site_shown(node, candidate))
-            .collect(),
+        copies_elsewhere: max_copies_without(node.id(), &candidates),
+        object_store,
+        nodes,
     }
 }
 
-fn site_shown(node: &Node<Store>, candidate: &Candidate) -> Option<CapacityResponse> {
+/// Returns the highest replication factor that the candidates could support without the node
+/// `excluded`.
+fn max_copies_without(excluded: NodeId, candidates: &[Candidate]) -> usize {
+    let owners = candidates
+        .iter()
+        .filter(|candidate| candidate.id != excluded && candidate.offer.gives())
+        .map(|candidate| candidate.owner);
+    (1..=usize::from(u8::MAX))
+        .take_while(|copies| suffice(owners.clone(), *copies))
+        .count()
+}
+
+/// Describes the space that a candidate for placement offers. Returns `None` if it is not a known
+/// member.
+fn describe_capacity(node: &Node<Store>, candidate: &Candidate) -> Option<CapacityResponse> {
     let member = node.membership().member(candidate.id)?;
     Some(CapacityResponse {
         id: candidate.id.to_string(),

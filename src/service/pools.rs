@@ -15,11 +15,11 @@ use gossip_cdn_server::pool::{Client, Permit, Pool};
 use crate::auth::{ADMIN, Principal, ROOT};
 use crate::{Error, Service, Settings};
 
-/// Most bytes of request bodies that a node buffers: eight of the largest XML bodies.
+/// The maximum bytes of request bodies that a node buffers: eight of the largest XML bodies.
 const MAX_BUFFERED: usize = 32 << 20;
-/// Most zip archives that a node writes at once. A guess.
+/// The maximum number of zip archives that a node writes at once. A guess.
 const MAX_ZIPS: usize = 16;
-/// Most event streams of a locked node. A guess: each open page has two.
+/// The maximum number of event streams of a locked node. A guess: each open page has two.
 const MAX_STREAMS: usize = 512;
 
 /// The pools that all workers share.
@@ -35,23 +35,24 @@ pub struct Pools {
 
 impl Pools {
     pub(crate) fn new(settings: &Settings) -> Self {
+        let max_streams = if settings.is_locked {
+            MAX_STREAMS
+        } else {
+            usize::MAX
+        };
         Self {
             requests: Pool::new(settings.max_requests.unwrap_or(usize::MAX)),
             bodies: Pool::new(MAX_BUFFERED),
             zips: Pool::new(MAX_ZIPS),
-            streams: Pool::new(if settings.is_locked {
-                MAX_STREAMS
-            } else {
-                usize::MAX
-            }),
+            streams: Pool::new(max_streams),
             is_closed: Arc::default(),
         }
     }
 
     /// Admits a request. The caller holds the permit until the response has been sent.
     pub fn admit_request(&self, client: Client) -> Result<Permit, Error> {
-        // The permit is taken first, so that a node that stops either counts a request or refuses
-        // it.
+        // The permit is taken before the flag is read. So a node that is stopping either sees this
+        // request in the pool and waits for it, or refuses it.
         let permit = self
             .requests
             .take(client, 1)
@@ -68,7 +69,7 @@ impl Pools {
         self.is_closed.store(true, Ordering::SeqCst);
     }
 
-    /// How many requests are in progress.
+    /// Returns how many requests are in progress.
     pub(crate) fn requests_running(&self) -> usize {
         self.requests.used()
     }
@@ -95,17 +96,18 @@ impl Pools {
     }
 }
 
-fn busy(seconds: u32, what: &str) -> Error {
+/// Returns the error for a client that has used up its share of `resource`.
+fn busy(retry_seconds: u32, resource: &str) -> Error {
     Error::Busy(
-        seconds,
+        retry_seconds,
         format!(
-            "This client has used up its share of the node's limit on {what}; try again later."
+            "This client has used up its share of the node's limit on {resource}; try again later."
         ),
     )
 }
 
 impl Service {
-    /// All pools, with their names in the metrics.
+    /// Returns all pools, each with its name in the metrics.
     pub fn all_pools(&self) -> [(&'static str, &Pool); 6] {
         let Pools {
             requests,
@@ -124,37 +126,55 @@ impl Service {
         ]
     }
 
-    /// The client that the pools charge for a request, and the id of its key for the log.
+    /// Returns the client that the pools charge for a request, and the id of its access key for the
+    /// log. A request without a key is charged to its address.
     pub fn identify(&self, principal: &Principal, address: IpAddr) -> (Client, Option<String>) {
-        let key = match (principal, principal.link().and_then(|link| link.creator)) {
-            (Principal::Everybody, _) => return (Client::Everybody, None),
-            (Principal::Admin | Principal::AdminSession, _)
-            | (Principal::Link(_), Some(Creator::AdminKey(_))) => ADMIN,
-            (Principal::Root, _) | (Principal::Link(_), Some(Creator::RootKey(_))) => ROOT,
-            (Principal::Issued(key), _) => key.id.0,
-            (Principal::Link(_), Some(Creator::Issued(id))) => id.0,
-            (Principal::Anonymous | Principal::Link(_) | Principal::Rejected(_), _) => {
-                return (Client::at(address), None);
-            }
+        if matches!(principal, Principal::Everybody) {
+            return (Client::Everybody, None);
+        }
+        let Some(key) = key_behind(principal) else {
+            return (Client::at(address), None);
         };
-        let id = match key {
+        let public_id = self.public_key_id(principal, key);
+        if !matches!(principal, Principal::Link(_)) {
+            return (Client::Key(key), public_id);
+        }
+
+        // A link may come from the admin key of another node, whose id this node does not know.
+        let creator = if key == ADMIN {
+            "admin"
+        } else {
+            public_id.as_deref().unwrap_or("root")
+        };
+        (Client::Links(key), Some(format!("link:{creator}")))
+    }
+
+    /// Returns the id by which operators know the key behind `principal`. Returns `None` for an
+    /// admin or root key that this node does not have.
+    fn public_key_id(&self, principal: &Principal, key: u64) -> Option<String> {
+        match key {
             ADMIN => self.settings.admin_key.as_ref().map(|key| key.id.clone()),
             ROOT => self.settings.root_key.as_ref().map(|key| key.id.clone()),
-            issued => Some(
-                principal
-                    .issued_key()
-                    .map_or_else(|| KeyId(issued).to_string(), |key| key.public_id()),
-            ),
-        };
-        if matches!(principal, Principal::Link(_)) {
-            // The link may come from the admin key of another node.
-            let creator = if key == ADMIN {
-                "admin"
-            } else {
-                id.as_deref().unwrap_or("root")
-            };
-            return (Client::Links(key), Some(format!("link:{creator}")));
+            _ => match principal.issued_key() {
+                Some(issued) => Some(issued.public_id()),
+                None => Some(KeyId(key).to_string()),
+            },
         }
-        (Client::Key(key), id)
+    }
+}
+
+/// Returns the number of the access key that a principal uses, or that created its link. Returns
+/// `None` if there is no such key.
+fn key_behind(principal: &Principal) -> Option<u64> {
+    match principal {
+        Principal::Admin | Principal::AdminSession => Some(ADMIN),
+        Principal::Root => Some(ROOT),
+        Principal::Issued(key) => Some(key.id.0),
+        Principal::Link(_) => match principal.link()?.creator? {
+            Creator::AdminKey(_) => Some(ADMIN),
+            Creator::RootKey(_) => Some(ROOT),
+            Creator::Issued(id) => Some(id.0),
+        },
+        Principal::Everybody | Principal::Anonymous | Principal::Rejected(_) => None,
     }
 }

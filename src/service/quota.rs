@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use gossip_cdn_protocol::model::blocks::upload::UploadId;
 use gossip_cdn_protocol::model::grant::KeyId;
-use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload};
@@ -38,7 +38,7 @@ use crate::buckets::{Bucket, BucketConfig};
 
 /// An upload that announces at most this many bytes gets only the exact check. Receiving it costs
 /// little.
-const SMALL: u64 = 64 << 10;
+const SMALL_UPLOAD: u64 = 64 << 10;
 
 /// The quotas of the buckets and keys of this node's owner.
 #[derive(Clone)]
@@ -64,14 +64,29 @@ pub struct Demand {
 }
 
 /// Holds the space for a write until it is dropped.
-pub(crate) struct Reservation(Arc<Mutex<Vec<Arc<Demand>>>>, Arc<Demand>);
+pub(crate) struct Reservation {
+    /// The list of all running writes, from which `demand` is removed on drop.
+    reserved: Arc<Mutex<Vec<Arc<Demand>>>>,
+    demand: Arc<Demand>,
+}
 
 /// Counts the bytes of a request body, and stops the upload when it exceeds what was left of a
 /// quota at its start.
 pub struct UploadMeter {
-    /// The bytes that the tightest quota still allows, and that quota.
-    left: Option<(u64, Limit)>,
+    /// What the tightest quota still allows; `None` if the upload is not metered.
+    headroom: Option<Headroom>,
 }
+
+/// The bytes of content that a quota still allows.
+#[derive(Clone, Copy)]
+struct Headroom {
+    bytes: u64,
+    /// The quota, for the error.
+    limit: Limit,
+}
+
+/// What the destinations of some writes hold at present.
+struct Occupancy(BTreeMap<Destination, BucketUsage>);
 
 /// A quota that a write can exceed.
 #[derive(Clone, Copy)]
@@ -97,129 +112,147 @@ impl Quotas {
         }
     }
 
-    /// The demand of an object before any of its content has arrived.
+    /// Returns the space that an object needs before any of its content has arrived.
     pub fn demand_of(&self, object: &Object) -> Demand {
         let destination =
             Destination::Object(BlobId::of_key(self.owner, &object.bucket, &object.key));
         Demand::new(&object.bucket, destination, record_cost("", Some(object)))
     }
 
-    /// Starts to count an upload, or refuses it if its announced length exceeds a quota. `demand`
-    /// returns what the upload needs besides its content, if it goes into a bucket.
+    /// Returns a meter for the body of an upload, or refuses the upload if its `announced` length
+    /// exceeds a quota. If the upload goes into a bucket, `demand` returns the space that it needs
+    /// there besides its content.
     pub async fn meter(
         &self,
         author: &Principal,
         announced: Option<u64>,
         demand: impl FnOnce() -> Option<Demand>,
     ) -> Result<UploadMeter, Error> {
-        if announced.is_some_and(|length| length <= SMALL) {
-            return Ok(UploadMeter { left: None });
+        if announced.is_some_and(|length| length <= SMALL_UPLOAD) {
+            return Ok(UploadMeter { headroom: None });
         }
-        let mut limits = Vec::new();
-        if let Some(key) = limited_key(author) {
-            let access = self.driver.access()?;
-            let left = access
-                .ledger()
-                .entry(key)
-                .map_or(Some(0), LedgerEntry::bytes_left);
-            limits
-                .extend(left.map(|left| (left.saturating_sub(RECORD_OVERHEAD), Limit::Key(left))));
+
+        let of_key = self.key_headroom(author)?;
+        let of_bucket = match demand() {
+            Some(demand) => {
+                self.check_with_barrier(&demand.bucket, || self.bucket_headroom(&demand, announced))
+                    .await?
+            }
+            None => None,
+        };
+
+        let headrooms = [of_key, of_bucket].into_iter().flatten();
+        let tightest = headrooms.min_by_key(|headroom| headroom.bytes);
+        if let Some(headroom) = tightest {
+            headroom.check(announced)?;
         }
-        if let Some(demand) = demand() {
-            limits.extend(
-                self.check_latest(&demand.bucket, || self.room_for(&demand, announced))
-                    .await?,
-            );
-        }
-        match limits.into_iter().min_by_key(|(left, _)| *left) {
-            Some((left, limit)) if announced > Some(left) => Err(limit.into()),
-            left => Ok(UploadMeter { left }),
-        }
+        Ok(UploadMeter { headroom: tightest })
     }
 
-    /// The bytes that the bucket's quota leaves for the content of a write, and that quota.
-    fn room_for(
+    /// Returns what the quota of the author's key leaves for the content of a write, or `None` if
+    /// the key has no quota.
+    fn key_headroom(&self, author: &Principal) -> Result<Option<Headroom>, Error> {
+        let Some(key) = limited_key(author) else {
+            return Ok(None);
+        };
+        let access = self.driver.access()?;
+        let bytes_left = match access.ledger().entry(key) {
+            Ok(entry) => entry.bytes_left(),
+            // An unknown or revoked key may write nothing.
+            Err(_) => Some(0),
+        };
+        Ok(bytes_left.map(|left| Headroom {
+            bytes: left.saturating_sub(RECORD_OVERHEAD),
+            limit: Limit::Key(left),
+        }))
+    }
+
+    /// Returns what the bucket's quota leaves for the content of a write, or `None` if the bucket
+    /// does not limit its bytes. Fails if the write or its `announced` length does not fit.
+    fn bucket_headroom(
         &self,
         demand: &Demand,
         announced: Option<u64>,
-    ) -> Result<Option<(u64, Limit)>, Error> {
-        let bucket = Bucket::read(&self.store, self.owner, &demand.bucket)?;
-        let Some(Bucket { config, .. }) = bucket.filter(|bucket| bucket.config.has_quota()) else {
+    ) -> Result<Option<Headroom>, Error> {
+        let Some(Bucket { config, .. }) = Bucket::read(&self.store, self.owner, &demand.bucket)?
+        else {
             return Ok(None);
         };
-        let usage = self.usage_after(&self.reserved.lock(), demand, &config)?;
-        match config
-            .max_bytes
-            .map(|most| (most.saturating_sub(usage.bytes), Limit::Bytes(most)))
-        {
-            Some((left, limit)) if announced > Some(left) => Err(limit.into()),
-            room => Ok(room),
+        if !config.has_quota() {
+            return Ok(None);
         }
+        let usage = self.checked_usage_after(&self.reserved.lock(), demand, &config)?;
+        let Some(max_bytes) = config.max_bytes else {
+            return Ok(None);
+        };
+        let headroom = Headroom {
+            bytes: max_bytes.saturating_sub(usage.bytes),
+            limit: Limit::Bytes(max_bytes),
+        };
+        headroom.check(announced)?;
+        Ok(Some(headroom))
     }
 
-    /// Runs a check of a bucket, and runs it again after a barrier if it refuses a write into a
-    /// strong bucket.
-    async fn check_latest<T>(
+    /// Runs `check`. If it refuses a write into a strong bucket, passes a read barrier and runs it
+    /// again, because another node may have just made room or created the bucket.
+    async fn check_with_barrier<T>(
         &self,
         bucket: &str,
         check: impl Fn() -> Result<T, Error>,
     ) -> Result<T, Error> {
         let result = check();
-        if matches!(result, Err(Error::Quota(..) | Error::UnknownBucket))
-            && self.barriers.is_strong(Resource::Bucket(bucket))?
-        {
+        let is_refused = matches!(result, Err(Error::Quota(..) | Error::UnknownBucket));
+        if is_refused && self.barriers.is_strong(Resource::Bucket(bucket))? {
             Box::pin(self.barriers.pass()).await?;
             return check();
         }
         result
     }
 
-    /// Deducts the cost of a write from the quota of its author's key. Deducts nothing if too
-    /// little is left.
+    /// Deducts the cost of a write from the quota of its author's key. If too little is left, fails
+    /// and deducts nothing.
     pub async fn charge(&self, author: &Principal, cost: u64) -> Result<(), Error> {
         let Some(key) = limited_key(author) else {
             return Ok(());
         };
-        Ok(self
-            .driver
-            .change_ledger(LedgerChange::Charge(key, cost))
-            .await??)
+        let change = LedgerChange::Charge(key, cost);
+        Ok(self.driver.change_ledger(change).await??)
     }
 
     /// Reserves the space for a new version of a blob, if the blob is an object in a bucket that
-    /// has a quota.
+    /// has a quota. `completes` is the multipart upload that the write completes, if any.
     pub(crate) async fn reserve_version(
         &self,
         blob: BlobId,
         payload: &Payload,
         completes: Option<UploadId>,
     ) -> Result<Option<Reservation>, Error> {
-        // The core refuses a write into another owner's bucket.
-        let Some(object) = payload
-            .object()
-            .filter(|_| blob.owner() == Some(self.owner))
-        else {
+        let Some(object) = payload.object() else {
             return Ok(None);
         };
-        self.reserve(Demand {
+        // The core refuses a write into another owner's bucket.
+        if blob.owner() != Some(self.owner) {
+            return Ok(None);
+        }
+        let demand = Demand {
+            bucket: object.bucket.clone(),
+            destination: Destination::Object(blob),
+            bytes: version_cost(payload),
             completes,
-            ..Demand::new(
-                &object.bucket,
-                Destination::Object(blob),
-                version_cost(payload),
-            )
-        })
-        .await
+        };
+        self.reserve(demand).await
     }
 
     /// Reserves space, if the bucket has a quota. Hold the result until the write has succeeded or
     /// failed. Fails if the bucket does not exist.
     pub(crate) async fn reserve(&self, demand: Demand) -> Result<Option<Reservation>, Error> {
         let demand = Arc::new(demand);
-        self.check_latest(&demand.bucket, || self.reserve_now(&demand))
+        self.check_with_barrier(&demand.bucket, || self.reserve_now(&demand))
             .await
     }
 
+    /// Reserves space according to this node's present records, without a read barrier. Returns
+    /// `None` if the bucket has no quota.
     fn reserve_now(&self, demand: &Arc<Demand>) -> Result<Option<Reservation>, Error> {
         // A client may have removed the bucket while the bytes arrived.
         let Bucket { config, .. } =
@@ -228,90 +261,127 @@ impl Quotas {
             return Ok(None);
         }
         let mut reserved = self.reserved.lock();
-        // Far from the quota, it is enough to assume that no write replaces anything. That reads no
-        // record.
-        let (mut most, _) = self.store.occupancy(self.owner, &demand.bucket, &[])?;
-        for running in demand.with_rivals(&reserved) {
-            most = BucketUsage {
-                objects: most.objects.saturating_add(1),
-                bytes: most.bytes.saturating_add(running.bytes),
-            };
+
+        // First assume that every running write adds a new object. That estimate reads no record,
+        // and the exact check is needed only if it exceeds the quota.
+        let (mut estimate, _) = self.store.occupancy(self.owner, &demand.bucket, &[])?;
+        for write in demand.with_others_in_bucket(&reserved) {
+            estimate.objects = estimate.objects.saturating_add(1);
+            estimate.bytes = estimate.bytes.saturating_add(write.bytes);
         }
-        if exceeded(&config, most, true).is_some() {
-            self.usage_after(&reserved, demand, &config)?;
+        let is_near_quota =
+            check_objects(&config, estimate).is_err() || check_bytes(&config, estimate).is_err();
+        if is_near_quota {
+            self.checked_usage_after(&reserved, demand, &config)?;
         }
+
         reserved.push(Arc::clone(demand));
-        Ok(Some(Reservation(
-            Arc::clone(&self.reserved),
-            Arc::clone(demand),
-        )))
+        Ok(Some(Reservation {
+            reserved: Arc::clone(&self.reserved),
+            demand: Arc::clone(demand),
+        }))
     }
 
-    /// The most that the bucket can hold after `demand`, however the running writes end. Fails if
-    /// that is too much.
+    /// Returns the highest usage that the bucket can have after `demand`, whichever of the
+    /// `reserved` writes succeed. Fails if that exceeds a quota.
     ///
     /// A running write counts only by how much it exceeds the present content of its destination.
     /// So it is not counted twice once it is committed, and it counts in full if that content is
     /// deleted meanwhile.
-    fn usage_after(
+    fn checked_usage_after(
         &self,
         reserved: &[Arc<Demand>],
         demand: &Demand,
         config: &BucketConfig,
     ) -> Result<BucketUsage, Error> {
-        let mut running: Vec<&Demand> = demand.with_rivals(reserved).collect();
-        let replaced = running.iter().flat_map(|running| {
-            running
-                .completes
-                .map(Destination::Upload)
-                .into_iter()
-                .chain([running.destination])
-        });
-        let destinations: Vec<Destination> = replaced.collect();
-        let (mut usage, held) = self
-            .store
-            .occupancy(self.owner, &demand.bucket, &destinations)?;
-        let held: BTreeMap<Destination, BucketUsage> = destinations.into_iter().zip(held).collect();
-        let held_in =
-            |destination: Destination| held.get(&destination).copied().unwrap_or_default();
-        let parts_of = |running: &Demand| {
-            running
-                .completes
-                .map_or(0, |upload| held_in(Destination::Upload(upload)).bytes)
-        };
-        let is_new_object = |destination: Destination| {
-            matches!(destination, Destination::Object(_)) && held_in(destination).objects == 0
-        };
-        running.sort_unstable_by_key(|running| running.destination);
-        for writes in running.chunk_by(|one, other| one.destination == other.destination) {
-            let destination = writes[0].destination;
-            let largest = writes
+        let mut writes: Vec<&Demand> = demand.with_others_in_bucket(reserved).collect();
+        let (mut usage, occupancy) = self.read_occupancy(&demand.bucket, &writes)?;
+
+        // Of several writes to one destination only one remains, so the largest counts.
+        writes.sort_unstable_by_key(|write| write.destination);
+        for competing in writes.chunk_by(|a, b| a.destination == b.destination) {
+            let destination = competing[0].destination;
+            let old_bytes = occupancy.at(destination).bytes;
+            let mut new_bytes = competing
                 .iter()
-                .map(|write| write.bytes.saturating_sub(parts_of(write)))
+                .map(|write| occupancy.net_bytes(write))
                 .max()
                 .unwrap_or(0);
             // The other writes may still fail, so the space that they would free is not available
             // yet.
-            let after = if destination == demand.destination {
-                largest
-            } else {
-                largest.max(held_in(destination).bytes)
-            };
+            if destination != demand.destination {
+                new_bytes = new_bytes.max(old_bytes);
+            }
             usage.bytes = usage
                 .bytes
-                .saturating_sub(held_in(destination).bytes)
-                .saturating_add(after);
-            usage.objects = usage
-                .objects
-                .saturating_add(is_new_object(destination).into());
+                .saturating_sub(old_bytes)
+                .saturating_add(new_bytes);
+            if occupancy.is_new_object(destination) {
+                usage.objects = usage.objects.saturating_add(1);
+            }
         }
-        exceeded(config, usage, is_new_object(demand.destination))
-            .map_or(Ok(usage), |limit| Err(limit.into()))
+
+        // The number of objects matters only to a write that adds one.
+        if occupancy.is_new_object(demand.destination) {
+            check_objects(config, usage)?;
+        }
+        check_bytes(config, usage)?;
+        Ok(usage)
+    }
+
+    /// Reads the usage of a bucket and, as of the same moment, what the `writes` would replace in
+    /// it.
+    fn read_occupancy(
+        &self,
+        bucket: &str,
+        writes: &[&Demand],
+    ) -> Result<(BucketUsage, Occupancy), Error> {
+        let mut destinations = Vec::new();
+        for write in writes {
+            if let Some(upload) = write.completes {
+                destinations.push(Destination::Upload(upload));
+            }
+            destinations.push(write.destination);
+        }
+        let (total, usages) = self.store.occupancy(self.owner, bucket, &destinations)?;
+        let by_destination = destinations.into_iter().zip(usages).collect();
+        Ok((total, Occupancy(by_destination)))
+    }
+}
+
+impl Occupancy {
+    fn at(&self, destination: Destination) -> BucketUsage {
+        self.0.get(&destination).copied().unwrap_or_default()
+    }
+
+    /// Returns whether a write to `destination` adds an object to the bucket.
+    fn is_new_object(&self, destination: Destination) -> bool {
+        matches!(destination, Destination::Object(_)) && self.at(destination).objects == 0
+    }
+
+    /// Returns the bytes of a write, less those of the multipart upload that it completes. That
+    /// upload's parts already count, and stop counting when the write succeeds.
+    fn net_bytes(&self, write: &Demand) -> u64 {
+        let Some(upload) = write.completes else {
+            return write.bytes;
+        };
+        let parts = self.at(Destination::Upload(upload));
+        write.bytes.saturating_sub(parts.bytes)
+    }
+}
+
+impl Headroom {
+    /// Fails if the announced length of an upload does not fit.
+    fn check(self, announced: Option<u64>) -> Result<(), Limit> {
+        match announced {
+            Some(length) if length > self.bytes => Err(self.limit),
+            Some(_) | None => Ok(()),
+        }
     }
 }
 
 impl Demand {
-    /// The demand of a part of a multipart upload that has `size` bytes.
+    /// Returns the space that a part of a multipart upload needs: its `size`, and its record.
     pub fn of_part(bucket: &str, part: BlobId, size: u64) -> Self {
         Self::new(
             bucket,
@@ -333,35 +403,38 @@ impl Demand {
         self.bytes
     }
 
-    /// This demand, and the reserved ones in the same bucket.
-    fn with_rivals<'a>(&'a self, reserved: &'a [Arc<Self>]) -> impl Iterator<Item = &'a Self> {
+    /// Returns the `reserved` demands in the same bucket, followed by this demand.
+    fn with_others_in_bucket<'a>(
+        &'a self,
+        reserved: &'a [Arc<Self>],
+    ) -> impl Iterator<Item = &'a Self> {
         reserved
             .iter()
-            .map(|other| &**other)
+            .map(Arc::as_ref)
             .filter(|other| other.bucket == self.bucket)
             .chain([self])
     }
 }
 
 impl UploadMeter {
-    /// Starts to count an upload by a link that has so many bytes left, or refuses it by its
-    /// announced length.
-    pub(crate) fn of_link(left: u64, announced: Option<u64>) -> Result<Self, Error> {
-        if announced > Some(left) {
-            Err(Limit::Link(left).into())
-        } else {
-            Ok(Self {
-                left: Some((left, Limit::Link(left))),
-            })
-        }
+    /// Returns a meter for an upload through a shared link that has `bytes_left`. Fails if the
+    /// `announced` length does not fit.
+    pub(crate) fn of_link(bytes_left: u64, announced: Option<u64>) -> Result<Self, Error> {
+        let headroom = Headroom {
+            bytes: bytes_left,
+            limit: Limit::Link(bytes_left),
+        };
+        headroom.check(announced)?;
+        Ok(Self {
+            headroom: Some(headroom),
+        })
     }
 
-    /// Counts a chunk and passes it on.
+    /// Counts a chunk of the body, and returns it unchanged. Fails if it exceeds the quota.
     pub fn take<B: AsRef<[u8]>>(&mut self, chunk: B) -> Result<B, Error> {
-        if let Some((left, limit)) = &mut self.left {
-            *left = left
-                .checked_sub(chunk.as_ref().len() as u64)
-                .ok_or(*limit)?;
+        if let Some(headroom) = &mut self.headroom {
+            let length = chunk.as_ref().len() as u64;
+            headroom.bytes = headroom.bytes.checked_sub(length).ok_or(headroom.limit)?;
         }
         Ok(chunk)
     }
@@ -369,14 +442,16 @@ impl UploadMeter {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.0.lock().retain(|demand| !Arc::ptr_eq(demand, &self.1));
+        self.reserved
+            .lock()
+            .retain(|demand| !Arc::ptr_eq(demand, &self.demand));
     }
 }
 
 impl From<Limit> for Error {
     fn from(limit: Limit) -> Self {
-        let full = |most: u64, unit: &str| {
-            let quota = counted(most, unit);
+        let bucket_full = |max: u64, unit: &str| {
+            let quota = counted(max, unit);
             let sentence = format!(
                 "This write would exceed the bucket's quota of {quota}; nothing was written. \
                  Delete some objects, or ask for a larger quota."
@@ -392,25 +467,29 @@ impl From<Limit> for Error {
                 ),
             ),
             Limit::Key(left) => LedgerError::Spent(left).into(),
-            Limit::Bytes(most) => full(most, "byte"),
-            Limit::Objects(most) => full(most, "object"),
+            Limit::Bytes(max) => bucket_full(max, "byte"),
+            Limit::Objects(max) => bucket_full(max, "object"),
         }
     }
 }
 
-/// The quota that this usage exceeds. The number of objects matters only to a write that adds one.
-fn exceeded(config: &BucketConfig, usage: BucketUsage, adds_object: bool) -> Option<Limit> {
-    let objects = config
-        .max_objects
-        .filter(|most| adds_object && usage.objects > *most)
-        .map(Limit::Objects);
-    objects.or(config
-        .max_bytes
-        .filter(|most| usage.bytes > *most)
-        .map(Limit::Bytes))
+/// Fails if `usage` has more objects than the bucket's quota allows.
+fn check_objects(config: &BucketConfig, usage: BucketUsage) -> Result<(), Limit> {
+    match config.max_objects {
+        Some(max) if usage.objects > max => Err(Limit::Objects(max)),
+        Some(_) | None => Ok(()),
+    }
 }
 
-/// The author's key, if it has a quota.
+/// Fails if `usage` has more bytes than the bucket's quota allows.
+fn check_bytes(config: &BucketConfig, usage: BucketUsage) -> Result<(), Limit> {
+    match config.max_bytes {
+        Some(max) if usage.bytes > max => Err(Limit::Bytes(max)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Returns the id of the author's issued key, if that key has a quota.
 pub(crate) fn limited_key(author: &Principal) -> Option<KeyId> {
     author
         .issued_key()

@@ -7,7 +7,8 @@
 //! 3. Completion is idempotent. The object records the id of its upload, so a retry succeeds at any
 //!    node as long as that object is the current version of its key.
 //! 4. Some parts cannot be taken over where they are: an earlier log has written them, or they are
-//!    plain and the write has a condition. Their blocks are then kept anew, as for a copy.
+//!    plain and the write has a condition. Their blocks are then stored under new parts, as for a
+//!    copy.
 
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
@@ -31,7 +32,7 @@ pub struct Completed {
     pub payload: Payload,
     /// On how many nodes it is known to be durable.
     pub copies: usize,
-    /// The stamp of its upload.
+    /// The stamp of the write that created it.
     pub written: Stamp,
 }
 
@@ -44,7 +45,7 @@ pub struct Completion {
     _lock: OwnedRwLockWriteGuard<()>,
 }
 
-/// How far an upload is.
+/// The state in which a request to complete an upload finds it.
 pub enum Progress {
     /// It waits for its completion.
     Open(Box<Completion>),
@@ -53,31 +54,36 @@ pub enum Progress {
 }
 
 impl MultipartUploads {
-    /// Begins the completion of an upload, or repeats the answer of an earlier one.
+    /// Locks an upload for its completion, and reads its parts. If an earlier request has already
+    /// completed the upload, returns the object instead.
     pub fn begin_completion<'a>(
         &'a self,
-        named: NamedUpload<'a>,
+        request: NamedUpload<'a>,
     ) -> LocalBoxFuture<'a, Result<Progress, Error>> {
-        Box::pin(self.begin_completion_unboxed(named))
+        Box::pin(self.begin_completion_unboxed(request))
     }
 
-    async fn begin_completion_unboxed(&self, named: NamedUpload<'_>) -> Result<Progress, Error> {
-        let id = parse_id(named.id)?;
-        let _lock = self.lock(id).write_owned().await;
-        self.refresh(named).await?;
-        if let Some(completed) = self.completed(id, named.bucket, named.key).await? {
+    /// Locks an upload and reads its parts, or returns the object if the upload is already
+    /// completed.
+    async fn begin_completion_unboxed(&self, request: NamedUpload<'_>) -> Result<Progress, Error> {
+        let id = parse_id(request.id)?;
+        let lock = self.lock_of(id).write_owned().await;
+        self.catch_up(request).await?;
+        if let Some(completed) = self.find_completed(id, request.bucket, request.key).await? {
             return Ok(Progress::Completed(completed));
         }
-        let upload = self.find_here(named)?;
+
+        let upload = self.find_locally(request)?;
+        let parts = self.local_parts(id, 0, usize::MAX)?;
         Ok(Progress::Open(Box::new(Completion {
-            parts: self.parts_here(id, 0, usize::MAX)?,
             upload,
-            _lock,
+            parts,
+            _lock: lock,
         })))
     }
 
-    /// Whether this node knows that an upload has become the key's object. It can then repeat the
-    /// completion's answer.
+    /// Returns whether the key's current object at this node was made from that upload. This node
+    /// can then answer a retry of the completion.
     pub fn is_completed(&self, id: UploadId, bucket: &str, key: &str) -> Result<bool, Error> {
         Ok(self
             .buckets
@@ -85,26 +91,28 @@ impl MultipartUploads {
             .is_some_and(|(_, payload)| payload.upload() == Some(id)))
     }
 
-    /// The key's object, if it was made from that upload. The first request may have ended before
-    /// its second copy.
-    async fn completed(
+    /// Returns the key's current object if it was made from that upload, for a retry of the
+    /// completion. Performs the steps that the first request may not have finished.
+    async fn find_completed(
         &self,
         id: UploadId,
         bucket: &str,
         key: &str,
     ) -> Result<Option<Completed>, Error> {
-        let object = self
-            .buckets
-            .object(bucket, key)?
-            .filter(|(_, payload)| payload.upload() == Some(id));
-        let Some((stamp, payload)) = object else {
+        let Some((stamp, payload)) = self.buckets.object(bucket, key)? else {
             return Ok(None);
         };
+        if payload.upload() != Some(id) {
+            return Ok(None);
+        }
+
+        // The first request may have ended before the object had its second copy, or before it
+        // closed a plain upload.
         let copies = self.buckets.confirm(bucket, key).await?;
-        // The first request may also have ended before it closed a plain upload.
-        if !id.is_ordered() && self.may_change(id) && self.upload(id)?.is_some() {
+        if !id.is_ordered() && self.may_change(id) && self.live_upload(id)?.is_some() {
             self.clean_up(id, bucket).await;
         }
+
         let written = payload
             .object()
             .and_then(|object| object.written)
@@ -127,188 +135,203 @@ impl MultipartUploads {
         Box::pin(self.complete_unboxed(author, completion, object, options))
     }
 
+    /// Writes `object` with the blocks of the upload's parts, and then removes the upload.
     async fn complete_unboxed(
         &self,
         author: Principal,
         completion: Box<Completion>,
-        object: Object,
+        mut object: Object,
         options: WriteOptions,
     ) -> Result<Completed, Error> {
-        let extent = Extent::join(
-            completion
-                .parts
-                .iter()
-                .flat_map(|part| part.extent.segments()),
-        )
-        .map_err(gossip_cdn_blocks::Error::from)?;
+        let extent = join_parts(&completion.parts)?;
         self.blobs.check_size(extent.size)?;
+        object.upload = Some(completion.upload.id);
+
+        // The task continues if the client disconnects.
         let uploads = self.clone();
-        let object = Object {
-            upload: Some(completion.upload.id),
-            ..object
-        };
-        let completing = self.blobs.tasks.spawn(async move {
+        let task = self.blobs.tasks.spawn(async move {
             let id = completion.upload.id;
-            let bucket = &object.bucket;
-            let writing = async {
-                let _second_copies = uploads.secure_blocks(&completion, &options).await?;
-                uploads
-                    .take_over(&author, &completion, (&object, extent), &options)
-                    .await
-            };
-            let written = match writing.await {
-                // Another node may have completed it meanwhile.
+            let result = uploads
+                .write_object(&author, &completion, &object, extent, &options)
+                .await;
+            let written = match result {
+                Ok(written) => written,
                 Err(Error::UnknownUpload) => {
-                    return uploads
-                        .completed(id, bucket, &object.key)
-                        .await?
-                        .ok_or(Error::UnknownUpload);
+                    // Another node may have completed the upload meanwhile.
+                    let completed = uploads
+                        .find_completed(id, &object.bucket, &object.key)
+                        .await?;
+                    return completed.ok_or(Error::UnknownUpload);
                 }
-                written => written?,
+                Err(error) => return Err(error),
             };
-            uploads.clean_up(id, bucket).await;
-            let Written {
-                copies,
-                version,
-                payload,
-                ..
-            } = written;
+            uploads.clean_up(id, &object.bucket).await;
+
+            let Some(payload) = written.payload else {
+                return Err(Error::internal("a completed upload has no payload"));
+            };
             Ok(Completed {
-                payload: payload
-                    .ok_or_else(|| Error::internal("a completed upload has no payload"))?,
-                copies,
-                written: version.stamp,
+                payload,
+                copies: written.copies,
+                written: written.version.stamp,
             })
         });
-        completing.await.map_err(|_| Error::Stopped)?
+        task.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Fails if a part has been lost, so that its client can still upload it again. The parts of an
-    /// ordered upload that have only one copy left get another one, which lasts at least as long as
-    /// the result.
-    async fn secure_blocks(
+    /// Checks that the parts still have their copies. Fails if a part is lost, so that the client
+    /// can upload it again.
+    ///
+    /// The parts of an ordered upload that have only one copy left get a second one. The returned
+    /// value keeps those copies until it is dropped.
+    async fn ensure_copies(
         &self,
-        Completion { upload, parts, .. }: &Completion,
+        completion: &Completion,
         options: &WriteOptions,
     ) -> Result<Option<Kept>, Error> {
-        let files = Vec::from_iter(parts.iter().map(|part| {
-            (
-                upload.id.part(self.buckets.owner, part.number),
-                part.extent.clone(),
-            )
-        }));
-        let counts = self
-            .blobs
-            .blocks
-            .count(&files, Counting::UntilSecondCopy)
-            .await?;
-        let counted = || parts.iter().zip(&counts.files);
-        // The client still has the bytes of its parts, so the object need not depend on a suspect
-        // piece.
-        if let Some((part, _)) = counted()
-            .find(|(_, file)| (file.is_gone || file.suspect.is_some()) && counts.is_complete)
-        {
-            self.check_open(upload)?;
-            return Err(Error::Part(format!(
-                "Part {} was lost, or cannot be read. Upload it again.",
-                part.number
-            )));
+        let Completion { upload, parts, .. } = completion;
+        let blocks = &self.blobs.blocks;
+        let files: Vec<_> = parts
+            .iter()
+            .map(|part| {
+                (
+                    upload.id.part(self.buckets.owner, part.number),
+                    part.extent.clone(),
+                )
+            })
+            .collect();
+        let counts = blocks.count(&files, Counting::UntilSecondCopy).await?;
+
+        let mut parts_to_copy = Vec::new();
+        for (part, copies) in parts.iter().zip(&counts.files) {
+            // A suspect piece counts as lost here, because the client still has the bytes.
+            let is_lost = counts.is_complete && (copies.is_gone || copies.suspect.is_some());
+            if is_lost {
+                // If the part is gone because the upload was closed, report that instead.
+                self.check_open(upload)?;
+                return Err(Error::Part(format!(
+                    "Part {} was lost, or cannot be read. Upload it again.",
+                    part.number
+                )));
+            }
+            if upload.id.is_ordered() && copies.lacks_second_copy() {
+                parts_to_copy.push(part);
+            }
         }
-        let short =
-            counted().filter(|(_, file)| upload.id.is_ordered() && file.lacks_second_copy());
-        let short = Extent::join(short.flat_map(|(part, _)| part.extent.segments()))
-            .map_err(gossip_cdn_blocks::Error::from)?;
-        if short.size == 0 {
+
+        let extent = join_parts(parts_to_copy)?;
+        if extent.size == 0 {
             return Ok(None);
         }
-        let blob = self.buckets.id(&upload.object.bucket, &upload.object.key);
-        Ok(Some(
-            self.blobs
-                .blocks
-                .keep_in_parts(
-                    &short,
-                    Target {
-                        blob: Some(blob),
-                        is_ordered: true,
-                        copies: options.copies,
-                    },
-                )
-                .await?,
-        ))
+        let target = Target {
+            blob: Some(self.buckets.id(&upload.object.bucket, &upload.object.key)),
+            is_ordered: true,
+            copies: options.copies,
+        };
+        Ok(Some(blocks.keep_in_parts(&extent, target).await?))
     }
 
-    async fn take_over(
+    /// Writes `object`, whose content `extent` consists of the blocks of the upload's parts.
+    async fn write_object(
         &self,
         author: &Principal,
         completion: &Completion,
-        (object, extent): (&Object, Extent),
+        object: &Object,
+        extent: Extent,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
         let Completion { upload, parts, .. } = completion;
-        let owner = self.buckets.owner;
-        let put = |kept| {
-            let bucket = RequiredBucket::Incarnation(
-                upload.incarnation,
-                upload.id.is_ordered().then(|| upload.id.record(owner)),
-            );
-            self.buckets.put(
-                Arrived::of_object(
-                    kept,
-                    upload.media_type.clone(),
-                    object.clone(),
-                    author.clone(),
-                ),
-                options.clone(),
-                bucket,
-            )
-        };
+        let _second_copies = self.ensure_copies(completion, options).await?;
+
+        // Usually the write takes over the blocks from the records of the parts.
         let sources = parts
             .iter()
-            .map(|part| upload.id.part(owner, part.number))
+            .map(|part| upload.id.part(self.buckets.owner, part.number))
             .collect();
-        match put(Kept::by_records(extent.clone(), sources)).await {
-            Err(Error::SourceGone) => self.check_open(upload)?,
-            written => return written,
+        let content = Kept::by_records(extent.clone(), sources);
+        match self
+            .put_object(author, upload, object, content, options)
+            .await
+        {
+            Err(Error::SourceGone) => {}
+            result => return result,
         }
-        let stored = self.parts_here(upload.id, 0, usize::MAX)?;
-        if !parts.iter().all(|part| {
-            stored
-                .binary_search_by_key(&part.number, |part| part.number)
-                .is_ok_and(|at| stored[at].extent == part.extent)
-        }) {
-            return Err(Error::Part(
-                "A part was replaced during this request. Complete the upload with its new ETag."
-                    .to_owned(),
-            ));
-        }
-        let mut target = self.blobs.target(
-            Some(self.buckets.id(&object.bucket, &object.key)),
-            Some(&object.bucket),
-            options,
-        )?;
+
+        // That fails if the upload has changed, if an earlier log wrote the parts, or if they are
+        // plain and the write has a condition. In the last two cases, the blocks get new parts.
+        self.check_open(upload)?;
+        self.check_parts_unchanged(completion)?;
+        let blob = self.buckets.id(&object.bucket, &object.key);
+        let mut target = self
+            .blobs
+            .target(Some(blob), Some(&object.bucket), options)?;
         target.is_ordered |= upload.id.is_ordered();
-        put(self.blobs.blocks.keep_in_parts(&extent, target).await?).await
+        let content = self.blobs.blocks.keep_in_parts(&extent, target).await?;
+        self.put_object(author, upload, object, content, options)
+            .await
     }
 
-    /// Removes what is left of an upload that has become an object. If that fails, the sweep does.
+    /// Writes `object` into the bucket in which `upload` began. The write of an ordered upload also
+    /// deletes the upload's record, and fails if that is already gone.
+    async fn put_object(
+        &self,
+        author: &Principal,
+        upload: &Upload,
+        object: &Object,
+        content: Kept,
+        options: &WriteOptions,
+    ) -> Result<Written, Error> {
+        let record_to_delete = upload
+            .id
+            .is_ordered()
+            .then(|| upload.id.record(self.buckets.owner));
+        let bucket = RequiredBucket::Incarnation(upload.incarnation, record_to_delete);
+        let arrived = Arrived::of_object(
+            content,
+            upload.media_type.clone(),
+            object.clone(),
+            author.clone(),
+        );
+        self.buckets.put(arrived, options.clone(), bucket).await
+    }
+
+    /// Fails if a part has been replaced or removed since the completion began.
+    fn check_parts_unchanged(&self, completion: &Completion) -> Result<(), Error> {
+        let current_parts = self.local_parts(completion.upload.id, 0, usize::MAX)?;
+        for part in &completion.parts {
+            let position =
+                current_parts.binary_search_by_key(&part.number, |current| current.number);
+            let is_unchanged =
+                position.is_ok_and(|index| current_parts[index].extent == part.extent);
+            if !is_unchanged {
+                let why = "A part was replaced during this request. Complete the upload with its \
+                           new ETag.";
+                return Err(Error::Part(why.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes an upload that has become an object, and removes its parts in the background. If that
+    /// fails, the sweep does it later.
     async fn clean_up(&self, id: UploadId, bucket: &str) {
         if id.is_ordered() {
-            // The completion has closed it.
+            // The write of the object has already deleted the upload's record.
             self.permits.release(id);
         } else if let Err(error) = self.close(id).await {
-            return tracing::debug!(upload = %id, ?error, "cannot close a completed multipart upload yet");
+            tracing::debug!(upload = %id, ?error, "cannot close a completed multipart upload yet");
+            return;
         }
+
         let uploads = self.clone();
         let removal = self
             .blobs
             .tasks
             .spawn(async move { uploads.remove_parts(id).await });
-        // The parts count until they are gone, and must not make the client's next write exceed the
-        // quota.
-        if self
-            .buckets
-            .bucket(bucket)
-            .is_ok_and(|bucket| bucket.is_some_and(|bucket| bucket.config.has_quota()))
+        // The parts count towards a quota until they are gone. Wait for that, so that they cannot
+        // make the client's next write fail.
+        if let Ok(Some(bucket)) = self.buckets.bucket(bucket)
+            && bucket.config.has_quota()
         {
             drop(removal.await);
         }
@@ -316,22 +339,21 @@ impl MultipartUploads {
 }
 
 impl Service {
-    /// Opens a part of an upload from its first byte.
+    /// Opens a part of an upload, to read it from its first byte.
     pub async fn open_part(&self, upload: &Upload, part: &StoredPart) -> Result<Opened, Error> {
-        let key = self
-            .store
-            .key(upload.id.part(self.buckets.owner, part.number));
-        Ok(self
-            .reader
-            .open(
-                File {
-                    extent: part.extent.clone(),
-                    key,
-                    writer: upload.id.node,
-                },
-                None,
-                &(0..part.extent.size),
-            )
-            .await?)
+        let blob = upload.id.part(self.buckets.owner, part.number);
+        let file = File {
+            extent: part.extent.clone(),
+            key: self.store.key(blob),
+            writer: upload.id.node,
+        };
+        let range = 0..part.extent.size;
+        Ok(self.reader.open(file, None, &range).await?)
     }
+}
+
+/// Returns the extent that consists of the blocks of these parts. Fails if they have too many.
+fn join_parts<'a>(parts: impl IntoIterator<Item = &'a StoredPart>) -> Result<Extent, Error> {
+    let segments = parts.into_iter().flat_map(|part| part.extent.segments());
+    Ok(Extent::join(segments).map_err(gossip_cdn_blocks::Error::from)?)
 }

@@ -15,14 +15,14 @@ use parking_lot::Mutex;
 use super::MultipartUploads;
 use crate::Error;
 
-/// Most unfinished uploads that began at one node. A guess: a list reads them all.
+/// The maximum number of unfinished uploads that began at one node. A guess: a list reads them all.
 const MAX_UPLOADS: usize = 10_000;
 
 /// The permits of the unfinished uploads. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Permits {
     pub(crate) pool: Pool,
-    /// `None` until the records have been read.
+    /// The permit of each upload; `None` until the records have been read.
     held: Arc<Mutex<Option<BTreeMap<UploadId, Permit>>>>,
 }
 
@@ -34,19 +34,23 @@ impl Permits {
         }
     }
 
+    /// Holds `permit` until the upload is released.
     pub(super) fn keep(&self, id: UploadId, permit: Permit) {
-        self.held
-            .lock()
-            .as_mut()
-            .and_then(|held| held.insert(id, permit));
+        if let Some(held) = self.held.lock().as_mut() {
+            held.insert(id, permit);
+        }
     }
 
+    /// Returns the permit of an upload to the pool.
     pub(super) fn release(&self, id: UploadId) {
-        self.held.lock().as_mut().and_then(|held| held.remove(&id));
+        if let Some(held) = self.held.lock().as_mut() {
+            held.remove(&id);
+        }
     }
 }
 
-/// How the record of an upload names its client.
+/// Converts a client of the pool into the form in which the record of an upload stores it. Returns
+/// `None` for a client without an access key.
 pub(super) fn charged_key(client: Client) -> Option<ChargedKey> {
     match client {
         Client::Key(key) => Some(ChargedKey {
@@ -61,57 +65,54 @@ pub(super) fn charged_key(client: Client) -> Option<ChargedKey> {
     }
 }
 
+/// Returns the client of the pool that the record of an upload names. This reverses
+/// [`charged_key`].
 fn client_of(charged: Option<ChargedKey>) -> Client {
     match charged {
-        Some(ChargedKey {
-            key,
-            is_presigned: false,
-        }) => Client::Key(key),
-        Some(ChargedKey {
-            key,
-            is_presigned: true,
-        }) => Client::Links(key),
+        Some(charged) if charged.is_presigned => Client::Links(charged.key),
+        Some(charged) => Client::Key(charged.key),
         None => Client::Everybody,
     }
 }
 
 impl MultipartUploads {
-    /// Takes the permit for a new upload.
+    /// Takes the permit for a new upload. Fails if the client has used up its share.
     pub(super) fn take_permit(&self, client: Client) -> Result<Permit, Error> {
-        if self.permits.held.lock().is_none() {
+        // After a restart, the uploads on disk must get their permits first.
+        let is_loaded = self.permits.held.lock().is_some();
+        if !is_loaded {
             self.update_permits()?;
         }
         self.permits.pool.take(client, 1).ok_or_else(|| {
-            let limit = format!(
+            let why = format!(
                 "This client has used up its share of the node's limit of {MAX_UPLOADS} \
-                 unfinished multipart uploads."
+                 unfinished multipart uploads. Complete or abort some."
             );
-            Error::Busy(1, format!("{limit} Complete or abort some."))
+            Error::Busy(1, why)
         })
     }
 
-    /// Gives a permit to exactly those uploads that began at this node and whose records are live.
+    /// Brings the permits into line with the records: each live upload that began at this node
+    /// holds one, and all other permits are released.
     pub(super) fn update_permits(&self) -> Result<(), Error> {
         let mut held = self.permits.held.lock();
         let me = self.store.identity().id;
-        let mut before = held.take().unwrap_or_default();
-        let mut after = BTreeMap::new();
-        for id in self
-            .store
-            .unfinished_uploads(self.buckets.owner)?
-            .into_iter()
-            .filter(|id| id.node == me)
-        {
-            if let Some((upload, _)) = self.upload(id)? {
-                after.insert(
-                    id,
-                    before.remove(&id).unwrap_or_else(|| {
-                        self.permits.pool.restore(client_of(upload.charged_to), 1)
-                    }),
-                );
+        let mut old_permits = held.take().unwrap_or_default();
+        let mut new_permits = BTreeMap::new();
+        for id in self.store.unfinished_uploads(self.buckets.owner)? {
+            if id.node != me {
+                continue;
             }
+            let Some((upload, _)) = self.live_upload(id)? else {
+                continue;
+            };
+            let permit = match old_permits.remove(&id) {
+                Some(permit) => permit,
+                None => self.permits.pool.restore(client_of(upload.charged_to), 1),
+            };
+            new_permits.insert(id, permit);
         }
-        *held = Some(after);
+        *held = Some(new_permits);
         Ok(())
     }
 }

@@ -1,26 +1,28 @@
 //! Removes the uploads and parts that nobody needs any more.
 //!
-//! | what | who removes it |
-//! |---|---|
-//! | a multipart upload that was completed, has lost its bucket, has expired, or got no part for a week | its node |
-//! | parts without an upload, unless a running request uses them | their node |
-//! | either, if it is ordered and its node is down | the live node that is in charge, after a minute without a part |
-//! | either, if it is plain and its node is forgotten | every node, after a week without a part |
+//! A multipart upload has ended if it was completed, has lost its bucket, has expired, or got no
+//! part for a week. Parts without an upload have ended unless a running request uses them.
+//!
+//! - Usually the node where the upload began removes it.
+//! - If the upload is ordered and that node is down, the live node that is in charge removes it,
+//!   after a minute without a new part.
+//! - If the upload is plain and that node is forgotten, every node removes it, after a week without
+//!   a new part.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_cdn_protocol::model::blocks::upload::UploadId;
+use gossip_cdn_protocol::model::blocks::upload::{Upload, UploadId};
 use gossip_cdn_protocol::model::object::lock::DAY;
 use gossip_cdn_protocol::{NetworkTime, WallTime};
 
 use crate::{Error, Service};
 
-/// An upload is removed after so many milliseconds without a new part.
-const ABANDONED: u64 = 7 * DAY;
-/// A node that seems to be down may still be receiving an upload, unless that has got no part for
-/// so many milliseconds.
-const INTERRUPTED: u64 = 60_000;
+/// An upload is removed after this many milliseconds without a new part.
+const ABANDONED_MILLIS: u64 = 7 * DAY;
+/// A node that seems to be down may still be receiving an upload. Other nodes remove the upload
+/// only after this many milliseconds without a new part.
+const INTERRUPTED_MILLIS: u64 = 60_000;
 /// How often the node looks at all uploads.
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -28,11 +30,12 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The periods of such an upload count from then.
 type Sightings = BTreeMap<UploadId, WallTime>;
 
-/// Sweeps now, and then for ever.
+/// Runs the job that removes ended uploads, until the node stops.
 pub async fn sweep_uploads(service: Service) {
     let mut sightings = Sightings::new();
     loop {
-        while matches!(service.driver.network_time().0, NetworkTime::Measuring(_)) {
+        // Nothing expires without the network's time, so wait while it is being measured.
+        while let (NetworkTime::Measuring(_), _) = service.driver.network_time() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         if let Err(error) = service.sweep(&mut sightings).await {
@@ -43,11 +46,12 @@ pub async fn sweep_uploads(service: Service) {
 }
 
 impl Service {
+    /// Examines each unfinished upload once, and removes those that have ended.
     async fn sweep(&self, sightings: &mut Sightings) -> Result<(), Error> {
         self.multipart.update_permits()?;
-        let all = self.store.unfinished_uploads(self.buckets.owner)?;
-        sightings.retain(|id, _| all.binary_search(id).is_ok());
-        for id in all {
+        let sorted_ids = self.store.unfinished_uploads(self.buckets.owner)?;
+        sightings.retain(|id, _| sorted_ids.binary_search(id).is_ok());
+        for id in sorted_ids {
             tokio::task::yield_now().await;
             if let Err(error) = self.sweep_upload(id, sightings).await {
                 tracing::debug!(upload = %id, ?error, "cannot remove an unfinished upload yet");
@@ -56,46 +60,64 @@ impl Service {
         Ok(())
     }
 
+    /// Removes an upload and its parts, if it has ended and this node is responsible for removing
+    /// it.
     async fn sweep_upload(&self, id: UploadId, sightings: &mut Sightings) -> Result<(), Error> {
-        if !self.has_ended(id, sightings).await? || !self.is_to_sweep(id).await? {
+        if !self.has_ended(id, sightings).await? {
             return Ok(());
         }
-        // A request that holds the lock may be taking the parts over.
-        let Ok(_lock) = self.multipart.lock(id).try_write_owned() else {
+        if !self.is_responsible_for(id).await? {
+            return Ok(());
+        }
+        // A request that holds the lock may be completing the upload.
+        let Ok(_lock) = self.multipart.lock_of(id).try_write_owned() else {
             return Ok(());
         };
+
+        // Check again with current records. Gossip may have brought a part before its upload, or an
+        // upload before its bucket.
         if id.is_ordered() {
-            // Gossip may have brought a part before its upload, or an upload before its bucket.
             self.barriers.pass().await?;
         }
-        if self.has_ended(id, sightings).await? {
-            // The parts of a single upload have no record above them.
-            if self.store.blob(id.record(self.buckets.owner))?.is_some() {
-                self.multipart.close(id).await?;
-            }
-            self.blobs.blocks.remove_parts(id).await?;
+        if !self.has_ended(id, sightings).await? {
+            return Ok(());
         }
+
+        // A large upload in a single request has parts too, but no record of the upload.
+        let has_record = self.store.blob(id.record(self.buckets.owner))?.is_some();
+        if has_record {
+            self.multipart.close(id).await?;
+        }
+        self.blobs.blocks.remove_parts(id).await?;
         Ok(())
     }
 
-    /// Whether it is up to this node to remove an upload that has ended.
-    async fn is_to_sweep(&self, id: UploadId) -> Result<bool, Error> {
+    /// Returns whether this node is the one to remove an upload that has ended. That is normally
+    /// the node where the upload began.
+    async fn is_responsible_for(&self, id: UploadId) -> Result<bool, Error> {
         if id.node == self.id() {
             return Ok(true);
         }
-        if !id.is_ordered() {
-            // If the heir of a part was lost too, its holders never merge another node's tombstone.
-            return Ok(self.multipart.has_lost_its_node(id).await?
-                && self.has_no_part_since(id, ABANDONED)?);
+        if id.is_ordered() {
+            // While the upload's node is down, one live node acts for it.
+            let is_node_down = self.own_nodes(Some(id.node)).await?.is_empty();
+            Ok(is_node_down
+                && self.has_no_part_for(id, INTERRUPTED_MILLIS)?
+                && self.is_in_charge("unfinished uploads").await?)
+        } else {
+            // Every node removes the parts of a forgotten node itself. A holder merges another
+            // node's tombstone of a part only once it has the object that took the part over, and
+            // that object may be lost too.
+            let is_node_lost = self.multipart.has_lost_its_node(id).await?;
+            Ok(is_node_lost && self.has_no_part_for(id, ABANDONED_MILLIS)?)
         }
-        let is_left_behind = self.own_nodes(Some(id.node)).await?.is_empty()
-            && self.has_no_part_since(id, INTERRUPTED)?;
-        Ok(is_left_behind && self.is_in_charge("unfinished uploads").await?)
     }
 
-    /// Whether the records of an upload are useless, if no request at another node uses them.
+    /// Returns whether an upload is closed, has expired by a lifecycle rule, or was abandoned. This
+    /// does not consider the requests that run at other nodes.
     async fn has_ended(&self, id: UploadId, sightings: &mut Sightings) -> Result<bool, Error> {
-        let Some((upload, version)) = self.multipart.upload(id)? else {
+        let Some((upload, version)) = self.multipart.live_upload(id)? else {
+            // Parts without an upload are needed only by a request that is still running.
             return Ok(!self.blobs.blocks.is_running(id));
         };
         if !self.multipart.is_open(&upload)? {
@@ -104,36 +126,48 @@ impl Service {
         let Some(now) = self.driver.reached_time() else {
             return Ok(false);
         };
+
+        // An unconfirmed date may be wrong, so count from when this node first saw the upload.
         let date = version.date();
         let begun = if date.is_confirmed {
             date.time
         } else {
             *sightings.entry(id).or_insert(now)
         };
-        let due = self
-            .buckets
-            .bucket(&upload.object.bucket)?
-            .and_then(|bucket| {
-                bucket
-                    .config
-                    .lifecycle_in_force()?
-                    .upload_expiry(&upload.object.key, begun)
-            });
-        // A node that is cut off may have outdated rules.
-        if due.is_some_and(|due| due <= now) && self.agreed_time().await.is_ok() {
+
+        // A node that is cut off may have outdated rules, so expiry also needs a majority.
+        let expiry = self.lifecycle_expiry(&upload, begun)?;
+        if expiry.is_some_and(|expiry| expiry <= now) && self.agreed_time().await.is_ok() {
             return Ok(true);
         }
-        Ok(begun.0.saturating_add(ABANDONED) < now.0 && self.has_no_part_since(id, ABANDONED)?)
+
+        let is_old = begun.0.saturating_add(ABANDONED_MILLIS) < now.0;
+        Ok(is_old && self.has_no_part_for(id, ABANDONED_MILLIS)?)
     }
 
-    /// Whether an upload has got no part for so many milliseconds.
-    fn has_no_part_since(&self, id: UploadId, period: u64) -> Result<bool, Error> {
+    /// Returns when the lifecycle rules of its bucket abort an upload that began at `begun`, or
+    /// `None` if no rule does.
+    fn lifecycle_expiry(
+        &self,
+        upload: &Upload,
+        begun: WallTime,
+    ) -> Result<Option<WallTime>, Error> {
+        let Some(bucket) = self.buckets.bucket(&upload.object.bucket)? else {
+            return Ok(None);
+        };
+        let rules = bucket.config.lifecycle_in_force();
+        Ok(rules.and_then(|rules| rules.upload_expiry(&upload.object.key, begun)))
+    }
+
+    /// Returns whether an upload has received no part in the last `millis` milliseconds. Returns
+    /// `false` while the network's time is unknown.
+    fn has_no_part_for(&self, id: UploadId, millis: u64) -> Result<bool, Error> {
         let Some(now) = self.driver.reached_time() else {
             return Ok(false);
         };
         let parts = self.store.parts(self.buckets.owner, id, 0, usize::MAX)?;
         Ok(parts
             .iter()
-            .all(|(_, part)| part.date().time.0.saturating_add(period) < now.0))
+            .all(|(_, part)| part.date().time.0.saturating_add(millis) < now.0))
     }
 }

@@ -3,7 +3,6 @@
 //! A recovery may lose acknowledged writes, so it is refused while a majority answers, and needs a
 //! confirmation.
 
-use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::{Barrier, MemberView, RecoverError, Unavailable};
 use gossip_cdn_protocol::log::epoch::Epoch;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -13,19 +12,25 @@ use super::is_answering;
 use crate::{Error, Service};
 
 impl Service {
-    /// Checks that a recovery is needed, and lists the absent voters. Recovers only if that is
-    /// confirmed.
+    /// Checks that the network has lost its majority, and lists the absent voters. Starts a new log
+    /// only if `is_confirmed`; otherwise this is a dry run.
     pub async fn recover(&self, is_confirmed: bool) -> Result<RecoveryResponse, Error> {
         if self.buckets.owner != OwnerId::FOUNDER {
-            return Err(refusal(RecoverError::NotFounder));
+            return Err(recovery_error(RecoverError::NotFounder));
         }
+
         let barrier = self.driver.barrier(Barrier::Quorum).await;
-        let before = self.driver.status().await?.log;
-        let voters = before.epoch.voters.len();
-        let absent = absent(&before.epoch, &self.driver.members().await?);
-        check_lost(barrier, 2 * absent.len() < voters && !before.has_no_source)?;
+        let log = self.driver.status().await?.log;
+        let members = self.driver.members().await?;
+        let voters = log.epoch.voters.len();
+        let absent = absent_voters(&log.epoch, &members);
+        let is_majority_alive = 2 * absent.len() < voters;
+        let will_catch_up = is_majority_alive && !log.has_no_source;
+        check_lost(barrier, will_catch_up)?;
+
         let history = if is_confirmed {
-            Some(self.driver.recover().await.map_err(refusal)?.id.to_string())
+            let new_log = self.driver.recover().await.map_err(recovery_error)?;
+            Some(new_log.id.to_string())
         } else {
             None
         };
@@ -37,24 +42,26 @@ impl Service {
     }
 }
 
-/// The voters that are not known to be alive.
-fn absent(epoch: &Epoch, members: &[MemberView]) -> Vec<AbsentVoter> {
-    let absent = |id: &NodeId| {
+/// Returns the voters that are not known to be alive.
+fn absent_voters(epoch: &Epoch, members: &[MemberView]) -> Vec<AbsentVoter> {
+    let mut absent = Vec::new();
+    for id in &epoch.voters {
         let view = members.iter().find(|view| view.member.id == *id);
-        let is_alive = view.is_some_and(is_answering);
-        (!is_alive).then(|| AbsentVoter {
-            id: id.to_string(),
-            address: view.map(|view| view.member.address.clone()),
-        })
-    };
-    epoch.voters.iter().filter_map(absent).collect()
+        if !view.is_some_and(is_answering) {
+            absent.push(AbsentVoter {
+                id: id.to_string(),
+                address: view.map(|view| view.member.address.clone()),
+            });
+        }
+    }
+    absent
 }
 
-/// Succeeds if the result of a quorum barrier shows that the network cannot go on by itself.
-/// `will_catch_up` says that a majority of the voters is alive, and that this node has not looked
-/// in vain for one with complete records.
+/// Succeeds if `barrier`, the result of a quorum barrier, shows that the network cannot continue
+/// without a recovery. `will_catch_up` says that a majority of the voters is alive, and that this
+/// node may still find one with complete records to copy.
 fn check_lost(barrier: Result<u64, Unavailable>, will_catch_up: bool) -> Result<(), Error> {
-    let needless = || {
+    let has_majority = || {
         Error::Conflict(
             "has-majority",
             "A majority of the voting nodes is running, so there is nothing to recover from."
@@ -62,9 +69,9 @@ fn check_lost(barrier: Result<u64, Unavailable>, will_catch_up: bool) -> Result<
         )
     };
     match barrier {
-        Ok(_) => Err(needless()),
+        Ok(_) => Err(has_majority()),
         // A node that catches up passes no barrier, however many voters answer.
-        Err(Unavailable::CatchingUp) if will_catch_up => Err(needless()),
+        Err(Unavailable::CatchingUp) if will_catch_up => Err(has_majority()),
         Err(Unavailable::NoMajority | Unavailable::NoLog | Unavailable::CatchingUp) => Ok(()),
         Err(Unavailable::Superseded) => Err(Error::Conflict(
             "superseded",
@@ -78,7 +85,8 @@ fn check_lost(barrier: Result<u64, Unavailable>, will_catch_up: bool) -> Result<
     }
 }
 
-fn refusal(error: RecoverError) -> Error {
+/// Converts the core's reason for refusing a recovery.
+fn recovery_error(error: RecoverError) -> Error {
     match error {
         RecoverError::NotFounder => Error::OtherOwner(
             "Only nodes of the founder (the owner who created the network) can recover it.",
