@@ -16,7 +16,7 @@ use mime_guess::Mime;
 
 use crate::Error;
 
-/// The type of any bytes.
+/// The media type of arbitrary bytes.
 pub const BYTES: &str = "application/octet-stream";
 const CHARSET: &str = "; charset=utf-8";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -53,7 +53,8 @@ const SOURCE_CODE: [&str; 24] = [
     "scm", "sh", "sql", "srt", "t", "tcl", "tex", "texi", "tpl", "ts", "vhd",
 ];
 
-/// The declared media type, or the one of the name's extension.
+/// Returns the declared media type or, if there is none, the type of the file name's extension.
+/// Fails if the declared type is not valid.
 pub fn media_type(declared: Option<&str>, file_name: Option<&str>) -> Result<String, Error> {
     match declared {
         Some(text) if text.len() <= MAX_TEXT && text.parse::<Mime>().is_ok() => Ok(text.to_owned()),
@@ -62,25 +63,28 @@ pub fn media_type(declared: Option<&str>, file_name: Option<&str>) -> Result<Str
     }
 }
 
+/// Returns the extension of a file name in lowercase, or an empty string if it has none.
 fn extension(file_name: &str) -> String {
-    file_name
-        .rsplit_once('.')
-        .map(|(_, extension)| extension.to_ascii_lowercase())
-        .unwrap_or_default()
+    match file_name.rsplit_once('.') {
+        Some((_, extension)) => extension.to_ascii_lowercase(),
+        None => String::new(),
+    }
 }
 
+/// Returns the media type of a file name's extension, or [`BYTES`] if the extension is unknown.
 fn by_extension(file_name: &str) -> &'static str {
     let extension = extension(file_name);
-    let known = TYPES
-        .iter()
-        .find(|(_, extensions)| extensions.contains(&extension.as_str()))
-        .map(|(media_type, _)| *media_type);
-    known
-        .or_else(|| mime_guess::from_ext(&extension).first_raw())
+    for (media_type, extensions) in TYPES {
+        if extensions.contains(&extension.as_str()) {
+            return media_type;
+        }
+    }
+    mime_guess::from_ext(&extension)
+        .first_raw()
         .unwrap_or(BYTES)
 }
 
-/// The error for a declared type that is not valid.
+/// Returns the error for a declared type that is not valid.
 pub fn bad_media_type() -> Error {
     Error::Invalid(
         "bad-media-type",
@@ -90,101 +94,120 @@ pub fn bad_media_type() -> Error {
     )
 }
 
-/// Whether the name leaves open if the file is a text.
-fn is_vague(file_name: Option<&str>) -> bool {
-    file_name.is_none_or(|name| {
-        by_extension(name) == BYTES || SOURCE_CODE.contains(&extension(name).as_str())
-    })
+/// Returns whether the file name does not show whether the file is text: there is no name, or its
+/// extension is unknown or also used for source code.
+fn is_ambiguous(file_name: Option<&str>) -> bool {
+    let Some(name) = file_name else {
+        return true;
+    };
+    by_extension(name) == BYTES || SOURCE_CODE.contains(&extension(name).as_str())
 }
 
-/// Finds out the media type of a payload while it arrives.
+/// Determines the media type of an upload while its bytes arrive, by checking whether they are
+/// text.
 #[derive(Debug)]
 pub struct TypeDetector {
     /// The type if all bytes are text: UTF-8 without a zero byte.
-    of_text: String,
-    /// The type otherwise.
-    other: String,
-    /// The first bytes of a character whose end has not come yet.
-    cut: Vec<u8>,
+    type_if_text: String,
+    /// The type if they are not.
+    type_if_binary: String,
+    /// The first bytes of a UTF-8 character that continues in the next chunk.
+    incomplete_char: Vec<u8>,
 }
 
 impl TypeDetector {
-    /// For a new payload. Fails if the declared type is not valid.
+    /// Creates a detector for a new upload. Fails if the declared type is not valid.
     pub fn new(declared: Option<&str>, file_name: Option<&str>) -> Result<Self, Error> {
-        let other = media_type(declared, file_name)?;
-        let of_text = if declared.is_none() && is_vague(file_name) {
+        let type_if_binary = media_type(declared, file_name)?;
+        let type_if_text = if declared.is_none() && is_ambiguous(file_name) {
             TEXT.to_owned()
         } else {
-            with_charset(&other)
+            with_charset(&type_if_binary)
         };
         Ok(Self {
-            of_text,
-            other,
-            cut: Vec::new(),
+            type_if_text,
+            type_if_binary,
+            incomplete_char: Vec::new(),
         })
     }
 
-    /// For a payload that keeps the name and type of the one that it replaces.
-    pub fn kept(media_type: &str, file_name: Option<&str>) -> Self {
-        let by_name = file_name.map_or(BYTES, by_extension);
-        let text = media_type.strip_suffix(CHARSET);
-        if is_vague(file_name) && (media_type == by_name || text == Some("text/plain")) {
+    /// Creates a detector for an upload that replaces a file, and inherits its name and its media
+    /// type.
+    ///
+    /// Whatever was detected from the old bytes is detected again from the new ones: the charset
+    /// and, if the name is ambiguous, whether the file is text.
+    pub fn kept(old_type: &str, file_name: Option<&str>) -> Self {
+        let type_by_name = file_name.map_or(BYTES, by_extension);
+        let was_detected =
+            is_ambiguous(file_name) && (old_type == type_by_name || old_type == TEXT);
+        if was_detected {
             return Self {
-                of_text: TEXT.to_owned(),
-                other: by_name.to_owned(),
-                cut: Vec::new(),
+                type_if_text: TEXT.to_owned(),
+                type_if_binary: type_by_name.to_owned(),
+                incomplete_char: Vec::new(),
             };
         }
+        let without_charset = old_type.strip_suffix(CHARSET).unwrap_or(old_type);
         Self {
-            of_text: with_charset(media_type),
-            other: text.unwrap_or(media_type).to_owned(),
-            cut: Vec::new(),
+            type_if_text: with_charset(old_type),
+            type_if_binary: without_charset.to_owned(),
+            incomplete_char: Vec::new(),
         }
     }
 
-    /// Checks the next bytes.
-    pub fn read(&mut self, bytes: &[u8]) {
-        if self.of_text == self.other {
+    /// Checks whether the next chunk of the upload is text.
+    pub fn read(&mut self, chunk: &[u8]) {
+        let is_decided = self.type_if_text == self.type_if_binary;
+        if is_decided {
             return;
         }
-        let bytes = if self.cut.is_empty() {
-            Cow::Borrowed(bytes)
+        if chunk.contains(&0) {
+            self.decide_binary();
+            return;
+        }
+
+        let bytes = if self.incomplete_char.is_empty() {
+            Cow::Borrowed(chunk)
         } else {
-            Cow::Owned([&self.cut, bytes].concat())
+            Cow::Owned([&self.incomplete_char, chunk].concat())
         };
         match std::str::from_utf8(&bytes) {
-            _ if bytes.contains(&0) => self.of_text.clone_from(&self.other),
-            Ok(_) => self.cut.clear(),
+            Ok(_) => self.incomplete_char.clear(),
+            // An error without a length means that the bytes end in the middle of a character.
             Err(error) if error.error_len().is_none() => {
-                self.cut = bytes
-                    .get(error.valid_up_to()..)
-                    .unwrap_or_default()
-                    .to_vec()
+                let (_valid, rest) = bytes.split_at(error.valid_up_to());
+                self.incomplete_char = rest.to_vec();
             }
-            Err(_) => self.of_text.clone_from(&self.other),
+            Err(_) => self.decide_binary(),
         }
     }
 
-    /// The media type of everything that was read.
+    /// Makes the result the type for binary content, whatever bytes follow.
+    fn decide_binary(&mut self) {
+        self.type_if_text.clone_from(&self.type_if_binary);
+    }
+
+    /// Returns the media type of the whole upload. Bytes that end in the middle of a character are
+    /// not text.
     pub fn media_type(self) -> String {
-        if self.cut.is_empty() {
-            self.of_text
+        if self.incomplete_char.is_empty() {
+            self.type_if_text
         } else {
-            self.other
+            self.type_if_binary
         }
     }
 }
 
-/// The type of a text that is UTF-8; other types as they are.
+/// Appends `; charset=utf-8` to a `text/*` type that has no charset, unless the result would be too
+/// long. Returns other types unchanged.
 fn with_charset(media_type: &str) -> String {
-    let is_text = essence(media_type).starts_with("text/")
-        && !media_type.to_ascii_lowercase().contains("charset=");
-    let charset = if is_text && media_type.len() + CHARSET.len() <= MAX_TEXT {
-        CHARSET
+    let is_text = essence(media_type).starts_with("text/");
+    let fits = media_type.len() + CHARSET.len() <= MAX_TEXT;
+    if is_text && fits && !media_type.to_ascii_lowercase().contains("charset=") {
+        [media_type, CHARSET].concat()
     } else {
-        ""
-    };
-    [media_type, charset].concat()
+        media_type.to_owned()
+    }
 }
 
 #[cfg(test)]

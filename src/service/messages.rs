@@ -26,72 +26,77 @@ use crate::{Error, Service};
 const PAGE: usize = 16;
 
 impl Service {
-    /// Sends a message at the cost of `author`. Returns its description, and whether this node has
-    /// delivered it.
+    /// Sends a message, and charges it to the quota of `author`. Returns its description, and
+    /// whether this node has already delivered it.
     pub async fn send_message(
         &self,
         author: &Principal,
-        say: Say,
+        message: Say,
     ) -> Result<(AcceptedMessage, bool), Error> {
         self.blobs.check_accepted().await?;
         if !self.store.has_room(0) {
             return Err(Error::DiskFull);
         }
-        self.blobs
-            .quotas
-            .charge(
-                author,
-                record_cost(&say.media_type, None) + say.body.bytes().len() as u64,
-            )
-            .await?;
-        let said = self.driver.say(say).await.map_err(of_message)?;
-        let (delivered, order) = match said.standing {
+        let cost = record_cost(&message.media_type, None) + message.body.bytes().len() as u64;
+        self.blobs.quotas.charge(author, cost).await?;
+
+        let sent = self.driver.say(message).await.map_err(send_error)?;
+        let (is_delivered, order) = match sent.standing {
             Standing::Pending => (false, None),
             Standing::Ordered(order) => (true, Some(order)),
             Standing::Delivered(place) => (true, place.order),
         };
-        Ok((accepted(said.id, delivered, order), delivered))
+        Ok((describe_status(sent.id, is_delivered, order), is_delivered))
     }
 
-    /// At most `limit` delivered messages after a cursor, in the order of their delivery.
+    /// Lists at most `limit` delivered messages after the cursor `after`, in the order of their
+    /// delivery.
     pub async fn delivered_messages(
         &self,
         after: Option<&str>,
         limit: usize,
     ) -> Result<HistoryPage, Error> {
         let status = self.driver.status().await?;
-        let after = after.map_or(Ok(0), |after| index_of(after, status.id))?;
+        let after_index = match after {
+            Some(cursor) => index_of(cursor, status.id)?,
+            None => 0,
+        };
         let mut page = HistoryPage {
             messages: Vec::new(),
             next: None,
             synchronised: status.log.synchronised,
         };
-        if let Some(history) = self.driver.message_history().await? {
-            let read = history.page(after, limit)?;
-            let last = read.last().map_or(after, |(place, _)| place.index);
-            page.next = (last < history.size().messages).then(|| cursor(last, status.id));
-            page.messages = read
-                .into_iter()
-                .map(|(place, message)| describe(message, Some(place), status.id))
-                .collect();
+        let Some(history) = self.driver.message_history().await? else {
+            return Ok(page);
+        };
+
+        let mut last_index = after_index;
+        for (place, message) in history.page(after_index, limit)? {
+            last_index = place.index;
+            page.messages
+                .push(describe(message, Some(place), status.id));
+        }
+        if last_index < history.size().messages {
+            page.next = Some(cursor(last_index, status.id));
         }
         Ok(page)
     }
 
-    /// The last `limit` delivered messages, in the order of their delivery.
+    /// Lists the last `limit` delivered messages, in the order of their delivery.
     pub async fn latest_messages(&self, limit: usize) -> Result<Vec<MessageResponse>, Error> {
         let Some(history) = self.driver.message_history().await? else {
             return Ok(Vec::new());
         };
-        let read = history.page(history.size().messages.saturating_sub(limit as u64), limit)?;
-        Ok(read
+        let after_index = history.size().messages.saturating_sub(limit as u64);
+        Ok(history
+            .page(after_index, limit)?
             .into_iter()
             .map(|(place, message)| describe(message, Some(place), self.id()))
             .collect())
     }
 
-    /// At most `limit` messages that this node has not delivered yet, after the one with the id
-    /// `after`.
+    /// Lists at most `limit` messages that this node has not delivered yet, after the message with
+    /// the id `after`.
     pub async fn pending_messages(
         &self,
         after: Option<&str>,
@@ -113,65 +118,63 @@ impl Service {
         })
     }
 
-    /// The message with that id, whether it is delivered or pending.
+    /// Returns the message with that id, whether it is delivered or pending.
     pub async fn message(&self, id: MessageId) -> Result<MessageResponse, Error> {
-        // Look for a pending message first: if it is delivered meanwhile, the history has it.
-        let before = MessageId {
+        // The pending messages are read first. In the other order, a message that is delivered
+        // between the two lookups would be missed.
+        let pending = self.pending_message(id).await?;
+        if let Some(history) = self.driver.message_history().await?
+            && let Some((message, place)) = history.find(id)?
+        {
+            return Ok(describe(message, place, self.id()));
+        }
+        match pending {
+            Some(message) => Ok(describe(message, None, self.id())),
+            None => Err(Error::NotFound(
+                "unknown-message",
+                format!("This node does not know any message with the id {id}."),
+            )),
+        }
+    }
+
+    /// Returns the message with that id, if it waits for its delivery.
+    async fn pending_message(&self, id: MessageId) -> Result<Option<Message>, Error> {
+        // The core can only list the messages after an id.
+        let previous_id = MessageId {
             sequence: id.sequence.saturating_sub(1),
             ..id
         };
-        let pending = self
-            .driver
-            .undelivered(Some(before), 1)
-            .await?
-            .pop()
-            .filter(|message| message.id == id);
-        let stored = self
-            .driver
-            .message_history()
-            .await?
-            .map(|history| history.find(id))
-            .transpose()?
-            .flatten();
-        let unknown = || {
-            Error::NotFound(
-                "unknown-message",
-                format!("This node does not know any message with the id {id}."),
-            )
-        };
-        let (message, place) = stored
-            .or(pending.map(|message| (message, None)))
-            .ok_or_else(unknown)?;
-        Ok(describe(message, place, self.store.identity().id))
+        let next = self.driver.undelivered(Some(previous_id), 1).await?.pop();
+        Ok(next.filter(|message| message.id == id))
     }
 
-    /// Follows the delivered messages after a cursor. With `0` it begins at the first, and with
-    /// `None` at the next new one.
+    /// Subscribes to the delivered messages after the cursor `after`. With `"0"` the follower
+    /// begins at the first message, and with `None` at the next new one.
     pub async fn follow_messages(&self, after: Option<&str>) -> Result<Follower, Error> {
-        let me = self.store.identity().id;
-        let after = match after {
+        let me = self.id();
+        let after_index = match after {
             Some("0") => 0,
             Some(cursor) => index_of(cursor, me)?,
-            None => self
-                .driver
-                .message_history()
-                .await?
-                .map_or(0, |history| history.size().messages),
+            None => {
+                let history = self.driver.message_history().await?;
+                history.map_or(0, |history| history.size().messages)
+            }
         };
         Ok(Follower {
             store: self.store.clone(),
             delivered: self.driver.delivered(),
             me,
-            after,
+            after_index,
             page: VecDeque::new(),
         })
     }
 
-    /// Switches this node to another message history. Succeeds if it uses that one already.
+    /// Switches this node to another message history. Succeeds if the node already uses that
+    /// history.
     pub async fn adopt_log(&self, id: Uuid) -> Result<(), Error> {
         match self.driver.adopt_log(id).await {
             Ok(_) | Err(AdoptError::Current) => Ok(()),
-            Err(error) => Err(of_adoption(error, id)),
+            Err(error) => Err(adoption_error(error, id)),
         }
     }
 }
@@ -181,33 +184,40 @@ pub struct Follower {
     /// Read without waiting for the disk, because a message counts as delivered only once it is
     /// durable.
     store: Store,
+    /// Changes whenever this node delivers a message.
     delivered: watch::Receiver<u64>,
     me: NodeId,
-    after: u64,
+    /// The index of the last message that was read from the store.
+    after_index: u64,
+    /// The messages that were read, and not returned yet.
     page: VecDeque<MessageResponse>,
 }
 
 impl Follower {
-    /// Waits for the next message. `None` if the store fails, or the node is stopping.
+    /// Waits for the next message. Returns `None` if the store fails, or the node is stopping.
     pub async fn next_message(&mut self) -> Option<MessageResponse> {
         while self.page.is_empty() {
+            // Reset the signal before reading, so that a delivery during the read ends the wait
+            // below.
             self.delivered.mark_unchanged();
-            let read = self
-                .store
-                .log()
-                .and_then(|history| {
-                    history.map_or(Ok(vec![]), |history| history.page(self.after, PAGE))
-                })
-                .ok()?;
-            if read.is_empty() {
+            self.read_page().ok()?;
+            if self.page.is_empty() {
                 self.delivered.changed().await.ok()?;
-            }
-            for (place, message) in read {
-                self.after = place.index;
-                self.page.push_back(describe(message, Some(place), self.me));
             }
         }
         self.page.pop_front()
+    }
+
+    /// Reads the next delivered messages from the store into `self.page`.
+    fn read_page(&mut self) -> Result<(), Error> {
+        let Some(history) = self.store.log()? else {
+            return Ok(());
+        };
+        for (place, message) in history.page(self.after_index, PAGE)? {
+            self.after_index = place.index;
+            self.page.push_back(describe(message, Some(place), self.me));
+        }
+        Ok(())
     }
 }
 
@@ -218,30 +228,32 @@ fn channel_name(channel: Channel) -> &'static str {
     }
 }
 
-fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> AcceptedMessage {
+/// Describes the id of a message and its status, as the API shows them. `order` is its position in
+/// the total order, if it has one.
+fn describe_status(id: MessageId, is_delivered: bool, order: Option<Order>) -> AcceptedMessage {
+    let status = if is_delivered { "delivered" } else { "pending" };
     AcceptedMessage {
         id: id.to_string(),
         sender: id.sender.to_string(),
         sequence: id.sequence,
         channel: channel_name(id.channel).to_owned(),
-        status: if delivered { "delivered" } else { "pending" }.to_owned(),
+        status: status.to_owned(),
         slot: order.map(|order| order.slot),
         number: order.map(|order| order.number),
     }
 }
 
-/// A message as the API shows it. `place` is set once the node `me` has delivered it.
+/// Converts a message into the form that the API shows. `place` is its position in the delivery
+/// order of the node `me`, or `None` while it is pending.
 pub fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageResponse {
     let (body, encoding) = match message.body {
         Body::Text(text) => (text, None),
         Body::Base64(bytes) => (STANDARD.encode(bytes), Some("base64".to_owned())),
     };
+    let is_delivered = place.is_some();
+    let order = place.and_then(|place| place.order);
     MessageResponse {
-        taken: accepted(
-            message.id,
-            place.is_some(),
-            place.and_then(|place| place.order),
-        ),
+        taken: describe_status(message.id, is_delivered, order),
         media_type: message.media_type,
         body,
         encoding,
@@ -251,36 +263,35 @@ pub fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageRe
     }
 }
 
-/// The cursor after the message with that index.
+/// Returns the cursor after the message with that index.
 fn cursor(index: u64, me: NodeId) -> String {
     format!("{index}.{me}")
 }
 
-/// The index in a cursor of this node.
+/// Parses a cursor, `<index>.<node id>`, and returns its index. Fails if the cursor is malformed,
+/// or was issued by another node than `me`.
 fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
-    let bad = || {
+    let malformed = || {
         Error::Invalid(
             "bad-cursor",
             "The cursor is invalid. Use a cursor returned by /-/messages.".to_owned(),
         )
     };
-    let (index, node) = cursor.split_once('.').ok_or_else(bad)?;
-    let index = index.parse().map_err(|_| bad())?;
-    let node = node.parse::<NodeId>().map_err(|_| bad())?;
-    if node == me {
-        return Ok(index);
-    }
-    Err(Error::Invalid(
-        "bad-cursor",
-        format!(
+    let (index, node) = cursor.split_once('.').ok_or_else(malformed)?;
+    let index = index.parse().map_err(|_| malformed())?;
+    let node = node.parse::<NodeId>().map_err(|_| malformed())?;
+    if node != me {
+        let why = format!(
             "The cursor belongs to node {node}, but this is node {me}. A cursor is only valid on \
              the node that issued it."
-        ),
-    ))
+        );
+        return Err(Error::Invalid("bad-cursor", why));
+    }
+    Ok(index)
 }
 
-/// Why a message was not accepted.
-fn of_message(error: SayError) -> Error {
+/// Converts the core's reason for refusing a message.
+fn send_error(error: SayError) -> Error {
     match error {
         SayError::Full(why) => Error::Busy(
             1,
@@ -291,8 +302,8 @@ fn of_message(error: SayError) -> Error {
     }
 }
 
-/// Why another message history was not adopted.
-fn of_adoption(error: AdoptError, id: Uuid) -> Error {
+/// Converts the core's reason for not switching to the message history `id`.
+fn adoption_error(error: AdoptError, id: Uuid) -> Error {
     match error {
         AdoptError::Unknown | AdoptError::Current => Error::NotFound(
             "unknown-history",

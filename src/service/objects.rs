@@ -8,18 +8,18 @@ use gossip_cdn_protocol::model::object::{
 use crate::Error;
 use crate::read::thumbnails::thumbnail_of;
 
-/// Describes the object that an upload writes. `lines` are the request's headers, with their names
-/// in lowercase.
+/// Builds the metadata of the object that an upload writes. `headers` are the request's headers,
+/// with their names in lowercase.
 ///
 /// Repeated headers are joined with commas (RFC 9110 section 5.3). Fails if a stored header is not
 /// UTF-8, or if the bucket name, the key or the headers break a limit.
 pub fn describe<'a>(
     bucket: &str,
     key: &str,
-    lines: impl Iterator<Item = (&'a str, &'a [u8])>,
+    headers: impl Iterator<Item = (&'a str, &'a [u8])>,
 ) -> Result<Object, Error> {
     let mut object = Object::new(bucket, key);
-    for (name, value) in lines.filter(|(name, _)| is_kept_header(name)) {
+    for (name, value) in headers.filter(|(name, _)| is_kept_header(name)) {
         let value = str::from_utf8(value).map_err(|_| Error::Object(ObjectError::Header))?;
         object
             .headers
@@ -27,21 +27,22 @@ pub fn describe<'a>(
             .and_modify(|joined| joined.extend([", ", value]))
             .or_insert_with(|| value.to_owned());
     }
-    if THUMBNAIL_HEADERS
+
+    let has_thumbnail = THUMBNAIL_HEADERS
         .iter()
-        .any(|name| object.headers.contains_key(*name))
-        && thumbnail_of(&object).is_none()
-    {
+        .any(|name| object.headers.contains_key(*name));
+    if has_thumbnail && thumbnail_of(&object).is_none() {
         let why = format!(
             "A thumbnail must be a JPEG, PNG or WebP picture in base64, with at most \
              {MAX_THUMBNAIL_HEADER} characters in each header."
         );
         return Err(Error::Invalid("bad-thumbnail", why));
     }
-    object.validate().map(|()| object).map_err(Error::Object)
+    object.validate().map_err(Error::Object)?;
+    Ok(object)
 }
 
-/// The stored headers that a download returns.
+/// Returns the stored headers that a download sends: all except those of the thumbnail.
 pub fn served_headers(object: &Object) -> impl Iterator<Item = (&str, &str)> {
     object
         .headers

@@ -1,8 +1,8 @@
 //! Begins to fetch the bytes of a download while it waits at its read barrier, so that a cache miss
 //! between distant nodes costs no further round trip.
 //!
-//! 1. A prefetch is only a guess. The read chooses its version after the barrier, and ignores the
-//!    prefetch of another.
+//! 1. A prefetch is only a guess. The read chooses its version after the barrier, and ignores a
+//!    prefetch of another version.
 //! 2. Nothing is fetched for a client that may not read the object according to the present
 //!    records.
 //! 3. A prefetch has at most 1 MiB: a small block for the cache, or a short range that the read
@@ -26,10 +26,11 @@ use crate::auth::{Exposure, Principal, Resource};
 use crate::barriers::Freshness;
 use crate::{Error, Service};
 
-/// How long a barrier takes before a prefetch begins. Between near nodes it would save nothing.
+/// A prefetch begins only when a barrier has taken this long. Between near nodes it would save
+/// nothing.
 const DELAY: Duration = Duration::from_millis(5);
 
-/// Bytes that are on their way. Give it to [`crate::read::Found::with`].
+/// A fetch that has begun before its read. Pass it to [`crate::read::Found::with`].
 pub struct Prefetch {
     pub(crate) block: Block,
     /// The range and its reader; `None` if the whole block goes to the cache.
@@ -40,19 +41,21 @@ pub struct Prefetch {
 }
 
 impl Prefetch {
-    /// The reader of that range, if it was fetched ahead and has arrived.
-    pub(crate) async fn reader_of(self, wanted: &Range<u64>) -> Option<RemoteReader> {
-        self.range
-            .filter(|(range, _)| range == wanted)?
-            .1
-            .await
-            .ok()
+    /// Waits for the reader that was opened ahead. Returns `None` if there is none for exactly that
+    /// range, or if it has failed.
+    pub(crate) async fn reader_of(self, range: &Range<u64>) -> Option<RemoteReader> {
+        let (prefetched_range, reader) = self.range?;
+        if prefetched_range != *range {
+            return None;
+        }
+        reader.await.ok()
     }
 }
 
 impl Service {
-    /// Like [`Self::authorize_fresh`], for a download. `range_of` gives the one range that the
-    /// client asks for, if it does, in a block of that size.
+    /// Authorizes a download as [`Self::authorize_fresh`] does. If its read barrier is slow, also
+    /// begins to fetch the object's bytes, and returns that prefetch. `range_of` gets the size of
+    /// the object's block, and returns the range that the client asks for, if there is exactly one.
     pub async fn authorize_download(
         &self,
         principal: &Principal,
@@ -74,45 +77,47 @@ impl Service {
         Ok((verdict.await?, prefetch))
     }
 
+    /// Begins to fetch the current version of a blob, or the requested range of it. Returns `None`
+    /// if the bytes are already here, or are not worth fetching ahead.
     async fn prefetch(
         &self,
         blob: BlobId,
         range_of: impl FnOnce(u64) -> Option<Range<u64>>,
     ) -> Result<Option<Prefetch>, Error> {
         let record = self.store.blob(blob)?.unwrap_or_default();
-        let Some((writer, segment)) = record.winner().and_then(|winner| {
-            Some((
-                winner.writer,
-                winner.content.payload()?.extent().only_segment()?,
-            ))
-        }) else {
+        let Some(winner) = record.winner() else {
             return Ok(None);
         };
-        let block @ Block { hash, size } = segment.block;
-        if self.store.holds(hash)? || self.store.is_arriving(hash) {
+        let payload = winner.content.payload();
+        let Some(segment) = payload.and_then(|payload| payload.extent().only_segment()) else {
+            return Ok(None);
+        };
+        let block = segment.block;
+        if self.store.holds(block.hash)? || self.store.is_arriving(block.hash) {
             return Ok(None);
         }
-        if size <= ALWAYS_FETCHED && self.store.may_cache(size) {
-            drop(
-                self.driver
-                    .want(Missing {
-                        hash,
-                        size,
-                        key: self.store.key(blob),
-                    })
-                    .await,
-            );
+
+        // A small block is fetched into the cache. The transfer continues without a waiter.
+        if block.size <= ALWAYS_FETCHED && self.store.may_cache(block.size) {
+            let missing = Missing::new(block, self.store.key(blob));
+            drop(self.driver.want(missing).await);
             return Ok(Some(Prefetch { block, range: None }));
         }
-        let range = range_of(size).unwrap_or(0..size);
+
+        // Otherwise only a short range is requested from a holder, without storing it.
+        let range = range_of(block.size).unwrap_or(0..block.size);
         if segment.is_compressed() || range.end - range.start > ALWAYS_FETCHED {
             return Ok(None);
         }
-        let Some(holders) = self.driver.likely_holders(hash, size, writer).await? else {
+        let holders = self
+            .driver
+            .likely_holders(block.hash, block.size, winner.writer)
+            .await?;
+        let Some(holders) = holders else {
             return Ok(None);
         };
-        let reader = RemoteReader::open_ahead(self.reader.remote(block, holders), range.clone())
-            .boxed_local();
+        let remote = self.reader.remote(block, holders);
+        let reader = RemoteReader::open_ahead(remote, range.clone()).boxed_local();
         Ok(Some(Prefetch {
             block,
             range: Some((range, reader)),

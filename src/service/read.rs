@@ -44,7 +44,7 @@ pub struct Found {
     /// All live versions of the blob.
     pub record: Record,
     /// The version that the client asked for; `None` for the winner.
-    wanted: Option<VersionId>,
+    requested: Option<VersionId>,
     /// The store as of the commit that had this record, so that a concurrent overwrite cannot
     /// remove the bytes.
     view: Cell<Option<ReadView>>,
@@ -52,22 +52,24 @@ pub struct Found {
 }
 
 impl Found {
-    /// Lets the read use the bytes that were fetched ahead, if they are those of this version.
-    pub fn with(self, prefetch: Option<Prefetch>) -> Self {
-        Self {
-            prefetch: prefetch.filter(|prefetch| Some(prefetch.block) == self.payload.only_block()),
-            ..self
+    /// Attaches a prefetch for the read to use. A prefetch of other bytes than this version's is
+    /// dropped.
+    pub fn with(mut self, prefetch: Option<Prefetch>) -> Self {
+        self.prefetch =
+            prefetch.filter(|prefetch| self.payload.only_block() == Some(prefetch.block));
+        self
+    }
+
+    /// Returns when the content was uploaded.
+    pub fn date(&self) -> WallTime {
+        match self.record.version(self.version) {
+            Some(version) => version.date().time,
+            None => self.written().wall(),
         }
     }
 
-    /// When its content was uploaded.
-    pub fn date(&self) -> WallTime {
-        self.record
-            .version(self.version)
-            .map_or(self.written().wall(), |version| version.date().time)
-    }
-
-    /// The stamp with which its content was uploaded.
+    /// Returns the stamp of the write that uploaded the content. It is older than the version's
+    /// stamp if the object was edited later.
     pub fn written(&self) -> Stamp {
         self.payload
             .object()
@@ -83,11 +85,12 @@ impl Found {
 }
 
 impl Service {
-    /// Finds the version `wanted` of a blob, or else its winner.
-    pub fn find(&self, blob: BlobId, wanted: Option<VersionId>) -> Result<Found, Error> {
+    /// Finds the `requested` version of a blob in this node's store, or the winner if none is
+    /// requested. Fails with [`Error::Deleted`] if that version has no content.
+    pub fn find(&self, blob: BlobId, requested: Option<VersionId>) -> Result<Found, Error> {
         let (record, view) = self.store.read_view(blob)?.ok_or(Error::UnknownBlob)?;
-        let version = match wanted {
-            Some(wanted) => record.version(wanted).ok_or(Error::UnknownVersion)?,
+        let version = match requested {
+            Some(requested) => record.version(requested).ok_or(Error::UnknownVersion)?,
             None => record.winner().ok_or(Error::UnknownBlob)?,
         };
         let payload = version
@@ -100,13 +103,13 @@ impl Service {
             version: version.id(),
             payload,
             record,
-            wanted,
+            requested,
             view: Cell::new(Some(view)),
             prefetch: None,
         })
     }
 
-    /// Finds the winner of a blob; `None` if the blob is unknown here or deleted.
+    /// Finds the winner of a blob. Returns `None` if the blob is unknown here or deleted.
     pub fn find_live(&self, blob: BlobId) -> Result<Option<Found>, Error> {
         match self.find(blob, None) {
             Err(Error::UnknownBlob | Error::Deleted(_)) => Ok(None),
@@ -114,12 +117,12 @@ impl Service {
         }
     }
 
-    /// Opens the payload of `found`, or of a newer version if `found` was overwritten and its bytes
-    /// are gone. Returns the version that it opened. Fails like [`Self::find`] if the blob was
-    /// deleted meanwhile.
+    /// Opens the content of `found`, or of a newer version if `found` was overwritten and its bytes
+    /// are gone. Fails like [`Self::find`] if the blob was deleted meanwhile.
     ///
     /// `select` evaluates the request's conditions and ranges for a version, before that version is
-    /// opened. It returns the range that is read first, and whatever else the response needs.
+    /// opened. It returns the range that is read first, and a value `T` for the response. The
+    /// result is the version that was opened, its `T`, and its bytes.
     pub async fn read<T, E: From<Error>>(
         &self,
         mut found: Found,
@@ -128,47 +131,64 @@ impl Service {
         let mut restarts = 0;
         loop {
             let (range, selected) = select(&found)?;
-            let opened = match found.prefetch.take() {
+            let result = match found.prefetch.take() {
                 Some(prefetch) => Box::pin(self.open_prefetched(&found, &range, prefetch)).await,
                 None => self.open(&found, &range).await,
             };
-            let error = match opened {
+            let error = match result {
                 Ok(opened) => return Ok((found, selected, self.blobs.count(opened))),
                 Err(error @ (Error::NoHolder | Error::NoRoom)) if restarts < MAX_RESTARTS => error,
                 Err(error) => return Err(error.into()),
             };
-            if self.successor(&found).await?.is_none() {
-                let safety =
-                    self.health
-                        .checker
-                        .safety(found.blob, found.version, found.payload.clone());
-                return Err(E::from(match Box::pin(safety).await? {
-                    Some(Safety::Lost) => Error::Lost,
-                    Some(Safety::Damaged) => Error::Damaged,
-                    Some(_) | None => error,
-                }));
+
+            let is_overwritten = self.successor(&found).await?.is_some();
+            if !is_overwritten {
+                let diagnosis = Box::pin(self.diagnose_unreadable(&found)).await?;
+                return Err(diagnosis.unwrap_or(error).into());
             }
-            if let Ok(opened) = self
-                .reader
-                .open_at(
-                    self.file_of(&found),
-                    self.reader.live_members().await.map_err(Error::from)?,
-                    &range,
-                )
-                .await
-            {
+
+            // Holders keep an overwritten version for a short time. Trying them before a restart
+            // keeps a fast writer from starving this read.
+            if let Some(opened) = self.open_at_any_member(&found, &range).await? {
                 return Ok((found, selected, self.blobs.count(opened)));
             }
-            // The client's access may rest on the old version being public.
-            let may_follow =
-                |newer: &Found| newer.payload.is_public_blob() || !found.payload.is_public_blob();
-            found = self
-                .successor(&found)
-                .await?
-                .filter(may_follow)
-                .ok_or(error)?;
+
+            let Some(newer) = self.successor(&found).await? else {
+                return Err(error.into());
+            };
+            // The client may have access only because the old version was public.
+            if found.payload.is_public_blob() && !newer.payload.is_public_blob() {
+                return Err(error.into());
+            }
+            found = newer;
             restarts += 1;
         }
+    }
+
+    /// Counts the copies of a version that cannot be opened. Returns [`Error::Lost`] or
+    /// [`Error::Damaged`] if the count shows that, and otherwise `None`.
+    async fn diagnose_unreadable(&self, found: &Found) -> Result<Option<Error>, Error> {
+        let checker = &self.health.checker;
+        let safety = checker
+            .safety(found.blob, found.version, found.payload.clone())
+            .await?;
+        Ok(match safety {
+            Some(Safety::Lost) => Some(Error::Lost),
+            Some(Safety::Damaged) => Some(Error::Damaged),
+            Some(_) | None => None,
+        })
+    }
+
+    /// Opens a version at any live member that has it, without storing its bytes. Returns `None` if
+    /// that fails.
+    async fn open_at_any_member(
+        &self,
+        found: &Found,
+        range: &Range<u64>,
+    ) -> Result<Option<Opened>, Error> {
+        let file = self.file_of(found);
+        let members = self.reader.live_members().await?;
+        Ok(self.reader.open_at(file, members, range).await.ok())
     }
 
     /// Checks and rebuilds the suspect pieces of this node. Runs until its runtime ends.
@@ -176,60 +196,64 @@ impl Service {
         Box::pin(self.reader.repair_suspects())
     }
 
-    /// Opens the winner of a blob from its first byte; `None` if the blob is unknown here or
-    /// deleted.
+    /// Opens the winner of a blob from its first byte. Returns `None` if the blob is unknown here
+    /// or deleted.
     pub async fn read_live(&self, blob: BlobId) -> Result<Option<(Found, Opened)>, Error> {
         let Some(found) = self.find_live(blob)? else {
             return Ok(None);
         };
-        match self
-            .read(found, |found| Ok((0..found.payload.size, ())))
-            .await
-        {
+        let select_all = |found: &Found| Ok((0..found.payload.size, ()));
+        match self.read(found, select_all).await {
+            Ok((found, (), opened)) => Ok(Some((found, opened))),
             Err(Error::Deleted(_)) => Ok(None),
-            read => read.map(|(found, (), opened)| Some((found, opened))),
+            Err(error) => Err(error),
         }
     }
 
-    /// Reads a part of exactly that content into memory. Fails with [`Error::UnknownVersion`] if it
-    /// was replaced, and is gone.
+    /// Reads a range of the content of `found` into memory. Fails with [`Error::UnknownVersion`] if
+    /// other content has replaced it, and its bytes are gone.
     pub(crate) async fn read_bytes(
         &self,
         found: Found,
-        part: Range<u64>,
+        range: Range<u64>,
     ) -> Result<Vec<u8>, Error> {
-        let hash = found.payload.hash;
-        let select = |found: &Found| {
-            if found.payload.hash == hash {
-                Ok((part.clone(), ()))
+        let expected_hash = found.payload.hash;
+        let select_if_unchanged = |current: &Found| {
+            if current.payload.hash == expected_hash {
+                Ok((range.clone(), ()))
             } else {
                 Err(Error::UnknownVersion)
             }
         };
-        let (_, (), opened) = self.read(found, select).await?;
+        let (_, (), opened) = self.read(found, select_if_unchanged).await?;
         opened
-            .stream(part)
+            .stream(range)
             .map_ok(Vec::from)
             .try_concat()
             .await
             .map_err(Error::internal)
     }
 
-    /// The version that has replaced `found`. Waits a moment for it, because a holder may know of
-    /// it before this node.
+    /// Returns the version that has replaced `found`, or `None` if there is none. Waits a moment
+    /// for it, because a holder may learn of an overwrite before this node.
     async fn successor(&self, found: &Found) -> Result<Option<Found>, Error> {
-        let is_replaced = |record: &Record| match found.wanted {
-            Some(wanted) => record.version(wanted).is_none(),
+        let is_replaced = |record: &Record| match found.requested {
+            Some(requested) => record.version(requested).is_none(),
             None => record
                 .winner()
                 .is_none_or(|winner| winner.id() != found.version),
         };
         self.blobs.await_news(found.blob, is_replaced).await?;
-        Ok(Some(self.find(found.blob, found.wanted)?)
-            .filter(|newer| newer.version != found.version))
+
+        let current = self.find(found.blob, found.requested)?;
+        if current.version == found.version {
+            return Ok(None);
+        }
+        Ok(Some(current))
     }
 
-    /// Like [`Self::open`]. It is a miss, even if the bytes have arrived by now.
+    /// Opens a version for which a prefetch has begun. The read counts as a cache miss, even if the
+    /// bytes have arrived by now.
     async fn open_prefetched(
         &self,
         found: &Found,
@@ -241,16 +265,15 @@ impl Service {
             return self.open(found, range).await.map(Opened::into_miss);
         };
         if self.reader.is_to_be_cached(block.into(), range) {
-            drop(
-                self.driver
-                    .want(Missing::new(block, self.store.key(found.blob)))
-                    .await,
-            );
+            // This starts the transfer into the cache, and does not wait for it.
+            let missing = Missing::new(block, self.store.key(found.blob));
+            drop(self.driver.want(missing).await);
         }
         Ok(Opened::elsewhere(reader))
     }
 
-    /// Opens the payload of a version, to read `range` first.
+    /// Opens the content of a version, to read `range` first. This uses up the read transaction
+    /// that `found` holds.
     async fn open(&self, found: &Found, range: &Range<u64>) -> Result<Opened, Error> {
         Ok(self
             .reader
@@ -258,6 +281,7 @@ impl Service {
             .await?)
     }
 
+    /// Describes a version for the block reader.
     fn file_of(&self, found: &Found) -> File {
         File {
             extent: found.payload.extent(),

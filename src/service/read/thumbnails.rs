@@ -42,8 +42,9 @@ pub struct Thumbnail {
 }
 
 impl Service {
-    /// The thumbnail of a version; `None` if it has none. The caller has checked that the reader
-    /// may read the blob.
+    /// Returns the thumbnail of a version: the one that was uploaded with it, the file itself if it
+    /// is a small picture, or the one embedded in a JPEG. The caller has checked that `reader` may
+    /// read the blob.
     pub async fn thumbnail(
         &self,
         reader: &Principal,
@@ -53,61 +54,62 @@ impl Service {
         if let Some(thumbnail) = found.payload.object().and_then(thumbnail_of) {
             return Ok(Some(thumbnail));
         }
-        let size = found.payload.size;
-        let declared = essence(&found.payload.media_type);
-        let media_type = PICTURES
+
+        let declared_type = essence(&found.payload.media_type);
+        let Some(media_type) = PICTURES
             .into_iter()
-            .find(|known| *known == declared)
-            .filter(|known| size <= SMALL_PICTURE || *known == JPEG);
-        let Some(media_type) = media_type else {
+            .find(|picture| *picture == declared_type)
+        else {
             return Ok(None);
         };
-        let bytes = self.read_bytes(found, 0..size.min(JPEG_HEAD)).await?;
-        Ok(if size <= SMALL_PICTURE {
-            Some(bytes)
-        } else {
-            embedded_in(&bytes)
+        let size = found.payload.size;
+        let is_small = size <= SMALL_PICTURE;
+        if !is_small && media_type != JPEG {
+            return Ok(None);
         }
-        .map(|bytes| Thumbnail { media_type, bytes }))
+
+        let head = self.read_bytes(found, 0..size.min(JPEG_HEAD)).await?;
+        let picture = if is_small {
+            Some(head)
+        } else {
+            embedded_in(&head)
+        };
+        Ok(picture.map(|bytes| Thumbnail { media_type, bytes }))
     }
 }
 
-/// The thumbnail that came with an object's upload, if it is valid.
+/// Decodes the thumbnail that was uploaded with an object, in base64 that may be split over several
+/// headers. Returns `None` if there is none, or if it is not valid.
 pub(crate) fn thumbnail_of(object: &Object) -> Option<Thumbnail> {
-    let parts = || {
-        THUMBNAIL_HEADERS
-            .iter()
-            .filter_map(|name| object.headers.get(*name).map(String::as_str))
-    };
-    let bytes = STANDARD
-        .decode(String::from_iter(parts()))
-        .ok()
-        .filter(|_| parts().all(|part| part.len() <= MAX_THUMBNAIL_HEADER))?;
-    let media_type = match bytes[..] {
-        [0xff, 0xd8, 0xff, ..] => JPEG,
-        [0x89, b'P', b'N', b'G', ..] => "image/png",
-        [
-            b'R',
-            b'I',
-            b'F',
-            b'F',
-            _,
-            _,
-            _,
-            _,
-            b'W',
-            b'E',
-            b'B',
-            b'P',
-            ..,
-        ] => "image/webp",
-        _ => return None,
-    };
+    let mut encoded = String::new();
+    for name in THUMBNAIL_HEADERS {
+        if let Some(value) = object.headers.get(name) {
+            if value.len() > MAX_THUMBNAIL_HEADER {
+                return None;
+            }
+            encoded.push_str(value);
+        }
+    }
+    let bytes = STANDARD.decode(encoded).ok()?;
+    let media_type = sniff_media_type(&bytes)?;
     Some(Thumbnail { media_type, bytes })
 }
 
-/// The thumbnail in the Exif segment of a JPEG. It is stored as the sensor saw it, so it gets the
-/// photo's orientation.
+/// Recognizes a JPEG, PNG or WebP picture by its first bytes.
+fn sniff_media_type(bytes: &[u8]) -> Option<&'static str> {
+    if bytes.starts_with(b"\xff\xd8\xff") {
+        Some(JPEG)
+    } else if bytes.starts_with(b"\x89PNG") {
+        Some("image/png")
+    } else if bytes.starts_with(b"RIFF") && matches!(bytes.get(8..12), Some(b"WEBP")) {
+        Some("image/webp")
+    } else {
+        None
+    }
+}
+
+/// Extracts the thumbnail from the Exif segment of a JPEG. Cameras store it unrotated, so the
+/// photo's orientation is added to it.
 fn embedded_in(jpeg: &[u8]) -> Option<Vec<u8>> {
     let exif = Exif::find(jpeg)?;
     let segments = exif.thumbnail()?.strip_prefix(JPEG_START)?;
@@ -118,13 +120,22 @@ fn embedded_in(jpeg: &[u8]) -> Option<Vec<u8>> {
     Some([JPEG_START, &orientation_segment(orientation), segments].concat())
 }
 
-/// An Exif segment (APP1) with one field, the orientation.
+/// Builds a JPEG segment (APP1) with Exif data whose only field is the orientation.
 fn orientation_segment(orientation: u8) -> Vec<u8> {
-    let field = [0x01, 0x12, 0, 3, 0, 0, 0, 1, 0, orientation, 0, 0];
+    let marker_and_length: &[u8] = b"\xff\xe1\0\x22";
+    let label = b"Exif\0\0";
+    let tiff_header = b"MM\0\x2a\0\0\0\x08";
+    let entry_count = [0, 1];
+    // The tag 0x0112, the type SHORT (3), one value, and that value.
+    let entry = [0x01, 0x12, 0, 3, 0, 0, 0, 1, 0, orientation, 0, 0];
+    let no_next_directory = [0; 4];
     [
-        &b"\xff\xe1\0\x22Exif\0\0MM\0\x2a\0\0\0\x08\0\x01"[..],
-        &field,
-        &[0; 4],
+        marker_and_length,
+        label,
+        tiff_header,
+        &entry_count,
+        &entry,
+        &no_next_directory,
     ]
     .concat()
 }
