@@ -19,34 +19,34 @@ use crate::{Error, Service};
 pub struct JobStates(Arc<Mutex<BTreeMap<String, JobState>>>);
 
 impl JobStates {
-    /// Notes the state of the job with that name.
+    /// Records the state of the job with that name.
     pub fn set(&self, name: &str, state: JobState) {
         self.0.lock().insert(name.to_owned(), state);
     }
 
-    /// All states, by the name of the job.
+    /// Returns the states of all jobs, by name.
     pub fn all(&self) -> BTreeMap<String, JobState> {
         self.0.lock().clone()
     }
 }
 
-/// The rank of a node for work that one node does for all, such as ordering the certificate of a
-/// name. Among the nodes that can do the work, the one with the highest rank does. This is
-/// rendezvous hashing, so different work is spread evenly.
+/// Returns the rank of a node for work that one node does for all, such as ordering a certificate.
+/// The node with the highest rank does the work. This is rendezvous hashing, so different kinds of
+/// work are spread evenly.
 pub fn rank(work: &str, node: NodeId) -> [u8; 32] {
     *blake3::hash(format!("{node} {work}").as_bytes()).as_bytes()
 }
 
 impl Service {
-    /// Whether this node has the highest [`rank`] for that work among the live nodes of its owner.
+    /// Returns whether this node is the one to do `work`: whether it has the highest [`rank`] among
+    /// the live nodes of its owner.
     pub(crate) async fn is_in_charge(&self, work: &str) -> Result<bool, Error> {
-        let own = rank(work, self.id());
-        Ok(self
-            .own_nodes(None)
-            .await?
+        let own_rank = rank(work, self.id());
+        let others = self.own_nodes(None).await?;
+        Ok(others
             .iter()
             .filter_map(|other| other.id)
-            .all(|other| rank(work, other) < own))
+            .all(|other| rank(work, other) < own_rank))
     }
 }
 
@@ -58,7 +58,7 @@ pub async fn expire_covered_blocks(store: Store) {
     }
 }
 
-/// Deletes the blobs that have expired, and the versions that lifecycle rules cover.
+/// Runs the job that deletes expired blobs, and the versions that lifecycle rules make expire.
 pub fn expire(service: Service) -> LocalBoxFuture<'static, ()> {
     Box::pin(async move { expiry::run(&service).await })
 }

@@ -1,8 +1,8 @@
 //! The records of the sites, and which host name leads to which (proposal 0059).
 //!
 //! 1. A site is part of the settings of the bucket of its name. Each node serves from its own copy.
-//! 2. A site never gets a name under which the node's API answers. Of two sites with one name, the
-//!    first in the alphabet has it.
+//! 2. A site never gets a name under which the node's API answers. If two sites have the same host
+//!    name, it goes to the site that comes first alphabetically.
 
 mod api_hosts;
 mod releases;
@@ -26,8 +26,10 @@ use self::releases::ParsedObjects;
 pub use self::releases::{KeptFiles, LoadedRelease};
 use crate::{Error, Service};
 
-/// The least time between two readings of all buckets' settings.
-const REFRESH: Duration = Duration::from_millis(500);
+/// The shortest pause between two readings of all buckets' settings.
+const MIN_REFRESH_PAUSE: Duration = Duration::from_millis(500);
+/// The longest such pause.
+const MAX_REFRESH_PAUSE: Duration = Duration::from_secs(30);
 
 /// A site as it is stored.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,9 +56,9 @@ pub struct SiteName {
 /// The sites of a node.
 pub struct SiteRecords {
     table: RwLock<Table>,
-    /// Held while the table is made, so that an older reading cannot replace a newer one.
+    /// Held while the table is rebuilt, so that an older reading cannot replace a newer one.
     refreshing: Mutex<()>,
-    /// Lets a node without sites skip the lock.
+    /// Whether any site has a domain. If none has, a lookup skips the lock.
     has_names: AtomicBool,
     /// Whether this node has had a site with a domain since its start.
     has_hosted: AtomicBool,
@@ -68,8 +70,10 @@ pub struct SiteRecords {
     unsaved_hosts: Mutex<ApiHosts>,
 }
 
+/// The sites and host names, as of the last refresh.
 #[derive(Default)]
 struct Table {
+    /// The host names of the API in the owner's settings.
     hosts: ApiHosts,
     by_name: BTreeMap<String, Arc<SiteRecord>>,
     by_domain: BTreeMap<String, Arc<SiteRecord>>,
@@ -77,27 +81,29 @@ struct Table {
 
 impl SiteRecords {
     pub(crate) fn new() -> Self {
-        let (table, refreshing, has_names, has_hosted) = Default::default();
         Self {
-            table,
-            refreshing,
-            has_names,
-            has_hosted,
+            table: RwLock::default(),
+            refreshing: Mutex::default(),
+            has_names: AtomicBool::new(false),
+            has_hosted: AtomicBool::new(false),
             parsed: ParsedObjects::new(),
             api_names: Hosts::default(),
             unsaved_hosts: Mutex::default(),
         }
     }
 
-    /// What the host name that `host` gives leads to. It is called only if there are sites, and
-    /// returns lowercase.
+    /// Finds the site that serves a host name, by an exact domain or else by a wildcard. `host`
+    /// returns the name in lowercase, and is called only if any site has a domain.
     pub fn find(&self, host: impl FnOnce() -> Option<String>) -> Option<SiteName> {
-        let host = self.has_names.load(Ordering::Relaxed).then(host)??;
+        if !self.has_names.load(Ordering::Relaxed) {
+            return None;
+        }
+        let host = host()?;
         let table = self.table.read();
-        if let Some(record) = table
-            .by_domain
-            .get(&host)
-            .filter(|_| !host.starts_with('*'))
+
+        // A host with a literal `*` must not match a wildcard domain exactly.
+        if !host.starts_with('*')
+            && let Some(record) = table.by_domain.get(&host)
         {
             return Some(SiteName {
                 domain: host.clone(),
@@ -106,6 +112,7 @@ impl SiteRecords {
                 record: Arc::clone(record),
             });
         }
+
         let (label, parent) = host.split_once('.')?;
         let domain = format!("*.{parent}");
         let record = Arc::clone(table.by_domain.get(&domain)?);
@@ -117,125 +124,123 @@ impl SiteRecords {
         })
     }
 
-    /// The site of that name.
+    /// Returns the site with that name.
     pub fn named(&self, name: &str) -> Option<Arc<SiteRecord>> {
         self.table.read().by_name.get(name).cloned()
     }
 
-    /// All sites, in the order of their names.
+    /// Returns all sites, in the order of their names.
     pub fn all(&self) -> Vec<Arc<SiteRecord>> {
         self.table.read().by_name.values().cloned().collect()
     }
 
-    /// The site of each host name at this node, including those that redirect.
+    /// Returns the site of each host name at this node, including the names that redirect.
     pub fn by_domain(&self) -> BTreeMap<String, Arc<SiteRecord>> {
         self.table.read().by_domain.clone()
     }
 
-    /// The domains that lead to a site at this node.
+    /// Returns the domains of the site `name` that actually lead to it at this node. Those that
+    /// belong to the API or to another site are left out.
     pub fn domains_of(&self, name: &str) -> Vec<String> {
         let table = self.table.read();
-        let domains = table
-            .by_name
-            .get(name)
-            .into_iter()
-            .flat_map(|record| &record.settings.domains);
+        let Some(site) = table.by_name.get(name) else {
+            return Vec::new();
+        };
+        let mut domains = Vec::new();
+        for domain in &site.settings.domains {
+            if let Some(holder) = table.by_domain.get(domain)
+                && holder.name == name
+            {
+                domains.push(domain.clone());
+            }
+        }
         domains
-            .filter(|domain| {
-                table
-                    .by_domain
-                    .get(*domain)
-                    .is_some_and(|record| record.name == name)
-            })
-            .cloned()
-            .collect()
     }
 
-    /// Whether this node has had a site since its start. Removing one does not take back what its
-    /// scripts have read.
+    /// Returns whether this node has had a site with a domain since its start. This stays true
+    /// after the site is removed, because its scripts may already have run in browsers.
     pub fn has_hosted(&self) -> bool {
         self.has_hosted.load(Ordering::Relaxed)
+    }
+
+    /// Adds a site to a new table. The site gets those of its names that neither the API nor an
+    /// earlier site has.
+    fn add_to_table(&self, table: &mut Table, site: SiteRecord, api_names: &[String]) {
+        // An unchanged site keeps its allocation.
+        let site = match self.named(&site.name) {
+            Some(old) if *old == site => old,
+            Some(_) | None => Arc::new(site),
+        };
+        for name in site.settings.names() {
+            if !captures_api(name, api_names) {
+                table
+                    .by_domain
+                    .entry(name.clone())
+                    .or_insert_with(|| Arc::clone(&site));
+            }
+        }
+        table.by_name.insert(site.name.clone(), site);
     }
 }
 
 impl Service {
-    /// Fails if a site cannot have this host name, because another site has it, or because clients
-    /// would lose the API. `hosts` are the names of the API as they will be when the site is
-    /// stored.
+    /// Fails if `site` cannot have the host name `name`, because another site has it, or because
+    /// clients would lose the API. `hosts` are the names of the API as they will be when the site
+    /// is stored.
     pub fn check_domain(&self, hosts: &ApiHosts, site: &str, name: &str) -> Result<(), Error> {
-        let holder = self
-            .sites
-            .table
-            .read()
-            .by_domain
-            .get(name)
-            .map(|record| record.name.clone());
+        let holder = self.sites.table.read().by_domain.get(name).cloned();
         match holder {
-            Some(holder) if holder == site => Ok(()),
+            Some(holder) if holder.name == site => Ok(()),
             Some(holder) => Err(Error::Conflict(
                 "domain-taken",
-                format!("{name} belongs to the site {holder}. Remove it there first."),
+                format!(
+                    "{name} belongs to the site {}. Remove it there first.",
+                    holder.name
+                ),
             )),
             None => self.check_api_keeps_its_names(hosts, name),
         }
     }
 
-    /// Reads the sites again, after a barrier, so that all changes that have ended are included.
+    /// Passes a read barrier and reads the sites again, so that they include every acknowledged
+    /// change.
     pub async fn catch_up_on_sites(&self) -> Result<(), Error> {
         self.barriers.pass().await?;
         Ok(self.refresh_sites()?)
     }
 
-    /// Reads the sites in the settings of all buckets again, and the host names of the API.
+    /// Rebuilds the table of sites from the settings of all buckets, and updates the host names of
+    /// the API.
     pub fn refresh_sites(&self) -> Result<(), StoreError> {
-        let _refreshing = self.sites.refreshing.lock();
-        // In this order, no site is seen without the names that were declared before it.
+        let sites = &self.sites;
+        let _refreshing = sites.refreshing.lock();
+
+        // The buckets are read first, so that no site is seen without the API's names that were
+        // declared before it.
         let buckets = self.buckets.list("", "", usize::MAX)?;
-        let hosts = OwnerSettings::of(
-            &self
-                .store
-                .blob(OwnerSettings::blob(self.buckets.owner))?
-                .unwrap_or_default(),
-        )
-        .hosts;
+        let owner_record = self.store.blob(OwnerSettings::blob(self.buckets.owner))?;
+        let hosts = OwnerSettings::of(&owner_record.unwrap_or_default()).hosts;
         let api_names = self.api_names_with(&hosts);
+
         let mut table = Table {
             hosts,
             ..Table::default()
         };
         for bucket in buckets {
-            let Some(settings) = bucket.config.site else {
-                continue;
-            };
-            let record = SiteRecord {
-                name: bucket.name,
-                settings,
-            };
-            let record = self
-                .sites
-                .named(&record.name)
-                .filter(|old| **old == record)
-                .unwrap_or_else(|| Arc::new(record));
-            for name in record
-                .settings
-                .names()
-                .filter(|name| !captures_api(name, &api_names))
-            {
-                table
-                    .by_domain
-                    .entry(name.clone())
-                    .or_insert_with(|| Arc::clone(&record));
+            if let Some(settings) = bucket.config.site {
+                let site = SiteRecord {
+                    name: bucket.name,
+                    settings,
+                };
+                sites.add_to_table(&mut table, site, &api_names);
             }
-            table.by_name.insert(record.name.clone(), record);
         }
-        self.sites.api_names.replace(api_names);
-        self.sites
-            .has_hosted
-            .fetch_or(!table.by_domain.is_empty(), Ordering::Relaxed);
-        self.sites
-            .has_names
-            .store(!table.by_domain.is_empty(), Ordering::Relaxed);
-        *self.sites.table.write() = table;
+
+        let has_names = !table.by_domain.is_empty();
+        sites.api_names.replace(api_names);
+        sites.has_hosted.fetch_or(has_names, Ordering::Relaxed);
+        sites.has_names.store(has_names, Ordering::Relaxed);
+        *sites.table.write() = table;
         Ok(())
     }
 
@@ -247,34 +252,41 @@ impl Service {
         );
     }
 
-    /// Reads the sites whenever the store has changed, in at most a hundredth of the time.
+    /// Reads the sites again whenever the store has changed. Never returns.
     async fn keep_refreshing(&self) {
-        let mut read_at = None;
+        let mut commits_at_last_refresh = None;
         loop {
             let start = Instant::now();
             let commits = self.store.commits();
-            if read_at != Some(commits) && self.refresh_sites().is_ok() {
-                read_at = Some(commits);
+            let has_changed = commits_at_last_refresh != Some(commits);
+            if has_changed && self.refresh_sites().is_ok() {
+                commits_at_last_refresh = Some(commits);
             }
-            sleep(REFRESH.max(start.elapsed() * 100).min(REFRESH * 60)).await;
+            // The pause grows with the work, so that refreshing takes about 1% of the time at most.
+            let pause = start.elapsed() * 100;
+            sleep(pause.clamp(MIN_REFRESH_PAUSE, MAX_REFRESH_PAUSE)).await;
         }
     }
 
-    /// Whether the script of a site or an origin may have run under that host name since that time.
+    /// Returns whether a script of a site or an origin may have run under `host` at any time after
+    /// `since`.
     pub(crate) fn may_have_hosted(&self, host: &str, since: WallTime) -> bool {
-        let was_declared = self
-            .sites
-            .table
-            .read()
-            .hosts
-            .declared
-            .get(host)
-            .is_some_and(|declared| *declared <= since);
-        let is_reserved =
-            !host.contains('.') || was_declared || captures_api(host, &self.settings.own_names);
-        let was_restarted =
-            u128::from(self.now().0.saturating_sub(since.0)) > self.uptime().as_millis();
-        self.sites.find(|| Some(host.to_owned())).is_some()
-            || !is_reserved && (self.sites.has_hosted() || was_restarted)
+        let is_site_now = self.sites.find(|| Some(host.to_owned())).is_some();
+        if is_site_now {
+            return true;
+        }
+
+        // No site can have had a name without a dot, or a name that the API has had all that time.
+        let declared_at = self.sites.table.read().hosts.declared.get(host).copied();
+        let was_declared = declared_at.is_some_and(|time| time <= since);
+        if !host.contains('.') || was_declared || captures_api(host, &self.settings.own_names) {
+            return false;
+        }
+
+        // A site that was removed may have had the name. This process knows nothing about the sites
+        // before its start.
+        let elapsed = Duration::from_millis(self.now().0.saturating_sub(since.0));
+        let was_restarted = elapsed > self.uptime();
+        self.sites.has_hosted() || was_restarted
     }
 }

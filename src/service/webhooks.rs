@@ -17,14 +17,15 @@ pub use self::message::WebhookMessage;
 use crate::{Error, Service};
 
 const MAX_WEBHOOKS: usize = 64;
-/// Most bytes of a URL, and of a token.
+/// The maximum length of a URL, and of a token, in bytes.
 const MAX_TEXT: usize = 2048;
 /// How many events may wait by default: a few hundred megabytes on each node.
 pub const MAX_WAITING: u64 = 1_000_000;
 const SECRET_PREFIX: &str = "whsec_";
 
 impl Service {
-    /// Adds a webhook to these settings, or changes it there. Stores nothing.
+    /// Adds a webhook to `settings`, or changes it there, and returns it. Stores nothing. A field
+    /// that the request leaves out keeps its old value, or gets a default.
     pub fn set_webhook(
         &self,
         settings: &mut OwnerSettings,
@@ -36,7 +37,7 @@ impl Service {
                        root key, or use --closed.";
             return Err(Error::Conflict("open-node", why.to_owned()));
         }
-        check(name, request).map_err(|why| Error::Invalid("bad-webhook", why))?;
+        validate(name, request).map_err(|why| Error::Invalid("bad-webhook", why))?;
         let old = settings.webhooks.get(name);
         if old.is_none() && settings.webhooks.len() >= MAX_WEBHOOKS {
             return Err(Error::Conflict(
@@ -44,57 +45,59 @@ impl Service {
                 format!("There can be {MAX_WEBHOOKS} webhooks. Remove one first."),
             ));
         }
-        let random = Secret::new(
-            SECRET_PREFIX.to_owned() + &STANDARD.encode(clock::entropy().map_err(Error::internal)?),
-        );
-        let webhook = Webhook {
-            url: request.url.clone(),
-            secret: request
-                .secret
-                .as_ref()
-                .or(old.map(|old| &old.secret))
-                .cloned()
-                .unwrap_or(random),
-            bearer: request
-                .token
-                .clone()
-                .or_else(|| old?.bearer.clone())
-                .filter(|token| !token.reveal().is_empty()),
-            max_waiting: request
-                .max_waiting
-                .or(old.map(|old| old.max_waiting))
-                .unwrap_or(MAX_WAITING),
-            dropped: old.map_or(0, |old| old.dropped),
-            error: old.and_then(|old| old.error.clone()),
+
+        let defaults = Webhook {
+            url: String::new(),
+            secret: random_secret()?,
+            bearer: None,
+            max_waiting: MAX_WAITING,
+            dropped: 0,
+            error: None,
         };
+        let mut webhook = old.cloned().unwrap_or(defaults);
+        webhook.url.clone_from(&request.url);
+        if let Some(secret) = &request.secret {
+            webhook.secret = secret.clone();
+        }
+        if let Some(token) = &request.token {
+            webhook.bearer = Some(token.clone());
+        }
+        // An empty token means that none is sent.
+        webhook.bearer = webhook.bearer.filter(|token| !token.reveal().is_empty());
+        if let Some(max_waiting) = request.max_waiting {
+            webhook.max_waiting = max_waiting;
+        }
+
         settings.webhooks.insert(name.to_owned(), webhook.clone());
         Ok(webhook)
     }
 
-    /// Removes a webhook that no bucket uses. The events that wait for it are dropped.
+    /// Removes a webhook, unless a bucket uses it. The events that wait for it are dropped.
     pub async fn remove_webhook(&self, name: &str) -> Result<(), Error> {
-        let remove = |settings: &mut OwnerSettings| {
-            let buckets = self.buckets.list("", "", usize::MAX)?;
-            if let Some(bucket) = buckets.iter().find(|bucket| {
-                bucket
-                    .config
-                    .events
-                    .iter()
-                    .any(|rule| rule.webhook_name() == name)
-            }) {
+        self.change_owner_settings(|settings| {
+            self.check_webhook_unused(name)?;
+            settings
+                .webhooks
+                .remove(name)
+                .ok_or_else(|| unknown_webhook(name))?;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Fails if a bucket has a rule that sends events to the webhook.
+    fn check_webhook_unused(&self, name: &str) -> Result<(), Error> {
+        for bucket in self.buckets.list("", "", usize::MAX)? {
+            let rules = &bucket.config.events;
+            if rules.iter().any(|rule| rule.webhook_name() == name) {
                 let why = format!(
                     "The bucket {} sends events to this webhook. Remove its rule first.",
                     bucket.name
                 );
                 return Err(Error::Conflict("webhook-in-use", why));
             }
-            settings
-                .webhooks
-                .remove(name)
-                .map(drop)
-                .ok_or_else(|| unknown(name))
-        };
-        self.change_owner_settings(remove).await
+        }
+        Ok(())
     }
 
     /// Sets the number of a webhook's dropped events to zero.
@@ -103,118 +106,116 @@ impl Service {
             .await
     }
 
+    /// Applies `change` to a webhook in the owner's settings, and stores them.
     async fn change_webhook(&self, name: &str, change: impl Fn(&mut Webhook)) -> Result<(), Error> {
         self.change_owner_settings(|settings| {
-            settings
+            let webhook = settings
                 .webhooks
                 .get_mut(name)
-                .map(&change)
-                .ok_or_else(|| unknown(name))
+                .ok_or_else(|| unknown_webhook(name))?;
+            change(webhook);
+            Ok(())
         })
         .await
     }
 
-    /// The queues, according to this node.
+    /// Describes the queue of each webhook, according to this node's records.
     pub fn webhook_queues(&self) -> Result<Vec<WebhookResponse>, Error> {
+        let owner = self.buckets.owner;
         let mut queues = Vec::new();
-        for (
-            name,
-            Webhook {
-                max_waiting,
-                dropped,
-                error,
-                ..
-            },
-        ) in self.owner_settings()?.webhooks
-        {
-            let waiting = self.store.waiting_events(self.buckets.owner, &name)?;
-            let oldest = self
-                .store
-                .event_batches(self.buckets.owner, &name, 1)?
-                .into_iter()
-                .flat_map(|batch| batch.events)
-                .next();
-            let delay_seconds =
-                oldest.map_or(0, |event| self.now().0.saturating_sub(event.time.0) / 1000);
+        for (name, webhook) in self.owner_settings()?.webhooks {
+            let waiting = self.store.waiting_events(owner, &name)?;
+            let oldest_batches = self.store.event_batches(owner, &name, 1)?;
+            let oldest_event = oldest_batches.iter().find_map(|batch| batch.events.first());
+            let delay_millis =
+                oldest_event.map_or(0, |event| self.now().0.saturating_sub(event.time.0));
             queues.push(WebhookResponse {
                 name,
                 waiting,
-                max_waiting,
-                delay_seconds,
-                dropped,
-                error,
+                max_waiting: webhook.max_waiting,
+                delay_seconds: delay_millis / 1000,
+                dropped: webhook.dropped,
+                error: webhook.error,
             });
         }
         Ok(queues)
     }
 }
 
-/// Checks the rules of a bucket, and that these settings have their webhooks.
+/// Checks that the event rules of a bucket are valid, and that `settings` has their webhooks.
 pub fn check_rules(settings: &OwnerSettings, rules: &[EventRule]) -> Result<(), Error> {
     EventRule::check_all(rules).map_err(|why| Error::Invalid("bad-settings", why))?;
-    let Some(name) = rules
-        .iter()
-        .map(EventRule::webhook_name)
-        .find(|name| !settings.webhooks.contains_key(*name))
-    else {
-        return Ok(());
+    for rule in rules {
+        let name = rule.webhook_name();
+        if !settings.webhooks.contains_key(name) {
+            let why = format!(
+                "There is no webhook {name}. An admin adds it with `gossip-cdn webhook set {name} \
+                 URL`."
+            );
+            return Err(Error::Invalid("no-webhook", why));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the name and the fields of a webhook. The error is the message for the client.
+fn validate(name: &str, request: &WebhookRequest) -> Result<(), String> {
+    if !is_webhook_name(name) {
+        let why =
+            "The name of a webhook must have 1 to 64 letters, digits, hyphens and underscores.";
+        return Err(why.to_owned());
+    }
+    if !is_http_url(&request.url) || !is_short_ascii(&request.url) {
+        let why =
+            "The URL of a webhook must begin with http:// or https://, and have no user name.";
+        return Err(why.to_owned());
+    }
+    if let Some(token) = &request.token
+        && !is_short_ascii(token.reveal())
+    {
+        return Err(format!(
+            "A token must have at most {MAX_TEXT} characters of ASCII, and no spaces. Leave out \
+             the word Bearer."
+        ));
+    }
+    if let Some(secret) = &request.secret
+        && !(24..=64).contains(&signing_key(secret).len())
+    {
+        return Err(format!(
+            "The secret of a webhook must be {SECRET_PREFIX} followed by 24 to 64 bytes in base64."
+        ));
+    }
+    if request.max_waiting == Some(0) {
+        return Err("max_waiting must be at least 1.".to_owned());
+    }
+    Ok(())
+}
+
+/// Returns whether `url` is an HTTP or HTTPS URL without a user name.
+fn is_http_url(url: &str) -> bool {
+    let Ok(uri) = url.parse::<http::Uri>() else {
+        return false;
     };
-    Err(Error::Invalid(
-        "no-webhook",
-        format!(
-            "There is no webhook {name}. An admin adds it with `gossip-cdn webhook set {name} \
-             URL`."
-        ),
+    let Some(authority) = uri.authority() else {
+        return false;
+    };
+    matches!(uri.scheme_str(), Some("http" | "https")) && !authority.as_str().contains('@')
+}
+
+/// Returns whether `text` is at most [`MAX_TEXT`] bytes of printable ASCII without spaces.
+fn is_short_ascii(text: &str) -> bool {
+    text.len() <= MAX_TEXT && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// Generates a signing secret.
+fn random_secret() -> Result<Secret, Error> {
+    let key = clock::entropy().map_err(Error::internal)?;
+    Ok(Secret::new(
+        SECRET_PREFIX.to_owned() + &STANDARD.encode(key),
     ))
 }
 
-fn check(
-    name: &str,
-    WebhookRequest {
-        url,
-        token,
-        secret,
-        max_waiting,
-    }: &WebhookRequest,
-) -> Result<(), String> {
-    let is_plain =
-        |text: &str| text.len() <= MAX_TEXT && text.bytes().all(|byte| byte.is_ascii_graphic());
-    let is_url = url.parse::<http::Uri>().is_ok_and(|uri| {
-        matches!(uri.scheme_str(), Some("http" | "https"))
-            && uri
-                .authority()
-                .is_some_and(|authority| !authority.as_str().contains('@'))
-    });
-    if !is_webhook_name(name) {
-        Err(
-            "The name of a webhook must have 1 to 64 letters, digits, hyphens and underscores."
-                .to_owned(),
-        )
-    } else if !is_url || !is_plain(url) {
-        Err(
-            "The URL of a webhook must begin with http:// or https://, and have no user name."
-                .to_owned(),
-        )
-    } else if !token.iter().all(|token| is_plain(token.reveal())) {
-        Err(format!(
-            "A token must have at most {MAX_TEXT} characters of ASCII, and no spaces. Leave out \
-             the word Bearer."
-        ))
-    } else if !secret
-        .iter()
-        .all(|secret| (24..=64).contains(&signing_key(secret).len()))
-    {
-        Err(format!(
-            "The secret of a webhook must be {SECRET_PREFIX} followed by 24 to 64 bytes in base64."
-        ))
-    } else if *max_waiting == Some(0) {
-        Err("max_waiting must be at least 1.".to_owned())
-    } else {
-        Ok(())
-    }
-}
-
-/// The bytes in a secret; none if it is malformed.
+/// Decodes the signing key in a secret. Returns no bytes if the secret is malformed.
 fn signing_key(secret: &Secret) -> Vec<u8> {
     secret
         .reveal()
@@ -223,7 +224,7 @@ fn signing_key(secret: &Secret) -> Vec<u8> {
         .unwrap_or_default()
 }
 
-fn unknown(name: &str) -> Error {
+fn unknown_webhook(name: &str) -> Error {
     Error::NotFound(
         "no-webhook",
         format!("There is no webhook {name}. `gossip-cdn webhook ls` lists them."),

@@ -20,7 +20,8 @@ use gossip_cdn_protocol::model::condition::Cause;
 use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::model::object::edit::{Action, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY};
-use gossip_cdn_protocol::{BlobId, Version, WallTime};
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::{BlobId, Record, Version, WallTime};
 use gossip_cdn_store::{KeyQuery, ListedObject, Sighting, Subject};
 
 use crate::auth::Principal;
@@ -33,37 +34,39 @@ use crate::{Error, Service};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How many tasks, or keys of a bucket whose rules have changed, are examined at once.
 const BATCH: usize = 500;
-/// After so many milliseconds a node looks again at what it left to another node, or failed to
+/// After this many milliseconds, a node examines again what it left to another node or failed to
 /// delete.
-const RETRY: u64 = 60_000;
+const RETRY_MILLIS: u64 = 60_000;
 
+/// The tasks to add to the schedule: when each is due, and what to examine then.
 type NextTasks = Vec<(WallTime, Subject)>;
 
 /// One sweep over the tasks that are due.
 struct Sweep<'a> {
     service: &'a Service,
     now: WallTime,
-    /// Whether this node deletes.
+    /// Whether this node is the one that deletes. The others only keep their schedules.
     is_in_charge: bool,
 }
 
-/// Runs the job.
+/// Examines the due tasks of the schedule until the node stops. Pauses unless there is more to do.
 pub(crate) async fn run(service: &Service) {
     loop {
-        match step(service).await {
+        match examine_due_tasks(service).await {
             Ok(true) => tokio::task::yield_now().await,
-            result => {
-                result.err().inspect(|error| {
-                    tracing::debug!("expiry is postponed: {}", error.describe().2)
-                });
+            Ok(false) => tokio::time::sleep(INTERVAL).await,
+            Err(error) => {
+                tracing::debug!("expiry is postponed: {}", error.message());
                 tokio::time::sleep(INTERVAL).await;
             }
         }
     }
 }
 
-/// Examines one batch. Returns whether to go on at once.
-async fn step(service: &Service) -> Result<bool, Error> {
+/// Examines one batch of due tasks, and replaces them in the schedule by their follow-up tasks.
+/// Returns whether the next batch should follow without a pause.
+async fn examine_due_tasks(service: &Service) -> Result<bool, Error> {
+    // This local check comes first, so that an idle node calls no other nodes.
     if service.store.due_tasks(service.now(), 1)?.is_empty() {
         return Ok(false);
     }
@@ -77,259 +80,289 @@ async fn step(service: &Service) -> Result<bool, Error> {
         now,
         is_in_charge,
     };
-    let due = service.store.due_tasks(sweep.now, BATCH)?;
-    let subjects: BTreeSet<_> = due.iter().filter_map(|task| task.subject.clone()).collect();
-    let mut next = Vec::new();
-    for (subject, examined) in subjects
+
+    let tasks = service.store.due_tasks(now, BATCH)?;
+    let subjects: BTreeSet<_> = tasks
         .iter()
-        .zip(join_all(subjects.iter().map(|subject| sweep.examine(subject))).await)
-    {
-        next.extend(examined.unwrap_or_else(|_| vec![(sweep.later(), subject.clone())]));
+        .filter_map(|task| task.subject.clone())
+        .collect();
+    let results = join_all(subjects.iter().map(|subject| sweep.examine(subject))).await;
+    let mut next_tasks = Vec::new();
+    for (subject, result) in subjects.iter().zip(results) {
+        match result {
+            Ok(follow_ups) => next_tasks.extend(follow_ups),
+            Err(_) => next_tasks.push((sweep.retry_time(), subject.clone())),
+        }
     }
-    // A node that only watches would otherwise go through a long backlog again and again.
-    let is_waiting = !is_in_charge && next.iter().any(|(time, _)| *time == sweep.later());
-    let has_worked = !due.is_empty() && !is_waiting;
-    service.store.reschedule(due, next).await?;
-    Ok(has_worked)
+
+    // A node that is not in charge only postpones its tasks. Without a pause, it would go through a
+    // long backlog again and again.
+    let has_postponed = next_tasks
+        .iter()
+        .any(|(time, _)| *time == sweep.retry_time());
+    let should_pause = tasks.is_empty() || (!is_in_charge && has_postponed);
+    service.store.reschedule(tasks, next_tasks).await?;
+    Ok(!should_pause)
 }
 
 impl Sweep<'_> {
-    fn later(&self) -> WallTime {
-        WallTime(self.now.0 + RETRY)
+    /// Returns when to examine again what this sweep does not finish.
+    fn retry_time(&self) -> WallTime {
+        WallTime(self.now.0 + RETRY_MILLIS)
     }
 
-    /// Deletes what is due. Returns what to examine when.
+    /// Performs one task of the schedule, and returns its follow-up tasks.
     async fn examine(&self, subject: &Subject) -> Result<NextTasks, Error> {
-        let (owner, bucket, key) = match subject {
-            Subject::Blob(blob) => return self.examine_blob(*blob, None).await,
-            Subject::UndatedBlob(blob, sighting) => {
-                return self.examine_blob(*blob, Some(*sighting)).await;
+        match subject {
+            Subject::Blob(blob) => self.examine_blob(*blob, None).await,
+            Subject::UndatedBlob(blob, sighting) => self.examine_blob(*blob, Some(*sighting)).await,
+            Subject::Conflict(blob) => self.resolve_conflict(*blob).await,
+            Subject::Key(owner, bucket, key) => self.examine_key(*owner, bucket, key, None).await,
+            Subject::UndatedKey(owner, bucket, key, sighting) => {
+                self.examine_key(*owner, bucket, key, Some(*sighting)).await
             }
-            Subject::Conflict(blob) => {
-                return Ok(Vec::from_iter(
-                    self.resolve(*blob).await?.map(|due| (due, subject.clone())),
-                ));
+            Subject::KeysAfter(owner, bucket, after) => {
+                self.examine_keys_after(*owner, bucket, after).await
             }
-            Subject::Key(owner, bucket, key)
-            | Subject::KeysAfter(owner, bucket, key)
-            | Subject::UndatedKey(owner, bucket, key, _) => (*owner, bucket, key),
+        }
+    }
+
+    /// Returns the lifecycle rules that this node enforces in a bucket. Returns `None` if the
+    /// bucket has none, or belongs to another owner.
+    fn rules_of(&self, owner: OwnerId, bucket: &str) -> Result<Option<Lifecycle>, Error> {
+        let Some(bucket) = self.service.buckets.bucket(bucket)? else {
+            return Ok(None);
         };
-        let rules = self
-            .service
-            .buckets
-            .bucket(bucket)?
-            .and_then(|bucket| bucket.config.lifecycle_in_force().cloned());
-        let Some(rules) = rules.filter(|_| owner == self.service.buckets.owner) else {
+        if owner != self.service.buckets.owner {
+            return Ok(None);
+        }
+        Ok(bucket.config.lifecycle_in_force().cloned())
+    }
+
+    /// Applies the lifecycle rules of a bucket to one key, if the bucket has any.
+    async fn examine_key(
+        &self,
+        owner: OwnerId,
+        bucket: &str,
+        key: &str,
+        earlier_sighting: Option<Sighting>,
+    ) -> Result<NextTasks, Error> {
+        let Some(rules) = self.rules_of(owner, bucket)? else {
             return Ok(vec![]);
         };
-        let (keys, rest) = if matches!(subject, Subject::KeysAfter(..)) {
-            self.keys_after(bucket, &rules, key)?
-        } else {
-            (vec![key.clone()], None)
-        };
-        let earlier = if let Subject::UndatedKey(.., sighting) = subject {
-            Some(*sighting)
-        } else {
-            None
-        };
-        let examined = join_all(
-            keys.iter()
-                .map(|key| self.examine_key(bucket, &rules, key, earlier)),
-        )
-        .await;
-        let next = examined
-            .into_iter()
-            .zip(keys)
-            .filter_map(|(examined, key)| {
-                Some(match examined.unwrap_or(Some((self.later(), earlier)))? {
-                    (due, Some(sighting)) => (
-                        due,
-                        Subject::UndatedKey(owner, bucket.clone(), key, sighting),
-                    ),
-                    (due, None) => (due, Subject::Key(owner, bucket.clone(), key)),
-                })
-            });
-        Ok(next
-            .chain(rest.map(|last| (self.now, Subject::KeysAfter(owner, bucket.clone(), last))))
-            .collect())
+        Box::pin(self.apply_rules(bucket, &rules, key, earlier_sighting)).await
     }
 
-    /// The next keys after `after` that a rule may cover, and the key after which more may follow.
+    /// Applies the lifecycle rules of a bucket to the next batch of keys after `after`. The
+    /// follow-up tasks include one for the batch after that.
+    async fn examine_keys_after(
+        &self,
+        owner: OwnerId,
+        bucket: &str,
+        after: &str,
+    ) -> Result<NextTasks, Error> {
+        let Some(rules) = self.rules_of(owner, bucket)? else {
+            return Ok(vec![]);
+        };
+        let keys = self.keys_after(bucket, &rules, after)?;
+        let results = join_all(
+            keys.iter()
+                .map(|key| self.apply_rules(bucket, &rules, key, None)),
+        )
+        .await;
+
+        let mut next_tasks = Vec::new();
+        for (key, result) in keys.iter().zip(results) {
+            match result {
+                Ok(follow_ups) => next_tasks.extend(follow_ups),
+                Err(_) => next_tasks.push((self.retry_time(), self.key_subject(bucket, key, None))),
+            }
+        }
+        if let Some(last) = keys.last() {
+            let next_batch = Subject::KeysAfter(owner, bucket.to_owned(), last.clone());
+            next_tasks.push((self.now, next_batch));
+        }
+        Ok(next_tasks)
+    }
+
+    /// Returns the subject of a task that examines a key again, and remembers `sighting` until
+    /// then.
+    fn key_subject(&self, bucket: &str, key: &str, sighting: Option<Sighting>) -> Subject {
+        let owner = self.service.buckets.owner;
+        match sighting {
+            Some(sighting) => {
+                Subject::UndatedKey(owner, bucket.to_owned(), key.to_owned(), sighting)
+            }
+            None => Subject::Key(owner, bucket.to_owned(), key.to_owned()),
+        }
+    }
+
+    /// Returns the next batch of keys after `after` that have the prefix of an enabled rule. The
+    /// result is empty after the last batch.
     fn keys_after(
         &self,
         bucket: &str,
         rules: &Lifecycle,
         after: &str,
-    ) -> Result<(Vec<String>, Option<String>), Error> {
+    ) -> Result<Vec<String>, Error> {
         self.service.blobs.counts.expiry_reads.inc();
-        // In this order a prefix comes before the longer ones that it covers.
-        for prefix in BTreeSet::from_iter(
-            rules
-                .0
-                .iter()
-                .filter(|rule| !rule.is_disabled)
-                .map(|rule| rule.prefix()),
-        ) {
+        let owner = self.service.buckets.owner;
+        // In sorted order, a prefix comes before the longer prefixes that it covers.
+        let prefixes: BTreeSet<_> = rules
+            .0
+            .iter()
+            .filter(|rule| !rule.is_disabled)
+            .map(|rule| rule.prefix())
+            .collect();
+
+        for prefix in prefixes {
             let query = KeyQuery {
                 prefix,
                 delimiter: "",
                 after,
                 limit: BATCH,
             };
-            let page =
-                self.service
-                    .store
-                    .versions(self.service.buckets.owner, bucket, query, None)?;
-            let keys = Vec::from_iter(
-                page.versions
-                    .into_iter()
-                    .filter(|(_, is_latest)| *is_latest)
-                    .map(|(version, _)| version.key),
-            );
-            if let Some(last) = keys.last().cloned() {
-                return Ok((keys, Some(last)));
+            let page = self.service.store.versions(owner, bucket, query, None)?;
+            let keys: Vec<String> = page
+                .versions
+                .into_iter()
+                .filter(|(_, is_latest)| *is_latest)
+                .map(|(version, _)| version.key)
+                .collect();
+            if !keys.is_empty() {
+                return Ok(keys);
             }
         }
-        Ok((vec![], None))
+        Ok(vec![])
     }
 
-    /// Has the losing versions of a record archived. Returns when to look again.
-    async fn resolve(&self, blob: BlobId) -> Result<Option<WallTime>, Error> {
+    /// Asks the leader to archive the losing versions of a record, if it has any.
+    async fn resolve_conflict(&self, blob: BlobId) -> Result<NextTasks, Error> {
         let buckets = &self.service.buckets;
         let record = self.service.store.blob(blob)?.unwrap_or_default();
-        let is_due = archive::needs_resolution(&record) && blob.owner() == Some(buckets.owner);
-        let Some(object) = record
-            .versions()
-            .iter()
-            .find_map(Version::object)
-            .filter(|_| is_due)
-        else {
-            return Ok(None);
+        if !archive::needs_resolution(&record) || blob.owner() != Some(buckets.owner) {
+            return Ok(vec![]);
+        }
+        let Some(object) = record.versions().iter().find_map(Version::object) else {
+            return Ok(vec![]);
         };
+
         if self.is_in_charge {
-            let action = Action::Resolve(object.is_archived.then(|| object.version_id()));
+            let archived_id = object.is_archived.then(|| object.version_id());
             let edit = Edit {
                 bucket: object.bucket.clone(),
                 key: object.key.clone(),
-                action,
+                action: Action::Resolve(archived_id),
                 clearance: Clearance::default(),
             };
-            match buckets
-                .submit(&Principal::Admin, edit, &WriteOptions::default())
-                .await
-            {
+            let options = WriteOptions::default();
+            match buckets.submit(&Principal::Admin, edit, &options).await {
                 Ok(_) | Err(Error::UnknownVersion) => {}
                 Err(error) => return Err(error),
             }
         }
-        // The leader may not have had the loser yet.
-        Ok(Some(self.later()))
+        // Check again later, because the losing version may not have reached the leader yet.
+        Ok(vec![(self.retry_time(), Subject::Conflict(blob))])
     }
 
-    /// Deletes a blob if all its live versions have expired.
+    /// Deletes a blob if all its live versions have expired. If they expire later, returns a task
+    /// for that time.
     async fn examine_blob(
         &self,
         blob: BlobId,
-        earlier: Option<Sighting>,
+        earlier_sighting: Option<Sighting>,
     ) -> Result<NextTasks, Error> {
-        self.service.blobs.counts.expiry_reads.inc();
+        let blobs = &self.service.blobs;
+        blobs.counts.expiry_reads.inc();
         let record = self.service.store.blob(blob)?.unwrap_or_default();
-        let newest = record
-            .versions()
-            .iter()
-            .filter(|version| !version.date().is_confirmed)
-            .map(|version| version.stamp)
-            .max();
-        let sighting = newest.map(|newest| {
-            earlier
-                .filter(|earlier| earlier.newest == newest)
-                .unwrap_or(Sighting {
-                    newest,
-                    time: self.now,
-                })
-        });
-        let is_own = blob
+        if blob
             .owner()
-            .is_none_or(|owner| owner == self.service.buckets.owner);
-        let times: Option<Vec<_>> = record
-            .versions()
-            .iter()
-            .map(|version| expiry_of(version, sighting))
-            .collect();
-        let (Some(due), Some(winner), true) = (
-            times.and_then(|times| times.into_iter().max()),
-            record.winner(),
-            is_own,
-        ) else {
+            .is_some_and(|owner| owner != self.service.buckets.owner)
+        {
+            return Ok(vec![]);
+        }
+        let Some(winner) = record.winner() else {
             return Ok(vec![]);
         };
-        if due > self.now || !self.is_in_charge {
-            let subject = sighting.map_or(Subject::Blob(blob), |sighting| {
-                Subject::UndatedBlob(blob, sighting)
-            });
-            return Ok(vec![(
-                if due > self.now { due } else { self.later() },
-                subject,
-            )]);
+        let sighting = sighting_of_blob(&record, earlier_sighting, self.now);
+        let Some(expiry) = expiry_of_blob(&record, sighting) else {
+            return Ok(vec![]);
+        };
+
+        let subject = match sighting {
+            Some(sighting) => Subject::UndatedBlob(blob, sighting),
+            None => Subject::Blob(blob),
+        };
+        if expiry > self.now {
+            return Ok(vec![(expiry, subject)]);
         }
-        self.service
-            .blobs
+        if !self.is_in_charge {
+            return Ok(vec![(self.retry_time(), subject)]);
+        }
+
+        blobs
             .delete(&Principal::Admin, blob, &if_unchanged(winner.stamp))
             .await?;
-        self.service.blobs.counts.expired.inc();
+        blobs.counts.expired.inc();
         Ok(vec![])
     }
 
-    /// Deletes the versions of a key that are due. Returns when to look again, apart from changes
-    /// of the key, and the sighting to use then.
-    async fn examine_key(
+    /// Deletes the versions of a key that have expired under `rules`. Returns a task for the time
+    /// when the next one expires, if any will.
+    async fn apply_rules(
         &self,
         bucket: &str,
         rules: &Lifecycle,
         key: &str,
-        earlier: Option<Sighting>,
-    ) -> Result<Option<(WallTime, Option<Sighting>)>, Error> {
-        let versions = self.service.buckets.versions_of(bucket, key)?;
-        let mut next = Vec::new();
-        let sighting = sighting_of(&versions, earlier, self.now);
-        let start = |listed| start_of(listed, sighting, self.now);
-        self.service
-            .blobs
-            .counts
-            .expiry_reads
-            .inc_by(versions.len().max(1) as u64);
-        // The oldest go first, so that the others keep the times at which they were replaced.
-        for (place, listed) in versions.iter().enumerate().rev() {
-            let standing = match place.checked_sub(1) {
-                Some(newer) => Standing::Noncurrent(start(&versions[newer]), newer),
-                None if !listed.is_marker => Standing::Current(start(listed)),
-                None if versions.len() == 1 => Standing::LastMarker(start(listed)),
-                None => continue,
+        earlier_sighting: Option<Sighting>,
+    ) -> Result<NextTasks, Error> {
+        let buckets = &self.service.buckets;
+        let versions = buckets.versions_of(bucket, key)?;
+        let reads = versions.len().max(1) as u64;
+        self.service.blobs.counts.expiry_reads.inc_by(reads);
+        let sighting = sighting_of(&versions, earlier_sighting, self.now);
+
+        let mut check_times = Vec::new();
+        // The oldest versions are deleted first. A version's periods count from the date of the
+        // next newer version, so that one must still exist.
+        for (index, listed) in versions.iter().enumerate().rev() {
+            let Some(standing) = standing_of(&versions, index, sighting, self.now) else {
+                continue;
             };
-            let Some((blob, version)) = self.service.buckets.version(bucket, key, listed.id)?
-            else {
+            let Some((blob, version)) = buckets.version(bucket, key, listed.id)? else {
                 continue;
             };
             let tags = version
                 .object()
                 .map(|object| object.tags.clone())
                 .unwrap_or_default();
-            match rules.expiry(key, listed.size, &tags, standing) {
-                // The key has changed since it was listed, which has scheduled it again.
-                Some(_)
-                    if version.written() != listed.stamp
-                        || place > 0 && blob == self.service.buckets.id(bucket, key) => {}
-                Some((due, _)) if due > self.now => next.push(due),
-                Some(_) if !self.is_in_charge => next.push(self.later()),
-                Some(_) => next.extend(self.expire(bucket, listed, &version, standing).await?),
-                None => {}
+            let Some((expiry, _rule)) = rules.expiry(key, listed.size, &tags, standing) else {
+                continue;
+            };
+
+            // If the key has changed since it was listed, that change has scheduled it again.
+            let has_become_current = index > 0 && blob == buckets.id(bucket, key);
+            if version.written() != listed.stamp || has_become_current {
+                continue;
+            }
+
+            if expiry > self.now {
+                check_times.push(expiry);
+            } else if !self.is_in_charge {
+                check_times.push(self.retry_time());
+            } else if let Some(retry) = self.expire(bucket, listed, &version, standing).await? {
+                check_times.push(retry);
             }
         }
-        Ok(next.into_iter().min().map(|due| (due, sighting)))
+
+        match check_times.into_iter().min() {
+            Some(time) => Ok(vec![(time, self.key_subject(bucket, key, sighting))]),
+            None => Ok(vec![]),
+        }
     }
 
-    /// Deletes a current version, or destroys another one. Returns when to try again, if it is
-    /// locked.
+    /// Removes an expired version. A current version is deleted as by a client, and any other is
+    /// destroyed for good. If an object lock forbids that, returns when to try again.
     async fn expire(
         &self,
         bucket: &str,
@@ -342,25 +375,24 @@ impl Sweep<'_> {
             cause: Some(Cause::Lifecycle),
             ..if_unchanged(version.stamp)
         };
-        let clearance = Clearance {
-            now: self.now,
-            ..Clearance::default()
-        };
+
         if matches!(standing, Standing::Current(_)) {
+            let blob = buckets.id(bucket, &listed.key);
             buckets
-                .delete(
-                    &Principal::Admin,
-                    bucket,
-                    buckets.id(bucket, &listed.key),
-                    &options,
-                )
+                .delete(&Principal::Admin, bucket, blob, &options)
                 .await?;
-        } else if version
-            .object()
-            .is_some_and(|object| object.is_locked(clearance))
-        {
-            return Ok(Some(WallTime((self.now.0 + 1).next_multiple_of(DAY))));
         } else {
+            let clearance = Clearance {
+                now: self.now,
+                ..Clearance::default()
+            };
+            if version
+                .object()
+                .is_some_and(|object| object.is_locked(clearance))
+            {
+                let next_midnight = WallTime((self.now.0 + 1).next_multiple_of(DAY));
+                return Ok(Some(next_midnight));
+            }
             let edit = Edit {
                 bucket: bucket.to_owned(),
                 key: listed.key.clone(),
@@ -374,57 +406,105 @@ impl Sweep<'_> {
     }
 }
 
-/// The sighting that counts for these versions of a key; `None` if all their dates are confirmed.
-/// An earlier one lasts while any of its versions does. Newer versions have tasks of their own,
-/// because each change schedules its key.
+/// Classifies `versions[index]` for the lifecycle rules. `versions` are those of one key, the
+/// newest first. Returns `None` for a current delete marker that still hides other versions,
+/// because no rule applies to it.
+fn standing_of(
+    versions: &[ListedObject],
+    index: usize,
+    sighting: Option<Sighting>,
+    now: WallTime,
+) -> Option<Standing> {
+    if index > 0 {
+        let replaced_at = start_of(&versions[index - 1], sighting, now);
+        let newer_noncurrent_versions = index - 1;
+        return Some(Standing::Noncurrent(replaced_at, newer_noncurrent_versions));
+    }
+    let current = &versions[0];
+    let written_at = start_of(current, sighting, now);
+    if !current.is_marker {
+        Some(Standing::Current(written_at))
+    } else if versions.len() == 1 {
+        Some(Standing::LastMarker(written_at))
+    } else {
+        None
+    }
+}
+
+/// Returns when this node first saw those versions of a key whose dates are unconfirmed, or `None`
+/// if there are none.
+///
+/// The `earlier` sighting stays in use while any version that it covers exists. Newer versions have
+/// tasks of their own, because each change schedules its key.
 fn sighting_of(
     versions: &[ListedObject],
     earlier: Option<Sighting>,
     now: WallTime,
 ) -> Option<Sighting> {
-    let undated = || {
-        versions
-            .iter()
-            .filter(|version| !version.date.is_confirmed)
-            .map(|version| version.stamp)
-    };
-    let lasting = earlier.filter(|earlier| undated().any(|stamp| stamp <= earlier.newest));
-    lasting.or_else(|| {
-        Some(Sighting {
-            newest: undated().max()?,
-            time: WallTime(now.0.next_multiple_of(DAY)),
-        })
-    })
+    let undated_stamps = versions
+        .iter()
+        .filter(|version| !version.date.is_confirmed)
+        .map(|version| version.stamp);
+    if let Some(earlier) = earlier
+        && undated_stamps.clone().any(|stamp| stamp <= earlier.newest)
+    {
+        return Some(earlier);
+    }
+    let newest = undated_stamps.max()?;
+    // Rounding up to midnight makes the equal tasks of one day a single row of the schedule.
+    let time = WallTime(now.0.next_multiple_of(DAY));
+    Some(Sighting { newest, time })
 }
 
-/// The time from which the periods of a version count.
+/// Returns when this node first saw the newest version of a blob whose date is unconfirmed: the
+/// `earlier` sighting if it is of that version, or else `now`. Returns `None` if all dates are
+/// confirmed.
+fn sighting_of_blob(record: &Record, earlier: Option<Sighting>, now: WallTime) -> Option<Sighting> {
+    let newest = record
+        .versions()
+        .iter()
+        .filter(|version| !version.date().is_confirmed)
+        .map(|version| version.stamp)
+        .max()?;
+    match earlier {
+        Some(earlier) if earlier.newest == newest => Some(earlier),
+        Some(_) | None => Some(Sighting { newest, time: now }),
+    }
+}
+
+/// Returns the time from which the lifecycle periods of a version count: its date if that is
+/// confirmed, and otherwise the time at which this node first saw it.
 fn start_of(version: &ListedObject, sighting: Option<Sighting>, now: WallTime) -> WallTime {
     if version.date.is_confirmed {
         return version.date.time;
     }
-    sighting
-        .filter(|sighting| version.stamp <= sighting.newest)
-        .map_or(now, |sighting| sighting.time)
+    match sighting {
+        Some(sighting) if version.stamp <= sighting.newest => sighting.time,
+        Some(_) | None => now,
+    }
 }
 
-/// When a version of a blob expires. If its date is unconfirmed, its lifetime counts from the
-/// sighting.
-fn expiry_of(version: &Version, sighting: Option<Sighting>) -> Option<WallTime> {
+/// Returns when the last live version of a blob expires, or `None` if any of them never does.
+fn expiry_of_blob(record: &Record, sighting: Option<Sighting>) -> Option<WallTime> {
+    let mut expiries = Vec::new();
+    for version in record.versions() {
+        expiries.push(expiry_of_version(version, sighting)?);
+    }
+    expiries.into_iter().max()
+}
+
+/// Returns when a version of a blob expires, or `None` if it never does. If its date is
+/// unconfirmed, its lifetime counts from when this node first saw it.
+fn expiry_of_version(version: &Version, sighting: Option<Sighting>) -> Option<WallTime> {
     let expires = version.expires()?;
     let date = version.date();
-    let from_sighting = |sighting: Sighting| {
-        WallTime(
-            sighting
-                .time
-                .0
-                .saturating_add(expires.0.saturating_sub(date.time.0)),
-        )
-    };
-    Some(
-        sighting
-            .filter(|_| !date.is_confirmed)
-            .map_or(expires, from_sighting),
-    )
+    if let Some(sighting) = sighting
+        && !date.is_confirmed
+    {
+        let lifetime = expires.0.saturating_sub(date.time.0);
+        return Some(WallTime(sighting.time.0.saturating_add(lifetime)));
+    }
+    Some(expires)
 }
 
 #[cfg(test)]

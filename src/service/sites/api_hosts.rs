@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Error, Service};
 
-/// How long the first response under a new name waits until the name is saved. It must not depend
-/// on a majority.
+/// How long the first response under a new name waits for the name to be saved. The wait is
+/// bounded, because the response must not depend on a majority.
 const SAVE_WAIT: Duration = Duration::from_secs(2);
 /// The pause between further attempts to save a name.
 const SAVE_PAUSE: Duration = Duration::from_secs(2);
@@ -27,8 +27,8 @@ const SAVE_PAUSE: Duration = Duration::from_secs(2);
 const MAX_NAME: usize = 253;
 
 impl Service {
-    /// The names in the owner's settings according to this node, with the used ones that it has yet
-    /// to save.
+    /// Returns the API's host names in this node's copy of the owner's settings, together with the
+    /// used names that it has yet to save.
     pub fn api_hosts(&self) -> Result<ApiHosts, Error> {
         let unsaved = self.sites.unsaved_hosts.lock().clone();
         let mut hosts = self.owner_settings()?.hosts;
@@ -36,7 +36,7 @@ impl Service {
         Ok(hosts)
     }
 
-    /// Declares and gives up names, all or none of them.
+    /// Adds and removes host names of the API, atomically.
     pub async fn change_api_hosts(&self, change: &HostsChange) -> Result<(), Error> {
         self.catch_up_on_sites().await?;
         self.save_used_hosts().await?;
@@ -45,10 +45,12 @@ impl Service {
         Ok(self.refresh_sites()?)
     }
 
-    /// Checks a change, and makes it in `hosts`. Stores nothing.
+    /// Checks a change of the API's host names, and applies it to `hosts`. Stores nothing.
     pub fn edit_api_hosts(&self, hosts: &mut ApiHosts, change: &HostsChange) -> Result<(), Error> {
         for name in change.remove.iter().map(|name| normal(name)) {
-            if hosts.declared.remove(&name).is_none() && hosts.used.remove(&name).is_none() {
+            let was_removed =
+                hosts.declared.remove(&name).is_some() || hosts.used.remove(&name).is_some();
+            if !was_removed {
                 let why = format!(
                     "The network has no host name {name:?}. A name in a node's configuration has \
                      to be removed there."
@@ -56,19 +58,21 @@ impl Service {
                 return Err(Error::NotFound("no-host", why));
             }
         }
-        let added = Vec::from_iter(
-            change
-                .add
-                .iter()
-                .map(|name| normal(name))
-                .filter(|name| !hosts.declared.contains_key(name)),
-        );
+
+        let added: Vec<String> = change
+            .add
+            .iter()
+            .map(|name| normal(name))
+            .filter(|name| !hosts.declared.contains_key(name))
+            .collect();
         if hosts.declared.len() + added.len() > MAX_HOSTS {
             return Err(Error::Conflict(
                 "too-many-hosts",
                 format!("The API can have {MAX_HOSTS} host names. Remove one first."),
             ));
         }
+
+        // `used` holds only undeclared names.
         hosts.used.retain(|name, _| !added.contains(name));
         for name in added {
             self.check_new_api_name(hosts, &name)?;
@@ -77,19 +81,28 @@ impl Service {
         Ok(())
     }
 
-    /// Notes that a request under an undeclared name had the valid key with that id.
-    pub async fn note_used_host(&self, name: &str, key: &str) {
-        if !is_valid_name(name) || !self.sites.table.read().hosts.would_note(name, key) {
+    /// Records that a client has used the undeclared host name `name` with the valid key `key_id`.
+    /// If that is new, waits a moment for it to be saved in the owner's settings.
+    pub async fn note_used_host(&self, name: &str, key_id: &str) {
+        if !is_valid_name(name) {
+            return;
+        }
+        let should_record = self.sites.table.read().hosts.would_note(name, key_id);
+        if !should_record {
             return;
         }
         {
+            // Another request may already be saving it.
             let mut unsaved = self.sites.unsaved_hosts.lock();
-            if !unsaved.would_note(name, key) {
+            if !unsaved.would_note(name, key_id) {
                 return;
             }
-            unsaved.note_use(name, key);
+            unsaved.note_use(name, key_id);
         }
-        if !matches!(timeout(SAVE_WAIT, self.save_used_hosts()).await, Ok(Ok(()))) {
+
+        let result = timeout(SAVE_WAIT, self.save_used_hosts()).await;
+        let is_saved = matches!(result, Ok(Ok(())));
+        if !is_saved {
             tracing::debug!(name, "a used host name will be saved later");
         }
     }
@@ -104,28 +117,32 @@ impl Service {
         }
     }
 
+    /// Saves the used host names that this node has recorded in memory into the owner's settings.
     async fn save_used_hosts(&self) -> Result<(), Error> {
-        let unsaved = self.sites.unsaved_hosts.lock().clone();
-        if unsaved.used.is_empty() {
+        let unsaved_hosts = &self.sites.unsaved_hosts;
+        let snapshot = unsaved_hosts.lock().clone();
+        if snapshot.used.is_empty() {
             return Ok(());
         }
-        let saving = self.change_owner_settings(|settings| {
-            // Another attempt may have saved a name meanwhile, and an admin may have given it up
-            // since.
-            settings.hosts.merge(&self.sites.unsaved_hosts.lock());
+
+        self.change_owner_settings(|settings| {
+            // This reads the current names and not the snapshot. Another attempt may have saved a
+            // name meanwhile, and an admin may have removed it since.
+            settings.hosts.merge(&unsaved_hosts.lock());
             Ok(())
-        });
-        saving.await?;
+        })
+        .await?;
         self.refresh_sites()?;
-        self.sites
-            .unsaved_hosts
+
+        unsaved_hosts
             .lock()
             .used
-            .retain(|name, _| !unsaved.used.contains_key(name));
+            .retain(|name, _| !snapshot.used.contains_key(name));
         Ok(())
     }
 
-    /// The names of this node's configuration, and the declared ones in `hosts`.
+    /// Returns the API's host names: those of this node's configuration, and the declared ones in
+    /// `hosts`.
     pub(super) fn api_names_with(&self, hosts: &ApiHosts) -> Vec<String> {
         self.settings
             .own_names
@@ -135,7 +152,8 @@ impl Service {
             .collect()
     }
 
-    /// Fails if clients would lose the API when a site gets `domain`.
+    /// Fails if clients would lose the API when a site gets `domain`: the domain overlaps a name of
+    /// the API, or clients use undeclared names, which a node with a site refuses.
     pub(super) fn check_api_keeps_its_names(
         &self,
         hosts: &ApiHosts,
@@ -161,6 +179,8 @@ impl Service {
         Err(Error::Conflict("undeclared-host", why))
     }
 
+    /// Fails if the API cannot get the host name `name`: it is not valid, it overlaps the domain of
+    /// a site, or clients use an undeclared name below it.
     fn check_new_api_name(&self, hosts: &ApiHosts, name: &str) -> Result<(), Error> {
         if !is_valid_name(name) {
             let why = format!(
@@ -170,11 +190,11 @@ impl Service {
             return Err(Error::Invalid("bad-host", why));
         }
         for site in self.sites.all() {
-            if let Some(domain) = site
+            let overlapping = site
                 .settings
                 .names()
-                .find(|domain| covers(domain, name) || is_below(domain, name))
-            {
+                .find(|domain| covers(domain, name) || is_below(domain, name));
+            if let Some(domain) = overlapping {
                 let why = format!(
                     "The site {} has {domain}, so the API cannot have {name}. Choose another \
                      name, or change the site.",
@@ -194,34 +214,37 @@ impl Service {
     }
 }
 
-/// Whether a site's domain stands for an address, `localhost`, a name of the API, or all buckets
-/// below such a name.
+/// Returns whether a site with this domain would receive requests that are meant for the API. That
+/// is so for an IP address, `localhost`, a domain that matches one of `api_names`, and a wildcard
+/// for the buckets below one of them.
 pub(super) fn captures_api(domain: &str, api_names: &[String]) -> bool {
-    // Browsers take any name that ends in a number for an address.
-    let is_address = domain
-        .rsplit('.')
-        .next()
-        .is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));
-    let parent = domain
-        .strip_prefix("*.")
-        .filter(|parent| *parent != "localhost");
-    is_address
-        || domain == "localhost"
-        || api_names
-            .iter()
-            .any(|name| covers(domain, name) || parent == Some(name))
+    // Browsers treat any name that ends in a number as an IP address.
+    let last_label = domain.rsplit('.').next().unwrap_or(domain);
+    let is_address = last_label.bytes().all(|byte| byte.is_ascii_digit());
+    if is_address || domain == "localhost" {
+        return true;
+    }
+    if api_names.iter().any(|name| covers(domain, name)) {
+        return true;
+    }
+    match domain.strip_prefix("*.") {
+        // The names below `localhost` are free for trying out sites.
+        None | Some("localhost") => false,
+        Some(parent) => api_names.iter().any(|name| name == parent),
+    }
 }
 
-/// Whether a domain, which may start with `*.`, stands for that host.
+/// Returns whether `domain` matches `host`. A leading `*` in the domain matches exactly one label.
 fn covers(domain: &str, host: &str) -> bool {
-    domain == host
-        || domain
-            .strip_prefix("*.")
-            .is_some_and(|parent| host.split_once('.').is_some_and(|(_, rest)| rest == parent))
+    let Some(domain_parent) = domain.strip_prefix("*.") else {
+        return domain == host;
+    };
+    host.split_once('.')
+        .is_some_and(|(_label, host_parent)| host_parent == domain_parent)
 }
 
-/// Whether `name` has the form `BUCKET.api_name`. The names below `localhost` are free for trying
-/// sites out.
+/// Returns whether `name` has the form `BUCKET.api_name`. The names below `localhost` do not count,
+/// because they are free for trying out sites.
 fn is_below(name: &str, api_name: &str) -> bool {
     api_name != "localhost"
         && name
@@ -229,8 +252,8 @@ fn is_below(name: &str, api_name: &str) -> bool {
             .is_some_and(|labels| labels.ends_with('.'))
 }
 
-/// Whether a name is one of DNS. Refusals put such names into a command, so none may look like a
-/// flag.
+/// Returns whether `name` is a valid DNS name in lowercase. Error messages put such names into a
+/// command, so no label may begin with a hyphen like a flag.
 fn is_valid_name(name: &str) -> bool {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
     let is_label =

@@ -1,7 +1,7 @@
 //! Reads the heads, indexes and rules in the bucket of a site, and keeps a release on this node
 //! (proposal 0050).
 //!
-//! Heads, indexes and rules are a stranger's input. Their size is limited, and they are parsed once
+//! Heads, indexes and rules are untrusted input. Their size is limited, and they are parsed once
 //! for each content.
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::buckets::Bucket;
 use crate::read::Found;
 use crate::{Error, Service};
 
-/// The most bytes of objects whose parsed form is kept.
+/// The maximum total size of the objects whose parsed form is cached.
 const MAX_PARSED: u64 = 4 * MAX_INDEX;
 /// How many files of a release are fetched at once.
 const FETCHED_AT_ONCE: usize = 32;
@@ -43,17 +43,18 @@ pub struct KeptFiles {
     missing: Vec<Missing>,
 }
 
-/// What this node has parsed lately.
+/// The caches of parsed heads, indexes and rules.
 pub(super) struct ParsedObjects {
     heads: Parsed<SiteHead>,
     releases: Parsed<LoadedRelease>,
-    /// By the hashes of both files.
+    /// The key is a hash of the hashes of both rule files.
     rules: Parsed<Rules>,
 }
 
-/// What was parsed, or why it cannot be used, with the size of its text.
+/// A cache by the hash of a text. A value is the result of parsing the text, and the text's size.
 type Parsed<T> = Cache<ContentHash, (Result<Arc<T>, String>, u64), BySize>;
 
+/// Weighs a cache entry by the size of its text, plus a fixed overhead.
 #[derive(Clone)]
 struct BySize;
 
@@ -63,8 +64,8 @@ impl<T> Weighter<ContentHash, (T, u64)> for BySize {
     }
 }
 
-/// A cache with one shard, because an item must fit into its shard.
-fn parsed<T>() -> Parsed<T> {
+/// Creates an empty cache. It has a single shard, because a large entry must fit into its shard.
+fn new_cache<T>() -> Parsed<T> {
     let options = quick_cache::OptionsBuilder::new()
         .shards(1)
         .estimated_items_capacity(64)
@@ -81,76 +82,80 @@ fn parsed<T>() -> Parsed<T> {
 impl ParsedObjects {
     pub(super) fn new() -> Self {
         Self {
-            heads: parsed(),
-            releases: parsed(),
-            rules: parsed(),
+            heads: new_cache(),
+            releases: new_cache(),
+            rules: new_cache(),
         }
     }
 }
 
 impl KeptFiles {
-    /// Whether all of them are here.
+    /// Returns whether all the files are at this node.
     pub fn are_here(&self) -> bool {
         self.missing.is_empty()
     }
 
-    /// Pins the payloads of those objects; `None` if the node has no room for them. Blocks.
+    /// Protects the blocks of those objects from eviction, and notes which are missing. Returns
+    /// `None` if the cache has no room for them all. This blocks on the disk.
     fn pin(store: &Store, blobs: Vec<BlobId>) -> Result<Option<Self>, Error> {
-        let mut kept = Self {
-            _pins: Vec::new(),
-            missing: Vec::new(),
-        };
-        let mut bytes = 0_u64;
+        let mut pins = Vec::new();
+        let mut missing = Vec::new();
+        let mut total_bytes = 0_u64;
         for blob in blobs {
             let record = store.blob(blob)?.ok_or(Error::UnknownBlob)?;
-            // Waiting would not bring back a file that somebody has deleted.
+            // A deleted file is skipped, because waiting would not bring it back.
             let Some(payload) = record.winner().and_then(|winner| winner.content.payload()) else {
                 continue;
             };
-            bytes = bytes.saturating_add(payload.size);
+            total_bytes = total_bytes.saturating_add(payload.size);
             for block in payload.blocks() {
-                kept._pins.push(store.pin_as_cache(block.hash));
+                pins.push(store.pin_as_cache(block.hash));
                 if store.block(block.hash)?.is_none() {
-                    kept.missing.push(Missing::new(block, store.key(blob)));
+                    missing.push(Missing::new(block, store.key(blob)));
                 }
             }
         }
-        Ok(store.may_cache(bytes).then_some(kept))
+
+        if !store.may_cache(total_bytes) {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            _pins: pins,
+            missing,
+        }))
     }
 }
 
 impl Service {
-    /// Whether a bucket is served by its releases. A public access block suspends that.
+    /// Returns whether a bucket is served as a site with releases. A public access block suspends
+    /// that.
     pub fn shows_releases(&self, bucket: &str) -> Result<bool, StoreError> {
-        Ok(self
-            .buckets
-            .bucket(bucket)?
-            .is_some_and(|Bucket { config, .. }| {
-                config.has_releases() && !config.access_block().ignore_acls
-            }))
+        let Some(Bucket { config, .. }) = self.buckets.bucket(bucket)? else {
+            return Ok(false);
+        };
+        Ok(config.has_releases() && !config.access_block().ignore_acls)
     }
 
-    /// The head of a series, as this node knows it; `None` if there is none. Fails if the node has
-    /// had no room for a newer head, which may have a password.
+    /// Loads the head of a series (the list of its releases) as this node knows it, or `None` if
+    /// there is none. Fails if a full disk may have made this node miss a newer head, which may
+    /// have a password.
     pub fn site_head<'a>(
         &'a self,
         bucket: &'a str,
         series: Series,
     ) -> LocalBoxFuture<'a, Result<Option<Arc<SiteHead>>, Error>> {
         Box::pin(async move {
-            self.require_current_access(Resource::Object(
-                self.buckets.owner,
-                bucket,
-                &series.head(),
-            ))?;
+            let key = series.head();
+            self.require_current_access(Resource::Object(self.buckets.owner, bucket, &key))?;
             let parse =
                 |json: Vec<u8>| serde_json::from_slice(&json).map_err(|error| error.to_string());
-            self.load(&self.sites.parsed.heads, bucket, &series.head(), parse)
+            self.load(&self.sites.parsed.heads, bucket, &key, parse)
                 .await
         })
     }
 
-    /// The index of a release; `None` if this node does not know its object.
+    /// Loads the index and the rules of a release. Returns `None` if this node does not know the
+    /// object with its index.
     pub fn release<'a>(
         &'a self,
         bucket: &'a str,
@@ -160,6 +165,7 @@ impl Service {
         Box::pin(self.release_unboxed(bucket, series, release))
     }
 
+    /// Loads and parses the index of a release, and the rules in that index.
     async fn release_unboxed(
         &self,
         bucket: &str,
@@ -168,30 +174,27 @@ impl Service {
     ) -> Result<Option<Arc<LoadedRelease>>, Error> {
         let parse = |json: Vec<u8>| {
             let index: Index = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
-            Rules::parse(&index.rules).map(|rules| LoadedRelease { index, rules })
+            let rules = Rules::parse(&index.rules)?;
+            Ok(LoadedRelease { index, rules })
         };
-        self.load(
-            &self.sites.parsed.releases,
-            bucket,
-            &release.index_key(series),
-            parse,
-        )
-        .await
+        let key = release.index_key(series);
+        self.load(&self.sites.parsed.releases, bucket, &key, parse)
+            .await
     }
 
-    /// Whether this node has the bytes of an object.
+    /// Returns whether this node has all blocks of an object. An error of the store counts as
+    /// `false`.
     pub fn has_object_here(&self, bucket: &str, key: &str) -> bool {
-        let payload = self.buckets.object(bucket, key).ok().flatten();
-        payload.is_some_and(|(_, payload)| {
-            payload.blocks().all(|block| {
-                self.store
-                    .block(block.hash)
-                    .is_ok_and(|here| here.is_some())
-            })
-        })
+        let Ok(Some((_, payload))) = self.buckets.object(bucket, key) else {
+            return false;
+        };
+        payload
+            .blocks()
+            .all(|block| matches!(self.store.block(block.hash), Ok(Some(_))))
     }
 
-    /// Protects those objects of a bucket from eviction; `None` if this node has no room for them.
+    /// Protects those objects of a bucket from eviction until the result is dropped. Returns `None`
+    /// if this node has no room for them.
     pub async fn keep_files(
         &self,
         bucket: &str,
@@ -204,10 +207,13 @@ impl Service {
             .map_err(|_| Error::Stopped)?
     }
 
-    /// Fetches those of the files that are not here. It waits as long as no live node has one of
-    /// them.
+    /// Fetches the blocks of `files` that this node lacks. While no live node has one of them, it
+    /// keeps waiting.
     pub async fn fetch_files(&self, files: &mut KeptFiles) -> Result<(), Error> {
-        let fetch = async |missing: &Missing| self.driver.want(missing.clone()).await.await;
+        let fetch = async |missing: &Missing| {
+            let transfer = self.driver.want(missing.clone()).await;
+            transfer.await
+        };
         stream::iter(&files.missing)
             .map(fetch)
             .buffer_unordered(FETCHED_AT_ONCE)
@@ -217,41 +223,32 @@ impl Service {
         Ok(())
     }
 
-    /// The rules in those of a plain bucket's rule files that `may_read` allows. Fails if one has
-    /// an error, because the rule that is not understood may be meant to protect the site.
+    /// Loads the rules of a bucket without releases from its files `_redirects` and `_headers`. A
+    /// file for which `may_read` returns `false` counts as absent.
+    ///
+    /// Fails if a file has an error, because the rule that is not understood may be meant to
+    /// protect the site.
     pub async fn rules(
         &self,
         bucket: &str,
         may_read: impl Fn(&str) -> bool,
     ) -> Result<Arc<Rules>, Error> {
-        let find = |name: &str| {
-            self.find_live(self.buckets.id(bucket, name))
-                .map(|found| found.filter(|_| may_read(name)))
-        };
-        let files = [find(RULE_FILES[0])?, find(RULE_FILES[1])?];
-        let hashes = files.each_ref().map(|file| {
-            file.as_ref()
-                .map_or([0; 32], |file| file.payload.verified_hash().0)
-        });
-        let parse = async {
-            let mut texts = [const { String::new() }; 2];
-            for (text, file) in texts.iter_mut().zip(files) {
-                *text = if let Some(file) = file {
-                    String::from_utf8_lossy(&self.read_whole(file).await?).into()
-                } else {
-                    String::new()
-                };
+        let mut files = [None, None];
+        // The cache key is made of the hashes of both files, with zeros for an absent one.
+        let mut hashes = [[0; 32]; 2];
+        for (index, name) in RULE_FILES.into_iter().enumerate() {
+            if let Some(file) = self.find_live(self.buckets.id(bucket, name))?
+                && may_read(name)
+            {
+                hashes[index] = file.payload.verified_hash().0;
+                files[index] = Some(file);
             }
-            Ok::<_, Error>((
-                Rules::parse(&texts).map(Arc::new),
-                texts.concat().len() as u64,
-            ))
-        };
-        let (rules, _) = self
-            .sites
-            .parsed
-            .rules
-            .get_or_insert_async(&ContentHash::of(hashes.as_flattened()), Box::pin(parse))
+        }
+        let cache_key = ContentHash::of(hashes.as_flattened());
+
+        let cache = &self.sites.parsed.rules;
+        let (rules, _size) = cache
+            .get_or_insert_async(&cache_key, Box::pin(self.parse_rule_files(files)))
             .await?;
         rules.map_err(|why| {
             Error::internal(format_args!(
@@ -260,6 +257,25 @@ impl Service {
         })
     }
 
+    /// Reads and parses the two rule files, of which an absent one counts as empty. Returns the
+    /// value for the cache: the result of parsing, and the size of the texts.
+    async fn parse_rule_files(
+        &self,
+        files: [Option<Found>; 2],
+    ) -> Result<(Result<Arc<Rules>, String>, u64), Error> {
+        let mut texts = [String::new(), String::new()];
+        for (text, file) in texts.iter_mut().zip(files) {
+            if let Some(file) = file {
+                let bytes = self.read_whole(file).await?;
+                *text = String::from_utf8_lossy(&bytes).into_owned();
+            }
+        }
+        let size = texts.iter().map(|text| text.len() as u64).sum();
+        Ok((Rules::parse(&texts).map(Arc::new), size))
+    }
+
+    /// Returns the parsed form of an object, or `None` if the object does not exist. The object is
+    /// read and parsed only if `cache` has no entry for its content.
     async fn load<T>(
         &self,
         cache: &Parsed<T>,
@@ -273,27 +289,27 @@ impl Service {
             };
             let hash = found.payload.verified_hash();
             let size = found.payload.size;
-            let loaded = match cache.get(&hash) {
-                Some(loaded) => Ok(loaded),
+            let entry = match cache.get(&hash) {
+                Some(entry) => Ok(entry),
                 None => {
-                    let parse = async {
-                        self.read_whole(found)
-                            .await
-                            .map(|bytes| (parse(bytes).map(Arc::new), size))
+                    let read_and_parse = async {
+                        let bytes = self.read_whole(found).await?;
+                        Ok((parse(bytes).map(Arc::new), size))
                     };
-                    Box::pin(cache.get_or_insert_async(&hash, parse)).await
+                    Box::pin(cache.get_or_insert_async(&hash, read_and_parse)).await
                 }
             };
-            match loaded {
-                // A head that was just replaced must not count as missing, because it has the
-                // passwords.
-                Err(Error::Deleted(_) | Error::UnknownVersion) => {}
-                loaded => {
-                    return loaded?.0.map(Some).map_err(|why| {
-                        Error::internal(format_args!("{bucket}/{key} is not part of a site: {why}"))
-                    });
-                }
-            }
+
+            let (parsed, _size) = match entry {
+                Ok(entry) => entry,
+                // The object was replaced during the read. Try again, because a head has the
+                // passwords and must not count as missing.
+                Err(Error::Deleted(_) | Error::UnknownVersion) => continue,
+                Err(error) => return Err(error),
+            };
+            return parsed.map(Some).map_err(|why| {
+                Error::internal(format_args!("{bucket}/{key} is not part of a site: {why}"))
+            });
         }
         Err(Error::Busy(
             1,
@@ -301,12 +317,13 @@ impl Service {
         ))
     }
 
-    /// The bytes of exactly that version. Fails with [`Error::UnknownVersion`] if it was replaced,
-    /// and they are gone.
+    /// Reads all bytes of exactly that version. Fails with [`Error::UnknownVersion`] if it was
+    /// replaced, and its bytes are gone.
     fn read_whole(&self, found: Found) -> LocalBoxFuture<'_, Result<Vec<u8>, Error>> {
         Box::pin(self.read_whole_unboxed(found))
     }
 
+    /// Reads all bytes of a version into memory. Fails if it has more than [`MAX_INDEX`] bytes.
     async fn read_whole_unboxed(&self, found: Found) -> Result<Vec<u8>, Error> {
         let size = found.payload.size;
         if size > MAX_INDEX {

@@ -18,13 +18,13 @@ use crate::blobs::{Arrived, Shape, WriteOptions};
 use crate::buckets::RequiredBucket;
 use crate::{Error, Service};
 
-/// How often it is tried while publishers keep coming first.
-const TRIES: usize = 20;
+/// How often a rollback is attempted while other publishers keep changing the head.
+const MAX_ATTEMPTS: usize = 20;
 const SERIES: Series = Series::Releases;
 
 impl Service {
-    /// Goes back to the release with that number, and returns the new one. It keeps the passwords
-    /// of all releases since.
+    /// Publishes a new release with the files of the release that has that number, and returns it.
+    /// The new release keeps the passwords of all releases since then.
     pub async fn roll_back(
         &self,
         author: &Principal,
@@ -32,53 +32,12 @@ impl Service {
         number: u64,
     ) -> Result<Release, Error> {
         for right in [Right::Read, Right::Put] {
-            self.authorize_private(
-                author,
-                right,
-                Resource::Object(self.buckets.owner, site, SERIES.prefix()),
-            )?;
+            let releases = Resource::Object(self.buckets.owner, site, SERIES.prefix());
+            self.authorize_private(author, right, releases)?;
         }
-        let stamp_of_head = async || {
-            self.barriers.pass().await?;
-            self.buckets
-                .object(site, &SERIES.head())?
-                .map(|(stamp, _)| stamp)
-                .ok_or_else(|| no_release(site))
-        };
-        for _ in 0..TRIES {
-            let stamp = stamp_of_head().await?;
-            let Some(old) = self.site_head(site, SERIES).await? else {
-                continue;
-            };
-            let Some((release, index)) = self.repeat_release(site, &old, number).await? else {
-                if stamp_of_head().await? == stamp {
-                    return Err(Error::Conflict(
-                        "files-deleted",
-                        format!(
-                            "Somebody has deleted files of {site}. Publish it with --withdraw."
-                        ),
-                    ));
-                }
-                continue;
-            };
-            self.put_json(
-                author,
-                Object::new(site, &release.index_key(SERIES)),
-                &index,
-                WriteOptions::default(),
-            )
-            .await?;
-            match self
-                .put_json(
-                    author,
-                    Object::new(site, &SERIES.head()),
-                    &old.with(release.clone(), None),
-                    if_still(stamp),
-                )
-                .await
-            {
-                Err(Error::Precondition(_)) => {}
-                result => return result.map(|()| release),
+        for _ in 0..MAX_ATTEMPTS {
+            if let Some(release) = self.try_roll_back(author, site, number).await? {
+                return Ok(release);
             }
         }
         Err(Error::Busy(
@@ -88,48 +47,89 @@ impl Service {
         ))
     }
 
-    /// The next release of a head, with the files of the one that has that number; `None` if any of
-    /// them is missing.
+    /// Attempts a rollback once: writes the new index, and then replaces the head by
+    /// compare-and-swap. Returns `None` if another publisher has changed the head meanwhile.
+    async fn try_roll_back(
+        &self,
+        author: &Principal,
+        site: &str,
+        number: u64,
+    ) -> Result<Option<Release>, Error> {
+        let stamp = self.latest_head_stamp(site).await?;
+        let Some(old_head) = self.site_head(site, SERIES).await? else {
+            return Ok(None);
+        };
+        let Some((release, index)) = self.repeat_release(site, &old_head, number).await? else {
+            // Files are missing. A concurrent publisher may have deleted them after it changed the
+            // head.
+            if self.latest_head_stamp(site).await? != stamp {
+                return Ok(None);
+            }
+            let why = format!("Somebody has deleted files of {site}. Publish it with --withdraw.");
+            return Err(Error::Conflict("files-deleted", why));
+        };
+
+        let index_object = Object::new(site, &release.index_key(SERIES));
+        self.put_json(author, index_object, &index, WriteOptions::default())
+            .await?;
+
+        let head_object = Object::new(site, &SERIES.head());
+        let new_head = old_head.with(release.clone(), None);
+        match self
+            .put_json(author, head_object, &new_head, compare_and_swap(stamp))
+            .await
+        {
+            Ok(()) => Ok(Some(release)),
+            Err(Error::Precondition(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Passes a read barrier, and returns the stamp of the site's head. Fails if it has none.
+    async fn latest_head_stamp(&self, site: &str) -> Result<Stamp, Error> {
+        self.barriers.pass().await?;
+        match self.buckets.object(site, &SERIES.head())? {
+            Some((stamp, _)) => Ok(stamp),
+            None => Err(no_release(site)),
+        }
+    }
+
+    /// Builds the next release of `head` and its index, with the files of the release that has that
+    /// number. Returns `None` if one of those files, or an index, is missing.
     async fn repeat_release(
         &self,
         site: &str,
         head: &SiteHead,
         number: u64,
     ) -> Result<Option<(Release, Index)>, Error> {
+        let live = head.releases.first().ok_or_else(|| no_release(site))?;
         let target = head
             .releases
             .iter()
-            .find(|release| release.number == number);
-        let (live, target) = head
-            .releases
-            .first()
-            .zip(target)
+            .find(|release| release.number == number)
             .ok_or_else(|| no_release(site))?;
-        let Some((former, wanted)) = self
-            .release(site, SERIES, live)
-            .await?
-            .zip(self.release(site, SERIES, target).await?)
-        else {
+        let loaded_live = self.release(site, SERIES, live).await?;
+        let loaded_target = self.release(site, SERIES, target).await?;
+        let (Some(loaded_live), Some(loaded_target)) = (loaded_live, loaded_target) else {
             return Ok(None);
         };
-        for (path, file) in &wanted.index.files {
-            if self
-                .buckets
-                .object(site, &file.key(SERIES, path))?
-                .is_none()
-            {
+        for (path, file) in &loaded_target.index.files {
+            let key = file.key(SERIES, path);
+            if self.buckets.object(site, &key)?.is_none() {
                 return Ok(None);
             }
         }
-        let mut index = wanted.index.clone();
+
+        // Like any new release, this one carries over files from the live release, instead of those
+        // that the target had carried over.
+        let mut index = loaded_target.index.clone();
         index.carried.clear();
-        index.carry_from(&former.index, &live.passwords, self.now());
+        index.carry_from(&loaded_live.index, &live.passwords, self.now());
+
+        let random_bytes = clock::random_bytes().map_err(Error::internal)?;
         let release = Release {
             number: head.serial.saturating_add(1),
-            upload: uuid::Builder::from_random_bytes(
-                clock::random_bytes().map_err(Error::internal)?,
-            )
-            .into_uuid(),
+            upload: uuid::Builder::from_random_bytes(random_bytes).into_uuid(),
             created: self.now(),
             rollback_of: Some(target.original()),
             passwords: head.passwords_since(|release| release.number >= number),
@@ -138,6 +138,7 @@ impl Service {
         Ok(Some((release, index)))
     }
 
+    /// Stores `value` as JSON in `object`. Fails if it has more than [`MAX_INDEX`] bytes.
     async fn put_json(
         &self,
         author: &Principal,
@@ -145,36 +146,36 @@ impl Service {
         value: &impl Serialize,
         options: WriteOptions,
     ) -> Result<(), Error> {
-        let json = serde_json::to_vec(value)
-            .ok()
-            .filter(|json| json.len() as u64 <= MAX_INDEX)
-            .map(Bytes::from)
-            .ok_or(Error::TooLarge(MAX_INDEX));
-        let target = self.blobs.target(
-            Some(self.buckets.id(&object.bucket, &object.key)),
-            Some(&object.bucket),
-            &options,
-        )?;
-        let kept = self
+        let chunk = match serde_json::to_vec(value) {
+            Ok(json) if json.len() as u64 <= MAX_INDEX => Ok(Bytes::from(json)),
+            Ok(_) | Err(_) => Err(Error::TooLarge(MAX_INDEX)),
+        };
+        let body = stream::iter([chunk]);
+
+        let blob = self.buckets.id(&object.bucket, &object.key);
+        let target = self
             .blobs
-            .receive(
-                target,
-                Some(&object),
-                Shape::DigestedFile,
-                stream::iter([json]),
-            )
+            .target(Some(blob), Some(&object.bucket), &options)?;
+        let content = self
+            .blobs
+            .receive(target, Some(&object), Shape::DigestedFile, body)
             .await?;
-        let arrived =
-            Arrived::of_object(kept, "application/json".to_owned(), object, author.clone());
+        let arrived = Arrived::of_object(
+            content,
+            "application/json".to_owned(),
+            object,
+            author.clone(),
+        );
         self.buckets
             .put(arrived, options, RequiredBucket::Existing)
-            .await
-            .map(drop)
+            .await?;
+        Ok(())
     }
 }
 
-/// The first precondition makes the log order the write, even in an eventual bucket.
-fn if_still(stamp: Stamp) -> WriteOptions {
+/// Returns the options of a write that succeeds only if the object still has that stamp.
+/// `Precondition::Exists` makes the log order the write, even in an eventual bucket.
+fn compare_and_swap(stamp: Stamp) -> WriteOptions {
     WriteOptions {
         condition: Condition(vec![Precondition::Exists, Precondition::Unchanged(stamp)]),
         ..WriteOptions::default()

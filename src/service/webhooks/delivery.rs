@@ -27,52 +27,51 @@ use crate::{Error, Service};
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a failure doubles up to this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// About how many events a round sends. A node that dies causes at most so many duplicates.
+/// About how many events a round sends. A node that dies causes at most this many duplicates.
 const PAGE: usize = 512;
 /// After this time a round begins no further request, so that a slow receiver cannot delay the
 /// check for an overflow.
 const LONGEST_ROUND: Duration = Duration::from_secs(10);
-/// Most requests to one webhook at once. A round also ends after so many failures.
+/// The maximum number of concurrent requests to one webhook. A round also ends after this many
+/// failures.
 const REQUESTS_AT_ONCE: usize = 8;
 
 /// The queue of one webhook.
 struct EventQueue<'a, P> {
     service: &'a Service,
+    /// Sends one message to the receiver.
     post: &'a P,
+    /// The name of the webhook.
     name: String,
     /// The events of the oldest batches that the receiver has accepted, by batch and index.
     accepted: RefCell<BTreeSet<(Uuid, usize)>>,
 }
 
-/// Runs the job. `post` sends a message, and says why if the receiver has not accepted it.
+/// Runs the job that delivers events, with one concurrent loop for each webhook that has any.
+/// `post` sends a message, and returns the reason if the receiver has not accepted it.
 pub async fn deliver_events(
     service: Service,
     post: impl AsyncFn(WebhookMessage) -> Result<(), String>,
 ) {
-    let mut names = BTreeSet::new();
-    let mut running = FuturesUnordered::new();
+    let mut active_names = BTreeSet::new();
+    let mut active_queues = FuturesUnordered::new();
     loop {
         // The store logs its own errors.
-        for name in service
-            .store
-            .event_queues(service.buckets.owner)
-            .unwrap_or_default()
-        {
-            if names.insert(name.clone()) {
-                running.push(
-                    EventQueue {
-                        service: &service,
-                        post: &post,
-                        name,
-                        accepted: RefCell::default(),
-                    }
-                    .drain(),
-                );
+        let names = service.store.event_queues(service.buckets.owner);
+        for name in names.unwrap_or_default() {
+            if active_names.insert(name.clone()) {
+                let queue = EventQueue {
+                    service: &service,
+                    post: &post,
+                    name,
+                    accepted: RefCell::default(),
+                };
+                active_queues.push(queue.drain());
             }
         }
         tokio::select! {
-            Some(name) = running.next() => {
-                names.remove(&name);
+            Some(drained_name) = active_queues.next() => {
+                active_names.remove(&drained_name);
             }
             () = sleep(INTERVAL) => {}
         }
@@ -80,24 +79,31 @@ pub async fn deliver_events(
 }
 
 impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
-    /// Returns the name of the webhook when its queue is empty.
+    /// Runs rounds until the queue is empty, with exponential backoff after a round without
+    /// progress. Then returns the name of the webhook.
     async fn drain(self) -> String {
         let mut pause = INTERVAL;
         loop {
-            match self.round().await {
-                Ok(true) => pause = INTERVAL,
-                Ok(false) => pause = LONGEST_PAUSE.min(2 * pause),
+            let has_progressed = match self.round().await {
+                Ok(has_progressed) => has_progressed,
                 Err(error) => {
                     tracing::debug!(
                         webhook = self.name,
                         "events are postponed: {}",
-                        error.describe().2
+                        error.message()
                     );
-                    pause = LONGEST_PAUSE.min(2 * pause);
+                    false
                 }
-            }
-            let waiting = self.waiting().unwrap_or_default();
-            if pause > INTERVAL || waiting < PAGE as u64 {
+            };
+            pause = if has_progressed {
+                INTERVAL
+            } else {
+                LONGEST_PAUSE.min(2 * pause)
+            };
+
+            // The pause is skipped only while deliveries succeed and a full page is waiting.
+            let waiting = self.waiting_events().unwrap_or_default();
+            if !has_progressed || waiting < PAGE as u64 {
                 sleep(pause).await;
             }
             if waiting == 0 {
@@ -106,132 +112,166 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         }
     }
 
-    fn waiting(&self) -> Result<u64, Error> {
+    /// Returns the number of events in the queue.
+    fn waiting_events(&self) -> Result<u64, Error> {
+        let owner = self.service.buckets.owner;
+        Ok(self.service.store.waiting_events(owner, &self.name)?)
+    }
+
+    /// Returns the oldest batches: as many as it takes to have `events` events, or all of them.
+    fn oldest_batches(&self, events: usize) -> Result<Vec<EventBatch>, Error> {
+        let owner = self.service.buckets.owner;
         Ok(self
             .service
             .store
-            .waiting_events(self.service.buckets.owner, &self.name)?)
+            .event_batches(owner, &self.name, events)?)
     }
 
-    fn oldest(&self, enough: usize) -> Result<Vec<EventBatch>, Error> {
-        Ok(self
-            .service
-            .store
-            .event_batches(self.service.buckets.owner, &self.name, enough)?)
-    }
-
-    /// Sends the oldest events. Returns whether the next round may follow at once.
+    /// Delivers the oldest events, if this node is in charge of the webhook. Returns `false` if the
+    /// next round should back off.
     async fn round(&self) -> Result<bool, Error> {
         let Self { service, name, .. } = self;
         service.settings.joining.check(Duty::Jobs)?;
         if !service.is_in_charge(&format!("webhook {name}")).await? {
             return Ok(false);
         }
-        let seen = self.oldest(PAGE)?.last().map(|batch| batch.position);
+
+        // Gossip may bring a batch before an earlier one. After the barrier, the queue has no gaps
+        // up to the last batch that was seen before it.
+        let last_seen = self
+            .oldest_batches(PAGE)?
+            .last()
+            .map(|batch| batch.position);
         service.barriers.pass().await?;
         let webhook = service.owner_settings()?.webhooks.remove(name);
         if let Some(webhook) = &webhook {
             self.drop_overflow(webhook).await?;
         }
-        let mut batches = self.oldest(PAGE)?;
-        batches.retain(|batch| Some(batch.position) <= seen);
+        let mut batches = self.oldest_batches(PAGE)?;
+        batches.retain(|batch| last_seen.is_some_and(|last| batch.position <= last));
+
         let Some(webhook) = webhook else {
             tracing::warn!(
                 webhook = name,
-                events = count(&batches),
+                events = count_events(&batches),
                 "dropping the events of a webhook that was removed"
             );
-            return self.delete(&batches).await.map(|()| true);
+            self.delete(&batches).await?;
+            return Ok(true);
         };
         if batches.is_empty() {
             return Ok(true);
         }
-        let ids = BTreeSet::from_iter(batches.iter().map(|batch| batch.id));
+        self.deliver(&webhook, batches).await
+    }
+
+    /// Sends the events of `batches`, and deletes the batches that the receiver has fully accepted.
+    /// Returns `false` if a request failed and no batch was finished.
+    async fn deliver(
+        &self,
+        webhook: &Webhook,
+        mut batches: Vec<EventBatch>,
+    ) -> Result<bool, Error> {
+        // Forget the accepted events of batches that are gone.
+        let ids: BTreeSet<Uuid> = batches.iter().map(|batch| batch.id).collect();
         self.accepted
             .borrow_mut()
             .retain(|(id, _)| ids.contains(id));
-        let error = self.send(&webhook, &batches).await;
+
+        let error = self.send(webhook, &batches).await;
         if error != webhook.error {
-            error.as_ref().inspect(|error| {
+            if let Some(error) = &error {
                 tracing::warn!(
-                    webhook = name,
+                    webhook = self.name,
                     error,
                     "cannot deliver events; they wait, and are sent again"
-                )
-            });
-            service
-                .change_webhook(name, |webhook| webhook.error.clone_from(&error))
+                );
+            }
+            self.service
+                .change_webhook(&self.name, |webhook| webhook.error.clone_from(&error))
                 .await?;
         }
-        batches.retain(|batch| {
-            (0..batch.events.len()).all(|index| self.accepted.borrow().contains(&(batch.id, index)))
-        });
+
+        batches.retain(|batch| self.is_fully_accepted(batch));
         self.delete(&batches).await?;
         Ok(error.is_none() || !batches.is_empty())
     }
 
-    /// Sends the events that the receiver has not accepted yet. Returns one of the failures, if
-    /// there are any.
-    async fn send(&self, webhook: &Webhook, batches: &[EventBatch]) -> Option<String> {
-        let end = Instant::now() + LONGEST_ROUND;
-        let errors = &RefCell::new(Vec::new());
-        let send_in_order = async |events: Vec<(&EventBatch, usize)>| {
-            for (batch, index) in events {
-                if errors.borrow().len() >= REQUESTS_AT_ONCE || Instant::now() > end {
-                    return;
-                }
-                match (self.post)(WebhookMessage::new(
-                    webhook,
-                    self.service.buckets.owner,
-                    batch,
-                    index,
-                    self.service.now(),
-                ))
-                .await
-                {
-                    Ok(()) => _ = self.accepted.borrow_mut().insert((batch.id, index)),
-                    Err(error) => return errors.borrow_mut().push(error),
-                }
-            }
-        };
-        stream::iter(self.unsent_by_key(batches))
-            .for_each_concurrent(REQUESTS_AT_ONCE, send_in_order)
-            .await;
-        errors.take().into_iter().min()
+    fn is_accepted(&self, batch: &EventBatch, index: usize) -> bool {
+        self.accepted.borrow().contains(&(batch.id, index))
     }
 
-    /// The key that has waited longest comes first.
+    fn is_fully_accepted(&self, batch: &EventBatch) -> bool {
+        (0..batch.events.len()).all(|index| self.is_accepted(batch, index))
+    }
+
+    /// Sends the events that the receiver has not accepted yet: those of one key in order, and
+    /// those of different keys concurrently. Returns one of the errors, if any request failed.
+    async fn send(&self, webhook: &Webhook, batches: &[EventBatch]) -> Option<String> {
+        let deadline = Instant::now() + LONGEST_ROUND;
+        let errors = RefCell::new(Vec::new());
+        stream::iter(self.unsent_by_key(batches))
+            .for_each_concurrent(REQUESTS_AT_ONCE, |events| {
+                self.send_in_order(webhook, events, deadline, &errors)
+            })
+            .await;
+        // The minimum does not depend on the order in which the requests failed.
+        errors.into_inner().into_iter().min()
+    }
+
+    /// Sends the events of one key, each given by its batch and its index there. Stops at the first
+    /// failure, and adds it to `errors`. Also stops at the deadline, or when the round has too many
+    /// errors.
+    async fn send_in_order(
+        &self,
+        webhook: &Webhook,
+        events: Vec<(&EventBatch, usize)>,
+        deadline: Instant,
+        errors: &RefCell<Vec<String>>,
+    ) {
+        let owner = self.service.buckets.owner;
+        for (batch, index) in events {
+            if errors.borrow().len() >= REQUESTS_AT_ONCE || Instant::now() > deadline {
+                return;
+            }
+            let message = WebhookMessage::new(webhook, owner, batch, index, self.service.now());
+            if let Err(error) = (self.post)(message).await {
+                errors.borrow_mut().push(error);
+                return;
+            }
+            self.accepted.borrow_mut().insert((batch.id, index));
+        }
+    }
+
+    /// Groups the events that the receiver has not accepted by their keys. Each event is given by
+    /// its batch and its index there. The key that has waited longest comes first.
     fn unsent_by_key<'b>(&self, batches: &'b [EventBatch]) -> Vec<Vec<(&'b EventBatch, usize)>> {
         let mut by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for batch in batches {
-            for (index, event) in batch
-                .events
-                .iter()
-                .enumerate()
-                .filter(|(index, _)| !self.accepted.borrow().contains(&(batch.id, *index)))
-            {
-                by_key
-                    .entry((&event.bucket, &event.key))
-                    .or_default()
-                    .push((batch, index));
+            for (index, event) in batch.events.iter().enumerate() {
+                if !self.is_accepted(batch, index) {
+                    let key = (&event.bucket, &event.key);
+                    by_key.entry(key).or_default().push((batch, index));
+                }
             }
         }
-        let mut keys = Vec::from_iter(by_key.into_values());
-        keys.sort_by_key(|events| {
-            events
-                .first()
-                .map(|(batch, index)| (batch.position, *index))
+
+        let mut groups: Vec<_> = by_key.into_values().collect();
+        groups.sort_by_key(|events| {
+            let (first_batch, first_index) = events[0];
+            (first_batch.position, first_index)
         });
-        keys
+        groups
     }
 
-    /// Drops the oldest events, as many as wait beyond the limit now.
+    /// If the queue is longer than the webhook's limit, drops its oldest batches, and adds their
+    /// events to the webhook's count of dropped events.
     async fn drop_overflow(&self, webhook: &Webhook) -> Result<(), Error> {
-        let mut excess = usize::try_from(self.waiting()?.saturating_sub(webhook.max_waiting))
-            .unwrap_or(usize::MAX);
+        let over_limit = self.waiting_events()?.saturating_sub(webhook.max_waiting);
+        let mut excess = usize::try_from(over_limit).unwrap_or(usize::MAX);
         while excess > 0 {
-            let batches = self.oldest(excess.min(PAGE))?;
-            let events = count(&batches);
+            let batches = self.oldest_batches(excess.min(PAGE))?;
+            let events = count_events(&batches);
             if events == 0 {
                 break;
             }
@@ -249,24 +289,28 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         Ok(())
     }
 
+    /// Deletes the records of these batches, all at once.
     async fn delete(&self, batches: &[EventBatch]) -> Result<(), Error> {
-        let delete = async |batch: &EventBatch| match self
+        try_join_all(batches.iter().map(|batch| self.delete_batch(batch))).await?;
+        Ok(())
+    }
+
+    /// Deletes the record of a batch. Succeeds if it is already gone.
+    async fn delete_batch(&self, batch: &EventBatch) -> Result<(), Error> {
+        let blob = batch.blob(self.service.buckets.owner);
+        let options = WriteOptions::default();
+        match self
             .service
             .blobs
-            .delete(
-                &Principal::Admin,
-                batch.blob(self.service.buckets.owner),
-                &WriteOptions::default(),
-            )
+            .delete(&Principal::Admin, blob, &options)
             .await
         {
             Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => Ok(()),
             Err(error) => Err(error),
-        };
-        try_join_all(batches.iter().map(delete)).await.map(drop)
+        }
     }
 }
 
-fn count(batches: &[EventBatch]) -> usize {
+fn count_events(batches: &[EventBatch]) -> usize {
     batches.iter().map(|batch| batch.events.len()).sum()
 }

@@ -23,7 +23,7 @@ pub struct WebhookMessage {
 }
 
 impl WebhookMessage {
-    /// The message for the event with that index in a batch.
+    /// Builds the signed request for the event at `index` in `batch`.
     pub(super) fn new(
         webhook: &Webhook,
         owner: OwnerId,
@@ -31,24 +31,20 @@ impl WebhookMessage {
         index: usize,
         now: WallTime,
     ) -> Self {
-        let body = describe(owner, &batch.events[index], &batch.sequencer(index)).to_string();
+        let body = event_json(owner, &batch.events[index], &batch.sequencer(index)).to_string();
         let id = format!("{}-{index}", batch.id.simple());
         let seconds = now.0 / 1000;
+        let signature = sign(&webhook.secret, &format!("{id}.{seconds}.{body}"));
+
         let mut headers = vec![
             ("content-type", "application/json".to_owned()),
-            (
-                "webhook-signature",
-                sign(&webhook.secret, &format!("{id}.{seconds}.{body}")),
-            ),
+            ("webhook-signature", signature),
             ("webhook-id", id),
             ("webhook-timestamp", seconds.to_string()),
         ];
-        headers.extend(
-            webhook
-                .bearer
-                .as_ref()
-                .map(|token| ("authorization", format!("Bearer {}", token.reveal()))),
-        );
+        if let Some(token) = &webhook.bearer {
+            headers.push(("authorization", format!("Bearer {}", token.reveal())));
+        }
         Self {
             url: webhook.url.clone(),
             headers,
@@ -57,6 +53,7 @@ impl WebhookMessage {
     }
 }
 
+/// Returns the value of the header `webhook-signature` for `text`: its HMAC-SHA256 in base64.
 fn sign(secret: &Secret, text: &str) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(&super::signing_key(secret))
         .expect("HMAC accepts a key of any length");
@@ -64,53 +61,57 @@ fn sign(secret: &Secret, text: &str) -> String {
     format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
 }
 
-/// `EventName`, `Key` and `contentType` are MinIO's additions to S3's message.
-fn describe(owner: OwnerId, event: &BucketEvent, sequencer: &str) -> Value {
+/// Describes an event in the JSON format of S3's notifications. `EventName` and `Key` are MinIO's
+/// additions to that format.
+fn event_json(owner: OwnerId, event: &BucketEvent, sequencer: &str) -> Value {
     let BucketEvent {
-        kind,
-        time,
-        rule,
-        bucket,
-        key,
-        version,
-        content,
-        is_minio_style,
+        kind, bucket, key, ..
     } = event;
-    let encoded = String::from_iter(form_urlencoded::byte_serialize(key.as_bytes()));
-    let (source, name, encoded) = if *is_minio_style {
-        ("minio:s3", kind.name(), encoded)
+    let (source, event_name) = if event.is_minio_style {
+        ("minio:s3", kind.name())
     } else {
-        (
-            "aws:s3",
-            kind.name().trim_start_matches("s3:"),
-            encoded.replace("%2F", "/"),
-        )
+        ("aws:s3", kind.name().trim_start_matches("s3:"))
     };
-    let mut object = json!({ "key": encoded, "sequencer": sequencer });
-    if let Some((size, etag, media_type)) = content {
-        object["size"] = json!(size);
-        object["eTag"] = json!(etag);
-        object["contentType"] = json!(media_type);
-    }
-    if let Some(version) = version {
-        object["versionId"] = json!(version);
-    }
     let identity = json!({ "principalId": format!("{:012}", owner.0) });
     let record = json!({
         "eventVersion": "2.1",
         "eventSource": source,
         "awsRegion": "gossip",
-        "eventTime": rfc3339(*time),
-        "eventName": name,
+        "eventTime": rfc3339(event.time),
+        "eventName": event_name,
         "userIdentity": identity,
         "requestParameters": {},
         "responseElements": {},
         "s3": {
             "s3SchemaVersion": "1.0",
-            "configurationId": rule,
-            "bucket": { "name": bucket, "ownerIdentity": identity, "arn": format!("arn:aws:s3:::{bucket}") },
-            "object": object,
+            "configurationId": event.rule,
+            "bucket": {
+                "name": bucket,
+                "ownerIdentity": identity,
+                "arn": format!("arn:aws:s3:::{bucket}"),
+            },
+            "object": object_json(event, sequencer),
         },
     });
     json!({ "EventName": kind.name(), "Key": format!("{bucket}/{key}"), "Records": [record] })
+}
+
+/// Describes the object of an event. `contentType` is MinIO's addition to S3's format.
+fn object_json(event: &BucketEvent, sequencer: &str) -> Value {
+    let mut encoded_key: String = form_urlencoded::byte_serialize(event.key.as_bytes()).collect();
+    // MinIO encodes the slashes in a key, and AWS does not.
+    if !event.is_minio_style {
+        encoded_key = encoded_key.replace("%2F", "/");
+    }
+
+    let mut object = json!({ "key": encoded_key, "sequencer": sequencer });
+    if let Some((size, etag, media_type)) = &event.content {
+        object["size"] = json!(size);
+        object["eTag"] = json!(etag);
+        object["contentType"] = json!(media_type);
+    }
+    if let Some(version) = &event.version {
+        object["versionId"] = json!(version);
+    }
+    object
 }
