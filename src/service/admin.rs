@@ -9,6 +9,7 @@
 //! | `invitations` | who belongs to a closed network: invitations, expulsions |
 //! | `time` | the operator's confirmation of a time that is in doubt |
 //! | `secret` | the settings that all nodes of an owner need |
+//! | [`access_logs`], `owner_settings` | access logs; the record that stores their settings |
 
 pub mod access_logs;
 mod changes;
@@ -31,10 +32,8 @@ pub use self::members::Introduced;
 pub use self::snapshot::{NodeSnapshot, Overview, StoreSnapshot};
 pub use self::status::{Surroundings, misbehaviour, transfer_counters};
 
-/// The time that lies `ago` before `now`.
+/// Returns the time that is `ago` before `now`.
 fn before(now: WallTime, ago: Duration) -> WallTime {
-    WallTime(
-        now.0
-            .saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
-    )
+    let millis = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+    WallTime(now.0.saturating_sub(millis))
 }

@@ -1,10 +1,12 @@
 //! Turns access logs on and off, and stores their files.
 //!
-//! 1. A bucket that is public or a site cannot get logs, and one that gets logs cannot become
-//!    either. Nor can it lose the rule by which they expire, or be removed.
+//! The bucket that receives the files of a log is its *target*.
+//!
+//! 1. A bucket that is public or a site cannot be a target, and a target cannot become either. Nor
+//!    can a target be removed, or lose the lifecycle rule that expires the files.
 //! 2. Each file has the ACL `private`, so it stays private if its bucket is published after the log
 //!    has ended.
-//! 3. Storing a file is no request, so it is neither counted nor logged.
+//! 3. Storing a file is not a client's request, so it is neither counted nor logged.
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -18,14 +20,14 @@ use crate::blobs::{Arrived, Shape, WriteOptions};
 use crate::buckets::{BucketConfig, RequiredBucket};
 use crate::{Error, Service};
 
-/// Most access logs. Their settings are part of one record.
+/// The maximum number of access logs. The settings of all logs are stored in one record.
 const MAX_LOGS: usize = 256;
 /// The longest time for which a log is kept.
 const MAX_DAYS: u32 = 3650;
 
 impl Service {
-    /// Starts or changes the log of a site or a bucket, and creates its target if that is missing.
-    /// The caller has checked the admin right on both.
+    /// Starts or changes the access log of the site or bucket `name`, and creates the target bucket
+    /// if it is missing. The caller has checked the admin right on both buckets.
     pub async fn set_access_log(
         &self,
         author: &Principal,
@@ -34,7 +36,11 @@ impl Service {
     ) -> Result<(), Error> {
         self.barriers.pass().await?;
         self.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        self.add_access_log(&mut self.owner_settings()?, name, log)?;
+
+        // Try the change on a copy of the settings, so that an invalid log creates no bucket.
+        let mut trial_settings = self.owner_settings()?;
+        self.add_access_log(&mut trial_settings, name, log)?;
+
         self.buckets.make_if_unknown(author, &log.to).await?;
         self.buckets
             .configure(&log.to, |config| prepare_target(config, name, log))
@@ -43,7 +49,8 @@ impl Service {
             .await
     }
 
-    /// Checks a log, and adds it to these settings. Stores nothing.
+    /// Adds the access log of `name` to `settings`, in memory only. Fails if the log is not
+    /// allowed, and the caller must then discard `settings`.
     pub fn add_access_log(
         &self,
         settings: &mut OwnerSettings,
@@ -52,41 +59,39 @@ impl Service {
     ) -> Result<(), Error> {
         check_place(&log.to, "").map_err(Error::Object)?;
         settings.access_logs.insert(name.to_owned(), log.clone());
+
         if self.settings.is_exposed {
             let why = "Anybody who reaches this open node could read the log. Give it a root key, \
                        or use --closed.";
-            Err(Error::Conflict("open-node", why.to_owned()))
-        } else if log.to == name || !(1..=MAX_DAYS).contains(&log.days) {
-            Err(Error::Invalid(
-                "bad-access-log",
-                format!(
-                    "An access log needs another bucket, and is kept for 1 to {MAX_DAYS} days."
-                ),
-            ))
-        } else if settings.access_logs.len() > MAX_LOGS {
-            Err(Error::Conflict(
-                "too-many-logs",
-                format!("There can be {MAX_LOGS} access logs. Remove one first."),
-            ))
-        } else {
-            Ok(())
+            return Err(Error::Conflict("open-node", why.to_owned()));
         }
+        if log.to == name || !(1..=MAX_DAYS).contains(&log.days) {
+            let why = format!(
+                "An access log needs another bucket, and is kept for 1 to {MAX_DAYS} days."
+            );
+            return Err(Error::Invalid("bad-access-log", why));
+        }
+        if settings.access_logs.len() > MAX_LOGS {
+            let why = format!("There can be {MAX_LOGS} access logs. Remove one first.");
+            return Err(Error::Conflict("too-many-logs", why));
+        }
+        Ok(())
     }
 
-    /// Ends a log. Its files stay until they expire.
+    /// Ends the access log of the site or bucket `name`. Its files stay until they expire.
     pub async fn remove_access_log(&self, name: &str) -> Result<(), Error> {
-        let unknown = || Error::NotFound("no-access-log", format!("{name} has no access log."));
         self.change_owner_settings(|settings| {
-            settings
-                .access_logs
-                .remove(name)
-                .map(drop)
-                .ok_or_else(unknown)
+            if settings.access_logs.remove(name).is_none() {
+                let why = format!("{name} has no access log.");
+                return Err(Error::NotFound("no-access-log", why));
+            }
+            Ok(())
         })
         .await
     }
 
-    /// Stores a file of a log. After an error, it may have been stored.
+    /// Stores a file of an access log as a private object. After an error, the file may still have
+    /// been stored.
     pub fn store_log_file<'a>(
         &'a self,
         bucket: &'a str,
@@ -96,47 +101,43 @@ impl Service {
         Box::pin(self.store_log_file_unboxed(bucket, key, lines))
     }
 
+    /// Checks that the bucket is still private, and uploads `lines` into it as the admin.
     async fn store_log_file_unboxed(
         &self,
         bucket: &str,
         key: &str,
         lines: Bytes,
     ) -> Result<(), Error> {
-        check_target(
-            bucket,
-            &self
-                .buckets
-                .bucket(bucket)?
-                .ok_or(Error::UnknownBucket)?
-                .config,
-        )?;
+        let config = self
+            .buckets
+            .bucket(bucket)?
+            .ok_or(Error::UnknownBucket)?
+            .config;
+        check_target(bucket, &config)?;
+
         let object = Object {
             acl: Some(Acl::Private),
             ..Object::new(bucket, key)
         };
         let options = WriteOptions::default();
-        let target =
-            self.blobs
-                .target(Some(self.buckets.id(bucket, key)), Some(bucket), &options)?;
+        let blob = self.buckets.id(bucket, key);
+        let target = self.blobs.target(Some(blob), Some(bucket), &options)?;
+        let chunks = stream::iter([Ok::<_, Error>(lines)]);
         let kept = self
             .blobs
-            .receive(
-                target,
-                Some(&object),
-                Shape::DigestedFile,
-                stream::iter([Ok::<_, Error>(lines)]),
-            )
+            .receive(target, Some(&object), Shape::DigestedFile, chunks)
             .await?;
+
         let arrived = Arrived::of_object(kept, "text/plain".to_owned(), object, Principal::Admin);
         self.buckets
             .put(arrived, options, RequiredBucket::Existing)
-            .await
-            .map(drop)
+            .await?;
+        Ok(())
     }
 }
 
-/// Checks the settings of the bucket that gets the log of `name`, and adds the rule by which that
-/// expires.
+/// Checks that a bucket with these settings may receive the access log of `name`, and adds the
+/// lifecycle rule that expires the files of that log.
 pub fn prepare_target(config: &mut BucketConfig, name: &str, log: &AccessLog) -> Result<(), Error> {
     check_target(&log.to, config)?;
     log.add_rule(name, &mut config.lifecycle);
@@ -146,20 +147,24 @@ pub fn prepare_target(config: &mut BucketConfig, name: &str, log: &AccessLog) ->
         .map_err(|why| Error::Invalid("bad-settings", why))
 }
 
-/// Checks that the logs that go to a bucket allow it to have these settings.
+/// Checks that `config` suits every access log whose target is `bucket`: the bucket must stay
+/// private, and keep the lifecycle rule that expires the files of each log.
 pub(crate) fn check_settings(
     owner: &OwnerSettings,
     bucket: &str,
     config: &BucketConfig,
 ) -> Result<(), Error> {
-    for (name, _) in owner.access_logs.iter().filter(|(_, log)| log.to == bucket) {
+    for (name, log) in &owner.access_logs {
+        if log.to != bucket {
+            continue;
+        }
         check_target(bucket, config)?;
-        if !config
-            .lifecycle
-            .0
+
+        let rules = &config.lifecycle.0;
+        let has_expiry_rule = rules
             .iter()
-            .any(|rule| rule.id.strip_prefix(RULE_PREFIX) == Some(name) && !rule.is_disabled)
-        {
+            .any(|rule| rule.id.strip_prefix(RULE_PREFIX) == Some(name) && !rule.is_disabled);
+        if !has_expiry_rule {
             return Err(Error::BucketState(format!(
                 "The access log of {name} needs this bucket, and its lifecycle rule \
                  {RULE_PREFIX}{name}. Keep them, or run `gossip-cdn access-log rm {name}` first."
@@ -169,17 +174,13 @@ pub(crate) fn check_settings(
     Ok(())
 }
 
-/// Checks that a bucket with these settings may get logs.
+/// Checks that a bucket with these settings may receive access logs.
 fn check_target(bucket: &str, config: &BucketConfig) -> Result<(), Error> {
-    let why = || {
-        format!(
+    if config.is_published() {
+        return Err(Error::BucketState(format!(
             "The bucket {bucket} cannot both get access logs and be public or a site. Use another \
              bucket for the logs."
-        )
-    };
-    if config.is_published() {
-        Err(Error::BucketState(why()))
-    } else {
-        Ok(())
+        )));
     }
+    Ok(())
 }

@@ -9,9 +9,10 @@ use crate::readiness::until;
 use crate::{Error, Service};
 
 impl Service {
-    /// The disks of this node besides its data folder.
+    /// Lists the disks of this node besides its data folder.
     pub fn disks(&self) -> DisksResponse {
-        DisksResponse(self.store.disks().into_iter().map(describe).collect())
+        let reports = self.store.disks();
+        DisksResponse(reports.into_iter().map(describe_disk).collect())
     }
 
     /// Adds a disk, or changes its size. For `force`, see [`Store::add_disk`].
@@ -20,7 +21,8 @@ impl Service {
             .await
     }
 
-    /// Begins to empty a disk. Forgets it if it is empty, or with `force` at once.
+    /// Begins to move all files off a disk, and forgets the disk if it is empty. With `force`,
+    /// forgets it at once.
     pub async fn remove_disk(&self, disk: DiskArgument, force: bool) -> Result<(), Error> {
         if disk.size.is_some() {
             return Err(Error::Invalid(
@@ -32,6 +34,7 @@ impl Service {
             .await
     }
 
+    /// Runs `change` on a blocking thread. Refuses on an open node that other machines can reach.
     async fn change_disks(
         &self,
         change: impl FnOnce(&Store) -> Result<(), DiskError> + Send + 'static,
@@ -41,15 +44,16 @@ impl Service {
                        machine. Lock it with a root key.";
             return Err(Error::Conflict("open-node", why.to_owned()));
         }
+
         let store = self.store.clone();
-        let changed = spawn_blocking(move || change(&store))
+        let result = spawn_blocking(move || change(&store))
             .await
             .map_err(|_| Error::Stopped)?;
-        changed.map_err(|error| Error::Conflict("disk", format!("{error}.")))
+        result.map_err(|error| Error::Conflict("disk", format!("{error}.")))
     }
 }
 
-/// A disk of the settings, for the store.
+/// Converts a disk that the operator has named to the store's type.
 pub fn setting(disk: &DiskArgument) -> DiskSetting {
     DiskSetting {
         path: disk.path.clone(),
@@ -57,49 +61,36 @@ pub fn setting(disk: &DiskArgument) -> DiskSetting {
     }
 }
 
-/// Waits until the node has all records of its network, and then lets the store delete the
-/// inherited files that none of them names, and take the shards that they need from a damaged
-/// store.
+/// Waits until the node has all records of its network, and then lets the store clean up after an
+/// earlier node.
+///
+/// The store may then delete the inherited files that no record refers to. It also adopts the
+/// shards that were set aside with a damaged store, if a record needs them.
 pub async fn release_inherited_files(store: Store, driver: Handle) {
     until(&driver, |node, _| node.has_all_records()).await;
     store.on_all_records();
     drop(spawn_blocking(move || store.adopt_shards()).await);
 }
 
-fn describe(
-    DiskReport {
-        path,
-        state,
-        reason,
-        usage,
-        room,
-        limit,
-        is_inherited,
-        is_on_root,
-    }: DiskReport,
-) -> (String, DiskResponse) {
-    let state = match state {
+/// Converts the store's report on a disk to the disk's path and its entry in the API's response.
+fn describe_disk(report: DiskReport) -> (String, DiskResponse) {
+    let state = match report.state {
         store::DiskState::Online => DiskState::Online,
         store::DiskState::Emptying => DiskState::Emptying,
         store::DiskState::ReadOnly => DiskState::ReadOnly,
         store::DiskState::Offline => DiskState::Offline,
         store::DiskState::Unmarked => DiskState::Unmarked,
     };
-    let files = usage.files;
-    let used = usage.bytes;
-    let cached = usage.cached_bytes;
-    (
-        path.display().to_string(),
-        DiskResponse {
-            state,
-            reason,
-            files,
-            used,
-            cached,
-            free: room,
-            limit,
-            inherited: is_inherited,
-            on_root: is_on_root,
-        },
-    )
+    let response = DiskResponse {
+        state,
+        reason: report.reason,
+        files: report.usage.files,
+        used: report.usage.bytes,
+        cached: report.usage.cached_bytes,
+        free: report.room,
+        limit: report.limit,
+        inherited: report.is_inherited,
+        on_root: report.is_on_root,
+    };
+    (report.path.display().to_string(), response)
 }

@@ -13,13 +13,13 @@ use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
 use gossip_cdn_schema::members::InvitationResponse;
 use gossip_cdn_schema::time::rfc3339;
 
-use super::members::{of_removal, unknown_member};
+use super::members::{removal_error, unknown_member};
 use crate::{Error, Service};
 
 /// How long an invitation lasts if the request does not say.
-const USUAL: Duration = Duration::from_secs(24 * 3600);
-/// The longest time for which one can be made.
-const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const DEFAULT_VALIDITY: Duration = Duration::from_secs(24 * 3600);
+/// The longest time for which an invitation can be valid.
+const MAX_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The invitation that an operator asks for.
 #[derive(Debug)]
@@ -35,38 +35,39 @@ pub struct InvitationRequest {
 impl Service {
     /// Creates an invitation. Only the founder can invite a guest.
     pub async fn invite(&self, request: InvitationRequest) -> Result<InvitationResponse, Error> {
-        let invalid = |why: &str| Error::Invalid("bad-invitation", why.to_owned());
         let nodes = request.nodes.unwrap_or(1);
-        let span = request.seconds.map_or(USUAL, Duration::from_secs);
-        if nodes == 0 || span.is_zero() || span > LONGEST {
-            return Err(invalid(
-                "`nodes` must be at least 1, and `seconds` must be between one second and ten \
-                 years.",
-            ));
+        let validity = request
+            .seconds
+            .map_or(DEFAULT_VALIDITY, Duration::from_secs);
+        if nodes == 0 || validity.is_zero() || validity > MAX_VALIDITY {
+            let why = "`nodes` must be at least 1, and `seconds` must be between one second and \
+                       ten years.";
+            return Err(Error::Invalid("bad-invitation", why.to_owned()));
         }
+
         let key = self.owner_key()?;
         let members = self.claims().await?;
         if self.settings.is_address_unknown {
-            let why = "This node has not found an address at which other nodes can reach it. Restart it with --advertise http://HOST:PORT.";
+            let why = "This node has not found an address at which other nodes can reach it. \
+                       Restart it with --advertise http://HOST:PORT.";
             return Err(Error::Conflict("no-address", why.to_owned()));
         }
-        let until = WallTime(
-            self.now()
-                .0
-                .saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)),
-        );
+
+        let validity_millis = u64::try_from(validity.as_millis()).unwrap_or(u64::MAX);
+        let until = WallTime(self.now().0.saturating_add(validity_millis));
         let seed = clock::entropy().map_err(Error::internal)?;
         let entrances = entrances_for_newcomers(&members);
         let invitation = match &request.guest {
             None => key.invite(seed, until, nodes, entrances),
-            Some(name) if nodes == 1 => {
-                let invited = key.invite_guest(seed, until, new_guest(name, &members)?, entrances);
-                invited.ok_or(Error::OtherOwner(
-                    "Only the founder (the network's creator) can invite other owners.",
-                ))?
+            Some(_) if nodes != 1 => {
+                let why = "`nodes` cannot be combined with `owner`.";
+                return Err(Error::Invalid("bad-invitation", why.to_owned()));
             }
-            Some(_) => {
-                return Err(invalid("`nodes` cannot be combined with `owner`."));
+            Some(name) => {
+                let guest = guest_to_invite(name, &members)?;
+                let why = "Only the founder (the network's creator) can invite other owners.";
+                key.invite_guest(seed, until, guest, entrances)
+                    .ok_or(Error::OtherOwner(why))?
             }
         };
         Ok(InvitationResponse {
@@ -91,127 +92,133 @@ impl Service {
     pub async fn expel_guest(&self, name: &str) -> Result<(), Error> {
         let key = self.owner_key()?;
         let members = self.claims().await?;
-        // Two invitations for one name make two guests.
-        let guests: BTreeMap<_, _> = members
+
+        // Two invitations for one name make two guests, so pick one node of each of them.
+        let node_by_guest: BTreeMap<_, _> = members
             .iter()
-            .filter(|member| is_of(member, name))
+            .filter(|member| belongs_to_guest(member, name))
             .map(|member| (member.owner(), member))
             .collect();
-        if guests.is_empty() {
+        if node_by_guest.is_empty() {
             let why =
                 "No invited owner has that name. Run `gossip-cdn member ls` to see the names.";
             return Err(Error::Invalid("unknown-owner", why.to_owned()));
         }
-        for member in guests.values() {
+
+        for member in node_by_guest.values() {
             self.expel(&key, member, Scope::Owner).await?;
         }
         Ok(())
     }
 
+    /// Signs the expulsion of `member`, or of its whole owner, and hands it to the core.
     async fn expel(&self, key: &OwnerKey, member: &Member, scope: Scope) -> Result<(), Error> {
+        let expulsion = key.expel(member, scope);
         self.driver
-            .expel(member.id, key.expel(member, scope))
+            .expel(member.id, expulsion)
             .await?
-            .map_err(|error| of_removal(error, member.id))?;
+            .map_err(|error| removal_error(error, member.id))?;
         Ok(())
     }
 
+    /// Returns the key of this node's owner. Fails on an open node, and on a node that joined with
+    /// an invitation and so lacks the network secret.
     pub(crate) fn owner_key(&self) -> Result<OwnerKey, Error> {
         self.require_locked()?;
         let why =
             "This node was invited, and does not have the network secret. Use a node that has it.";
-        let key = self
-            .store
-            .identity()
-            .node_credentials
-            .and_then(|credentials| credentials.owner_key());
+        let credentials = self.store.identity().node_credentials;
+        let key = credentials.and_then(|credentials| credentials.owner_key());
         key.ok_or_else(|| Error::Conflict("no-owner-key", why.to_owned()))
     }
 
-    /// The claims of all members, that of this node first.
+    /// Returns the latest claim about each member, beginning with this node.
     pub(super) async fn claims(&self) -> Result<Vec<Member>, Error> {
-        Ok(self
-            .driver
-            .members()
-            .await?
-            .into_iter()
-            .map(|view| view.member)
-            .collect())
+        let views = self.driver.members().await?;
+        Ok(views.into_iter().map(|view| view.member).collect())
     }
 }
 
-/// A guest of that name, with a number that no owner has.
-fn new_guest(name: &str, members: &[Member]) -> Result<Guest, Error> {
-    let bad = |detail: String| Err(Error::Invalid("bad-owner", detail));
+/// Returns the identity under which the guest `name` is invited. `members` begins with this node.
+///
+/// A new guest gets an unused id. An existing guest can be invited again only after the network
+/// secret was replaced, and then keeps its id.
+fn guest_to_invite(name: &str, members: &[Member]) -> Result<Guest, Error> {
     if !owner::is_name(name) {
-        return bad(format!(
+        let why = format!(
             "A guest name must start with a letter, have at most {MAX_NAME} lowercase letters, \
              digits and hyphens, and not be `founder`."
-        ));
+        );
+        return Err(Error::Invalid("bad-owner", why));
     }
-    let mut nodes = members
+
+    let existing_nodes: Vec<&Member> = members
         .iter()
-        .filter(|member| is_of(member, name) && !member.is_expelled())
-        .peekable();
-    if let Some(guest) = nodes
-        .peek()
-        .and_then(|member| member.charter())
-        .map(|charter| charter.guest.clone())
-    {
-        // After a change of the secret, a guest needs a new invitation under its old number.
-        if nodes.all(|member| member.authority() != members.first().and_then(Member::authority)) {
-            return Ok(guest);
-        }
-        return bad(format!(
+        .filter(|member| belongs_to_guest(member, name) && !member.is_expelled())
+        .collect();
+    let Some(charter) = existing_nodes.first().and_then(|node| node.charter()) else {
+        return Ok(Guest {
+            id: unused_owner_id(members)?,
+            name: name.to_owned(),
+        });
+    };
+
+    let current_authority = members.first().and_then(Member::authority);
+    let is_admitted_under_current_secret = existing_nodes
+        .iter()
+        .any(|node| node.authority() == current_authority);
+    if is_admitted_under_current_secret {
+        let why = format!(
             "The guest {name} already exists. To add nodes, the guest must create an invitation \
              on its first node."
-        ));
+        );
+        return Err(Error::Invalid("bad-owner", why));
     }
+    Ok(charter.guest.clone())
+}
+
+/// Draws a random owner id that none of the members has.
+fn unused_owner_id(members: &[Member]) -> Result<OwnerId, Error> {
     loop {
         let [a, b, c, d, ..]: [u8; 32] = clock::entropy().map_err(Error::internal)?;
         let id = OwnerId(u32::from_be_bytes([a, b, c, d]));
         if members.iter().all(|member| member.owner() != id) {
-            return Ok(Guest {
-                id,
-                name: name.to_owned(),
-            });
+            return Ok(id);
         }
     }
 }
 
-fn is_of(member: &Member, guest: &str) -> bool {
+fn belongs_to_guest(member: &Member, guest: &str) -> bool {
     member
         .charter()
         .is_some_and(|charter| charter.guest.name == guest)
 }
 
-/// Where a new node finds the first of these members. Those that need no relay come first.
-fn entrances<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<Entrance> {
-    let mut alive = Vec::from_iter(members.filter(|member| member.state == MemberState::Alive));
-    alive.sort_by_key(|member| !member.relays().is_empty());
-    alive
-        .into_iter()
-        .take(MAX_ENTRANCES)
-        .map(|member| Entrance::new(member.id, member.address.clone()))
-        .collect()
-}
-
-/// The entrances in an invitation. The first of the members is this node.
+/// Chooses the members that an invitation lists, for the new node to contact. `members` begins with
+/// this node.
 fn entrances_for_newcomers(members: &[Member]) -> Vec<Entrance> {
     let Some(me) = members.first() else {
         return Vec::new();
     };
-    // A newcomer believes the first list of members that it gets, so it must get it from a node
-    // that it will trust.
-    let is_trusted = |member: &Member| {
-        [me.owner(), OwnerId::FOUNDER].contains(&member.owner())
-            && member.authority() == me.authority()
-    };
-    // They may all be hidden, so it also needs the guests that relay for this node.
-    let is_relay = |member: &Member| me.relays().contains(&member.id);
-    entrances(
-        members
-            .iter()
-            .filter(|member| is_trusted(member) || is_relay(member)),
-    )
+
+    let mut candidates = Vec::new();
+    for member in members {
+        // A newcomer believes the first list of members that it gets, so it must get that list from
+        // a node that it will trust.
+        let has_trusted_owner = [me.owner(), OwnerId::FOUNDER].contains(&member.owner());
+        let is_trusted = has_trusted_owner && member.authority() == me.authority();
+        // All trusted nodes may be behind NAT, so the newcomer also needs this node's relays.
+        let is_my_relay = me.relays().contains(&member.id);
+        if member.state == MemberState::Alive && (is_trusted || is_my_relay) {
+            candidates.push(member);
+        }
+    }
+
+    // Members that need no relay come first.
+    candidates.sort_by_key(|member| !member.relays().is_empty());
+    candidates
+        .into_iter()
+        .take(MAX_ENTRANCES)
+        .map(|member| Entrance::new(member.id, member.address.clone()))
+        .collect()
 }

@@ -14,31 +14,32 @@ use super::before;
 use crate::{Error, Service};
 
 impl Service {
-    /// The map as this node sees it. First asks other members for their status if a round is due,
-    /// which may take a second.
+    /// Returns the network map as this node sees it. If the other members' reports are old, asks
+    /// for new ones first, which may take a second.
     pub async fn network_map(&self, ready: &Ready) -> Result<Map, Error> {
         let members = self.driver.members().await?;
-        let mut said = self.reports.survey(self.id(), &self.peers, &members).await;
+        let mut reports = self.reports.survey(self.id(), &self.peers, &members).await;
         let status = self.driver.status().await?;
         let unready = self.obstacle(ready).await?.map(|(state, _)| state);
-        said.insert(
-            status.id,
-            (own_report(self, &status, unready), Instant::now()),
-        );
+        let own_report = own_report(self, &status, unready);
+        reports.insert(status.id, (own_report, Instant::now()));
+
         // An incompatible member is soon declared dead and no longer asked, so its report may be
         // from its previous release.
         for (id, &protocol) in &status.incompatible {
-            let (report, _) = said
+            let (report, _) = reports
                 .entry(*id)
                 .or_insert_with(|| (Report::default(), Instant::now()));
-            if report.protocol.replace(protocol) != Some(protocol) {
+            if report.protocol != Some(protocol) {
+                report.protocol = Some(protocol);
                 report.version = None;
             }
         }
+
         let now = self.now();
         let nodes = members
             .iter()
-            .map(|member| node_view(member, said.get(&member.member.id), now))
+            .map(|member| node_view(member, reports.get(&member.member.id), now))
             .collect();
         let exchanges = self
             .driver
@@ -52,6 +53,7 @@ impl Service {
     }
 }
 
+/// Builds this node's entry of the map, with the fields that other members report about themselves.
 fn own_report(service: &Service, status: &Status, unready: Option<Unreadiness>) -> Report {
     Report {
         name: Some(service.settings.name.clone()),
@@ -69,15 +71,20 @@ fn own_report(service: &Service, status: &Status, unready: Option<Unreadiness>) 
     }
 }
 
-fn node_view(view: &io::MemberView, said: Option<&Said>, now: WallTime) -> NodeView {
-    let member = MemberView::new(&view.member, view.last_heard.map(|ago| before(now, ago)));
-    let report = said.map(|(report, at)| Report {
-        reported: Some(rfc3339(before(now, at.elapsed()))),
-        ..report.clone()
-    });
+/// Builds a member's entry of the map. `latest_report` has the last status that the member has
+/// reported, and when it arrived.
+fn node_view(view: &io::MemberView, latest_report: Option<&Said>, now: WallTime) -> NodeView {
+    let last_seen = view.last_heard.map(|ago| before(now, ago));
+    let report = match latest_report {
+        Some((report, received_at)) => Report {
+            reported: Some(rfc3339(before(now, received_at.elapsed()))),
+            ..report.clone()
+        },
+        None => Report::default(),
+    };
     NodeView {
-        member,
+        member: MemberView::new(&view.member, last_seen),
         is_self: view.is_self,
-        report: report.unwrap_or_default(),
+        report,
     }
 }

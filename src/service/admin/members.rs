@@ -17,7 +17,7 @@ use crate::{Error, Service};
 /// How often a node looks for members whose names it does not know.
 const NAMES_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What has become of an introduction to another node.
+/// The result of introducing this node to another one.
 #[derive(Debug)]
 pub enum Introduced {
     /// The other node has responded, and is a member now.
@@ -27,7 +27,7 @@ pub enum Introduced {
 }
 
 impl Service {
-    /// The members that this node knows, itself included.
+    /// Lists the members that this node knows, itself included.
     pub async fn members(&self) -> Result<Vec<MemberResponse>, Error> {
         self.describe_members(&self.driver.members().await?).await
     }
@@ -46,32 +46,30 @@ impl Service {
         }
     }
 
-    /// What people call a node: its name, or else its address or its id.
+    /// Returns the label that people see for a node: its name, or else its address or its id.
     pub fn label_of(&self, id: NodeId) -> String {
         self.driver.names().label(id)
     }
 
-    /// The members that do not answer, but may come back with their copies.
+    /// Returns the members that do not answer, but may come back with their copies.
     pub async fn absent_members(&self) -> Result<Vec<NodeId>, Error> {
-        let may_return =
-            |view: &&MemberView| view.member.state != MemberState::Forgotten && !is_answering(view);
-        Ok(self
-            .driver
-            .members()
-            .await?
+        let views = self.driver.members().await?;
+        Ok(views
             .iter()
-            .filter(may_return)
+            .filter(|view| view.member.state != MemberState::Forgotten && !is_answering(view))
             .map(|view| view.member.id)
             .collect())
     }
 
-    /// Connects this node to the node with that base URL, which may end in a slash.
+    /// Connects this node to the node at the base URL `address`, which may end in a slash.
     pub async fn introduce(&self, address: &str) -> Result<Introduced, Error> {
         let address = address.strip_suffix('/').unwrap_or(address).to_owned();
         if !is_base_url(&address) {
-            let detail = "`address` must be a base URL with a scheme, host and port, such as http://127.0.0.1:7702.";
+            let detail = "`address` must be a base URL with a scheme, host and port, such as \
+                          http://127.0.0.1:7702.";
             return Err(Error::Invalid("bad-address", detail.to_owned()));
         }
+
         match self.driver.introduce(address.clone()).await? {
             Ok(member) => {
                 let view = MemberView {
@@ -79,9 +77,8 @@ impl Service {
                     is_self: false,
                     last_heard: Some(Duration::ZERO),
                 };
-                Ok(Introduced::Member(Box::new(
-                    self.describe_members(&[view]).await?.remove(0),
-                )))
+                let description = self.describe_members(&[view]).await?.remove(0);
+                Ok(Introduced::Member(Box::new(description)))
             }
             Err(CallError::Unreachable | CallError::AnotherNode(_) | CallError::Busy) => {
                 Ok(Introduced::Pending(address))
@@ -103,12 +100,12 @@ impl Service {
         self.driver
             .forget(id)
             .await?
-            .map_err(|error| of_removal(error, id))?;
+            .map_err(|error| removal_error(error, id))?;
         Ok(())
     }
 
     /// Changes the replication settings of the network, or drains this node. Refuses a drain that
-    /// would lose the secret.
+    /// would lose the network secret.
     pub async fn change_layout(&self, change: LayoutChange) -> Result<(), Error> {
         if matches!(change, LayoutChange::Drain(true)) {
             self.check_drain_keeps_secret().await?;
@@ -116,55 +113,59 @@ impl Service {
         Ok(self.driver.change_layout(change).await?)
     }
 
-    /// One description for each view, in the same order.
+    /// Converts each view of a member to its entry in the API's response, in the same order.
     async fn describe_members(&self, views: &[MemberView]) -> Result<Vec<MemberResponse>, Error> {
         let voters = self.driver.status().await?.log.epoch.voters;
         let placement = self.driver.placement().await?;
         let overbooked = admission::overbooked(views.iter().map(|view| &view.member));
-        let authority = self
-            .store
-            .identity()
-            .node_credentials
-            .map(|credentials| credentials.admission.authority);
-        let is_replaced = |member: &Member| {
-            views.iter().any(|view| {
-                view.member.state != MemberState::Forgotten && view.member.has_place_of(member)
-            })
-        };
+        let credentials = self.store.identity().node_credentials;
+        let own_authority = credentials.map(|credentials| credentials.admission.authority);
         let now = self.now();
-        let describe = |MemberView {
-                            member,
-                            is_self,
-                            last_heard,
-                        }: &MemberView| MemberResponse {
-            id: member.id.to_string(),
-            address: member.address.clone(),
-            relays: member.relays().iter().map(ToString::to_string).collect(),
-            owner: member.owner_name().map(str::to_owned),
-            owner_number: member
-                .owner_name()
-                .map(|_| format!("{:08x}", member.owner().0)),
-            overbooked: overbooked.contains(&member.id),
-            has_owner_key: member.has_owner_key(),
-            given_name: member.name().map(str::to_owned),
-            replaced: member.state == MemberState::Forgotten
-                && !member.is_expelled()
-                && is_replaced(member),
-            outdated: member.authority() != authority,
-            state: member.into(),
-            incarnation: member.incarnation,
-            zone: placement.zone_of(member.id).map(str::to_owned),
-            voter: voters.contains(&member.id),
-            last_seen: is_self
-                .then_some(Duration::ZERO)
-                .or(*last_heard)
-                .map(|ago| rfc3339(before(now, ago))),
-            is_self: *is_self,
-        };
-        Ok(views.iter().map(describe).collect())
+
+        let mut responses = Vec::with_capacity(views.len());
+        for view in views {
+            let member = &view.member;
+            let owner_name = member.owner_name();
+            let last_heard = if view.is_self {
+                Some(Duration::ZERO)
+            } else {
+                view.last_heard
+            };
+            responses.push(MemberResponse {
+                id: member.id.to_string(),
+                address: member.address.clone(),
+                relays: member.relays().iter().map(ToString::to_string).collect(),
+                owner: owner_name.map(str::to_owned),
+                owner_number: owner_name.map(|_| format!("{:08x}", member.owner().0)),
+                overbooked: overbooked.contains(&member.id),
+                has_owner_key: member.has_owner_key(),
+                given_name: member.name().map(str::to_owned),
+                replaced: was_replaced(member, views),
+                outdated: member.authority() != own_authority,
+                state: member.into(),
+                incarnation: member.incarnation,
+                zone: placement.zone_of(member.id).map(str::to_owned),
+                voter: voters.contains(&member.id),
+                last_seen: last_heard.map(|ago| rfc3339(before(now, ago))),
+                is_self: view.is_self,
+            });
+        }
+        Ok(responses)
     }
 }
 
+/// Returns whether `member` is forgotten, though not expelled, and a current member has taken its
+/// place.
+fn was_replaced(member: &Member, views: &[MemberView]) -> bool {
+    if member.state != MemberState::Forgotten || member.is_expelled() {
+        return false;
+    }
+    views
+        .iter()
+        .any(|view| view.member.state != MemberState::Forgotten && view.member.has_place_of(member))
+}
+
+/// Returns the error for a node id that no member has.
 pub(super) fn unknown_member(id: NodeId) -> Error {
     Error::NotFound(
         "unknown-member",
@@ -175,8 +176,9 @@ pub(super) fn unknown_member(id: NodeId) -> Error {
     )
 }
 
-/// Why a member was not forgotten or expelled.
-pub(super) fn of_removal(error: ForgetError, id: NodeId) -> Error {
+/// Converts the reason why the member `id` was not forgotten or expelled to an error for the
+/// client.
+pub(super) fn removal_error(error: ForgetError, id: NodeId) -> Error {
     match error {
         ForgetError::Unknown => unknown_member(id),
         ForgetError::Myself => Error::Conflict(

@@ -11,13 +11,15 @@ use crate::{Error, Service};
 const TRIES: usize = 20;
 
 impl Service {
-    /// The settings, according to this node.
+    /// Reads the owner's settings from the local store, without a barrier.
     pub fn owner_settings(&self) -> Result<OwnerSettings, Error> {
         self.buckets.owner_settings()
     }
 
-    /// Changes the settings atomically. `change` may run more than once. If it fails, nothing is
-    /// written.
+    /// Changes the owner's settings by compare-and-swap, and returns the result of `change`.
+    ///
+    /// `change` runs again if a concurrent write came first. If it fails or changes no setting,
+    /// nothing is written.
     pub async fn change_owner_settings<T>(
         &self,
         change: impl Fn(&mut OwnerSettings) -> Result<T, Error>,
@@ -31,17 +33,17 @@ impl Service {
             if settings == OwnerSettings::of(&record) {
                 return Ok(result);
             }
+
             let options = WriteOptions {
                 condition: Condition(vec![Precondition::Clock(record.join())]),
                 ..WriteOptions::default()
             };
-            let write = options.write(
-                Some(blob),
-                Change::System(SystemRecord::Settings(settings).into()),
-            );
+            let new_record = SystemRecord::Settings(settings);
+            let write = options.write(Some(blob), Change::System(new_record.into()));
             match self.blobs.write(&Principal::Admin, write, None).await {
-                Err(Error::Precondition(_)) => {}
-                written => return written.map(|_| result),
+                Ok(_) => return Ok(result),
+                Err(Error::Precondition(_)) => {} // A concurrent write came first.
+                Err(error) => return Err(error),
             }
         }
         Err(Error::Busy(

@@ -1,34 +1,24 @@
 //! Tells the operator the settings that all nodes of an owner need, and keeps a drain from losing
 //! the network secret.
 
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Member, MemberState};
 use gossip_cdn_schema::members::{NetworkSettings, RootKeyResponse};
 
 use crate::{Error, Service};
 
-/// Most members that are suggested as peers. The others find the network through these.
+/// The maximum number of members that are suggested as peers. A node finds all other members
+/// through them.
 const MAX_SUGGESTED: usize = 7;
 
 impl Service {
-    /// The secret, the peers and the root key. The peers are those in the configuration, or else
-    /// some members.
+    /// Returns the settings that another node of this owner needs: the network secret, the peers
+    /// and the root key. If no peers are configured, some members are suggested instead.
     pub async fn network_settings(&self) -> Result<NetworkSettings, Error> {
         let secret = self.owner_key()?.secret().reveal();
-        let mut members = self.claims().await?;
-        members
-            .retain(|member| member.state != MemberState::Forgotten && member.relays().is_empty());
-        members.sort_by_key(|member| {
-            (
-                member.owner() != self.buckets.owner,
-                !member.has_owner_key(),
-            )
-        });
-        let addresses = members
-            .iter()
-            .take(MAX_SUGGESTED)
-            .map(|member| member.address.trim_start_matches("http://").to_owned());
+        let members = self.claims().await?;
         let peers = if self.settings.peers.is_empty() {
-            addresses.collect()
+            suggested_peers(members, self.buckets.owner)
         } else {
             self.settings.peers.clone()
         };
@@ -43,34 +33,42 @@ impl Service {
         })
     }
 
-    /// Refuses to drain this node if the secret is only in its data folder, and no other node that
-    /// stays has it.
+    /// Refuses to drain this node if that would lose the network secret: the secret is only in its
+    /// data folder and not in its configuration, and no other node that stays has it.
     pub(super) async fn check_drain_keeps_secret(&self) -> Result<(), Error> {
-        let is_needed = self.driver.look(|node, _| {
+        let is_last_holder = self.driver.look(|node, _| {
             let members = node.membership();
             let candidates = node.placement().candidates;
-            let is_drained = |id| {
-                candidates
+            let has_other_holder = members.others().any(|(member, _)| {
+                let is_draining = candidates
                     .iter()
-                    .any(|candidate| candidate.id == id && candidate.offer.draining)
-            };
-            let keeps = |member: &Member| {
-                members.is_own(member.id)
-                    && member.has_owner_key()
-                    && member.state.is_live()
-                    && !is_drained(member.id)
-            };
-            // A single node leaves no network behind.
-            members.me().has_owner_key()
-                && members.others().next().is_some()
-                && !members.others().any(|(member, _)| keeps(member))
+                    .any(|candidate| candidate.id == member.id && candidate.offer.draining);
+                let stays = member.state.is_live() && !is_draining;
+                stays && members.is_own(member.id) && member.has_owner_key()
+            });
+            // A single node leaves no network behind that would need the secret.
+            let has_other_members = members.others().next().is_some();
+            members.me().has_owner_key() && has_other_members && !has_other_holder
         });
-        if self.settings.has_configured_secret || !is_needed.await? {
+        if self.settings.has_configured_secret || !is_last_holder.await? {
             return Ok(());
         }
+
         let why = "Only this node's data folder has the network secret, without which no node can \
                    join. Before you drain it, run `gossip-cdn secret` on its machine, and restart \
                    another of your nodes with the settings that it prints.";
         Err(Error::Conflict("only-secret", why.to_owned()))
     }
+}
+
+/// Returns the addresses of some members that need no relay. Nodes of `owner` come first, and among
+/// them those that have the owner's key.
+fn suggested_peers(mut members: Vec<Member>, owner: OwnerId) -> Vec<String> {
+    members.retain(|member| member.state != MemberState::Forgotten && member.relays().is_empty());
+    members.sort_by_key(|member| (member.owner() != owner, !member.has_owner_key()));
+    members
+        .iter()
+        .take(MAX_SUGGESTED)
+        .map(|member| member.address.trim_start_matches("http://").to_owned())
+        .collect()
 }

@@ -10,7 +10,7 @@ use gossip_cdn_store::{
 
 use crate::{Error, Service};
 
-/// The state and the counters of a node. Its parts are read one after the other.
+/// The state and the counters of a node. The fields are read one after the other, not atomically.
 #[derive(Debug)]
 pub struct NodeSnapshot {
     /// The status of the core.
@@ -26,29 +26,29 @@ pub struct NodeSnapshot {
 /// The state of a store, and its counters since the node started.
 #[derive(Debug)]
 pub struct StoreSnapshot {
-    /// What it holds.
+    /// How many blobs, blocks and bytes the store holds.
     pub usage: Usage,
     /// The bytes that the node offers to the network.
     pub space: u64,
     /// The file system of the data folder; `None` if it cannot be queried.
     pub disk: Option<FileSystem>,
-    /// The damage that it has found and repaired.
+    /// The damage that the store has found and repaired.
     pub damage: DamageCounts,
     /// The block bytes that came from other nodes.
     pub traffic: TrafficCounts,
-    /// How often it has committed.
+    /// The number of commits.
     pub commits: u64,
-    /// How often a disk error has made it fail.
+    /// How often a disk error has made the store fail.
     pub failures: u64,
-    /// How often it was reopened after a failure.
+    /// How often the store was reopened after a failure.
     pub reopenings: u64,
-    /// Whether it cannot be written at the moment.
+    /// Whether the store cannot be written at the moment.
     pub is_degraded: bool,
     /// Whether requests to its remote tier are failing.
     pub is_remote_tier_failing: bool,
 }
 
-/// What a person sees first of a node.
+/// The summary of a node on the console's first page.
 pub struct Overview {
     /// The status of the core.
     pub status: Status,
@@ -56,12 +56,12 @@ pub struct Overview {
     pub members: Vec<MemberView>,
     /// How many blobs exist.
     pub blobs: u64,
-    /// The newest of them.
+    /// The newest blobs.
     pub newest: ListPage,
 }
 
 impl Service {
-    /// The state and the counters of this node now.
+    /// Reads the current state and counters of this node.
     pub async fn snapshot(&self) -> Result<NodeSnapshot, Error> {
         Ok(NodeSnapshot {
             status: self.driver.status().await?,
@@ -71,7 +71,7 @@ impl Service {
         })
     }
 
-    /// An overview with at most `limit` of the newest blobs.
+    /// Returns a summary of this node, with at most `limit` of the newest blobs.
     pub async fn overview(&self, limit: usize) -> Result<Overview, Error> {
         Ok(Overview {
             status: self.driver.status().await?,
@@ -87,6 +87,7 @@ impl Service {
 }
 
 impl StoreSnapshot {
+    /// Reads the current state and counters of a store.
     fn of(store: &Store) -> Self {
         let (failures, reopenings) = store.error_counts();
         Self {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::io::{Counters, LogStatus, Status};
 use gossip_cdn_protocol::log::chain::Fork;
-use gossip_cdn_protocol::log::transaction::{Signal, Transaction};
+use gossip_cdn_protocol::log::transaction::Signal;
 use gossip_cdn_protocol::model::time::Doubt;
 use gossip_cdn_protocol::{NetworkTime, NodeId, StoreError, WallTime, wire};
 use gossip_cdn_runtime::gossip::Strangers;
@@ -20,7 +20,7 @@ use gossip_cdn_store::{Store, TrafficCounts};
 
 use crate::{Error, Service};
 
-/// The parts of the status that come from outside the service: from the request, and from the
+/// The fields of the status that the service cannot know. They come from the request, and from the
 /// layers above.
 #[derive(Debug)]
 pub struct Surroundings {
@@ -37,7 +37,8 @@ pub struct Surroundings {
 }
 
 impl Service {
-    /// The status of this node. `strangers` has the requests that the peer routes have refused.
+    /// Builds this node's status document. `strangers` counts the requests that the peer routes
+    /// have refused.
     pub async fn status(
         &self,
         ready: &Ready,
@@ -47,7 +48,7 @@ impl Service {
         let status = self.driver.status().await?;
         let usage = self.store.usage();
         let misbehaviour = misbehaviour(strangers, &status);
-        let standing = standing(self, &status);
+        let standing = describe_standing(self, &status);
         Ok(StatusResponse {
             id: status.id.to_string(),
             name: self.settings.name.clone(),
@@ -93,19 +94,16 @@ impl Service {
             cache: surroundings.cache,
             uploads: self.blobs.uploads_running(),
             synchronised: status.log.synchronised,
-            transaction: transaction(&status.log),
-            epoch: epoch(&status.log, status.id),
-            history: history(&status.log, &self.store)?,
-            counters: named(&status.counters)
-                .into_iter()
-                .chain([("commits".to_owned(), self.store.commits())])
-                .collect(),
+            transaction: describe_transaction(&status.log),
+            epoch: describe_epoch(&status.log, status.id),
+            history: describe_history(&status.log, &self.store)?,
+            counters: counters_by_name(&status.counters, &self.store),
             transfers: transfer_counters(&self.store.traffic())
                 .into_iter()
                 .map(|(name, _, value)| (name.to_owned(), value))
                 .collect(),
-            time: time(status.time, &status.wrong_clocks),
-            damage: damage(&self.store),
+            time: describe_time(status.time, &status.wrong_clocks),
+            damage: describe_damage(&self.store),
             scrub: surroundings.scrub,
             jobs: surroundings.jobs,
             misbehaviour,
@@ -119,32 +117,31 @@ impl Service {
     }
 }
 
-/// The misbehaviour that the core has counted by node id, and that the peer routes have counted by
-/// address.
+/// Lists the protocol violations of peers: those that the core has counted by node id, and those
+/// that the peer routes have counted by address.
 pub fn misbehaviour(strangers: &Strangers, status: &Status) -> Vec<Misbehaved> {
-    let nodes = status.misbehaviour.iter().map(|((id, kind), count)| {
-        let sender = (!id.0.is_nil()).then(|| id.to_string());
-        Misbehaved {
-            sender,
+    let mut violations = Vec::new();
+    for ((id, kind), count) in &status.misbehaviour {
+        // When its table is full, the core counts all further senders under the nil id.
+        let is_known_sender = !id.0.is_nil();
+        violations.push(Misbehaved {
+            sender: is_known_sender.then(|| id.to_string()),
             kind: kind.name().to_owned(),
             count: *count,
-        }
-    });
-    let strangers = strangers
-        .refused()
-        .into_iter()
-        .map(|((address, kind), count)| {
-            let sender = address.map(|address| address.to_string());
-            Misbehaved {
-                sender,
-                kind: kind.name().to_owned(),
-                count,
-            }
         });
-    nodes.chain(strangers).collect()
+    }
+    for ((address, kind), count) in strangers.refused() {
+        violations.push(Misbehaved {
+            sender: address.map(|address| address.to_string()),
+            kind: kind.name().to_owned(),
+            count,
+        });
+    }
+    violations
 }
 
-/// The counters of blocks from other nodes: name in JSON and metrics, meaning, value.
+/// Lists the counters of block transfers, each as its name in JSON and in the metrics, its help
+/// text, and its value.
 pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 7] {
     let TrafficCounts {
         received,
@@ -194,47 +191,42 @@ pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static st
     ]
 }
 
-fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
-    let (ballot, leader) = ballot
-        .map(|ballot| (ballot.round, ballot.node.to_string()))
-        .unzip();
+/// Describes the point at which a peer's log differs from this node's.
+fn describe_fork(fork: &Fork) -> ForkResponse {
     ForkResponse {
-        node: node.to_string(),
-        slot,
-        ballot,
-        leader,
+        node: fork.node.to_string(),
+        slot: fork.slot,
+        ballot: fork.ballot.map(|ballot| ballot.round),
+        leader: fork.ballot.map(|ballot| ballot.node.to_string()),
     }
 }
 
-fn transaction(status: &LogStatus) -> TransactionResponse {
-    let Transaction {
-        leader,
-        participant,
-        asker,
-        sender,
-        since: _,
-        signals,
-    } = &status.transaction;
+/// Describes this node's state in the current transaction (a round of Paxos), in each of its roles,
+/// and how often each signal has occurred.
+fn describe_transaction(status: &LogStatus) -> TransactionResponse {
+    let transaction = &status.transaction;
+    let signal_counts = Signal::ALL.iter().map(|signal| {
+        let count = transaction.signals.get(signal).copied().unwrap_or(0);
+        (format!("{signal:?}"), count)
+    });
     TransactionResponse {
-        state: format!("{:?}", status.transaction.state()),
+        state: format!("{:?}", transaction.state()),
         since: rfc3339(status.since),
-        leader: format!("{leader:?}"),
-        participant: format!("{participant:?}"),
-        asker: format!("{asker:?}"),
-        sender: format!("{sender:?}"),
-        signals: Signal::ALL
-            .iter()
-            .map(|signal| {
-                (
-                    format!("{signal:?}"),
-                    signals.get(signal).map_or(0, |count| *count),
-                )
-            })
-            .collect(),
+        leader: format!("{:?}", transaction.leader),
+        participant: format!("{:?}", transaction.participant),
+        asker: format!("{:?}", transaction.asker),
+        sender: format!("{:?}", transaction.sender),
+        signals: signal_counts.collect(),
     }
 }
 
-fn epoch(status: &LogStatus, me: NodeId) -> EpochResponse {
+/// Describes the current voters and leader, and the role of the node `me` among them.
+fn describe_epoch(status: &LogStatus, me: NodeId) -> EpochResponse {
+    let role = match status.founding {
+        None => "none",
+        Some(_) if status.epoch.voters.contains(&me) => "voter",
+        Some(_) => "learner",
+    };
     EpochResponse {
         number: status.epoch.number,
         history: status.founding.map(|founding| founding.id.to_string()),
@@ -245,20 +237,13 @@ fn epoch(status: &LogStatus, me: NodeId) -> EpochResponse {
             .map(ToString::to_string)
             .collect(),
         leader: status.leader.map(|node| node.to_string()),
-        role: match status.founding {
-            None => "none",
-            Some(_) if status.epoch.voters.contains(&me) => "voter",
-            Some(_) => "learner",
-        }
-        .to_owned(),
+        role: role.to_owned(),
     }
 }
 
-fn history(status: &LogStatus, store: &Store) -> Result<HistoryResponse, StoreError> {
-    let size = store
-        .log()?
-        .map(|history| history.size())
-        .unwrap_or_default();
+/// Describes the size and the state of this node's replica of the log.
+fn describe_history(status: &LogStatus, store: &Store) -> Result<HistoryResponse, StoreError> {
+    let size = store.log()?.map(|log| log.size()).unwrap_or_default();
     Ok(HistoryResponse {
         messages: size.messages,
         bytes: size.bytes,
@@ -278,7 +263,7 @@ fn history(status: &LogStatus, store: &Store) -> Result<HistoryResponse, StoreEr
             .iter()
             .map(|founding| founding.id.to_string())
             .collect(),
-        forks: status.forks.iter().map(fork).collect(),
+        forks: status.forks.iter().map(describe_fork).collect(),
         set_aside: store
             .logs_set_aside()?
             .iter()
@@ -287,8 +272,13 @@ fn history(status: &LogStatus, store: &Store) -> Result<HistoryResponse, StoreEr
     })
 }
 
-fn standing(service: &Service, status: &Status) -> Standing {
+/// Describes this node's standing in its network: how it has joined, and which nodes refuse it.
+fn describe_standing(service: &Service, status: &Status) -> Standing {
     let credentials = service.store.identity().node_credentials;
+    let entrances = match &credentials {
+        Some(credentials) => credentials.entrances.as_slice(),
+        None => &[],
+    };
     Standing {
         address: service.settings.address.clone(),
         closed: credentials.is_some(),
@@ -312,15 +302,16 @@ fn standing(service: &Service, status: &Status) -> Standing {
             .iter()
             .map(|folder| folder.display().to_string())
             .collect(),
-        entrances: credentials
-            .into_iter()
-            .flat_map(|credentials| credentials.entrances)
-            .map(|entrance| entrance.address)
+        entrances: entrances
+            .iter()
+            .map(|entrance| entrance.address.clone())
             .collect(),
     }
 }
 
-fn time(time: NetworkTime, wrong_clocks: &BTreeMap<NodeId, i64>) -> TimeStatus {
+/// Describes where this node's time comes from, and by how many seconds the wrong clocks of members
+/// are off.
+fn describe_time(time: NetworkTime, wrong_clocks: &BTreeMap<NodeId, i64>) -> TimeStatus {
     let source = match time {
         NetworkTime::Own => TimeSource::Own,
         NetworkTime::Doubted(Doubt::SmallJump) => TimeSource::Jumped,
@@ -339,7 +330,8 @@ fn time(time: NetworkTime, wrong_clocks: &BTreeMap<NodeId, i64>) -> TimeStatus {
     }
 }
 
-fn damage(store: &Store) -> Damage {
+/// Describes the damage that the store has found and repaired.
+fn describe_damage(store: &Store) -> Damage {
     let counts = store.damage();
     let usage = store.usage();
     Damage {
@@ -353,9 +345,12 @@ fn damage(store: &Store) -> Damage {
     }
 }
 
-/// The counters of the core with their names in JSON.
-fn named(counters: &Counters) -> BTreeMap<String, u64> {
-    serde_json::to_value(counters)
+/// Returns the counters of the core under their names in JSON, and the store's number of commits.
+fn counters_by_name(counters: &Counters, store: &Store) -> BTreeMap<String, u64> {
+    // The round trip through JSON turns the fields of the struct into the entries of a map.
+    let mut by_name: BTreeMap<String, u64> = serde_json::to_value(counters)
         .and_then(serde_json::from_value)
-        .unwrap_or_default()
+        .unwrap_or_default();
+    by_name.insert("commits".to_owned(), store.commits());
+    by_name
 }

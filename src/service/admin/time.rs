@@ -8,8 +8,9 @@ use gossip_cdn_schema::time::rfc3339;
 use crate::{Error, Service};
 
 impl Service {
-    /// Ends this node's doubt about the time. Fails, and changes nothing, unless the voters have
-    /// the `stated` time.
+    /// Accepts the operator's confirmation that the time is `stated`, so that this node no longer
+    /// doubts the network's time. Fails, and changes nothing, if the voters disagree or have
+    /// another time.
     pub async fn confirm_time(&self, stated: WallTime) -> Result<TimeConfirmation, Error> {
         match self.driver.confirm_time(stated).await {
             Ok(was_doubted) => {
