@@ -22,15 +22,15 @@
 //!    look as if they did not exist, to every principal.
 //! 8. A restored node serves only the admin key and the root key until it has caught up, because it
 //!    does not know what was revoked, deleted or made private after its backup.
-//! 9. A node with a full disk treats nothing as public if it has had no room to store a change of
-//!    its access.
+//! 9. If a node's disk was too full to store a change of who may access a resource, the node does
+//!    not serve that resource as public.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `principal`, `credentials` | who sent a request, and how that is verified |
 //! | `keys`, `links`, `aliases` | issuing and revoking access keys and shared links |
 //! | `sessions` | the short-lived keys of the console |
-//! | `versions`, `publishing`, `locks` | the further rights to make an object public, or to lock it |
+//! | `versions`, `publishing`, `locks` | the further rights to publish or lock an object |
 //! | `throttle` | the limit on failed logins |
 //! | `leaks` | keeping keys from the servers behind the HTTP cache |
 //! | `denial` | the error messages |
@@ -77,8 +77,8 @@ pub enum Resource<'a> {
     Node,
     /// Which nodes hold the data and vote on it: introductions, removals, placement and recovery.
     Membership,
-    /// An invitation. No session gets one, because it would outlast the session, and its node can
-    /// make a backup.
+    /// An invitation. A session cannot create one, because the invitation would outlast the
+    /// session, and the invited node could make a backup.
     Invitation,
     /// The network secret, from which the owner's key is made; also a backup, which may contain it.
     OwnerKey,
@@ -86,8 +86,8 @@ pub enum Resource<'a> {
     Blob(BlobId),
     /// A whole bucket, including its settings.
     Bucket(&'a str),
-    /// At least one part of a bucket. To read it means to learn that the bucket exists, which any
-    /// right on it allows.
+    /// At least one prefix of a bucket. To read this resource means to learn that the bucket
+    /// exists, which any right in the bucket allows.
     PartOf(&'a str),
     /// An object, by its owner, bucket and key.
     Object(OwnerId, &'a str, &'a str),
@@ -104,49 +104,55 @@ impl Service {
         right: Right,
         resource: Resource<'_>,
     ) -> Result<Exposure, Error> {
-        if !matches!(principal, Principal::Admin | Principal::AdminSession) {
-            // A node that refuses even the root key lacks the records to decide anything.
+        let is_admin = matches!(principal, Principal::Admin | Principal::AdminSession);
+        if !is_admin {
+            // A joining node that refuses even the root key lacks the records to decide anything.
             self.settings.joining.check(Duty::RootKey)?;
         }
+
         let exposure = self.decide(principal, right, resource)?;
         if exposure == Exposure::Public && self.settings.is_locked {
             self.require_current_access(resource)?;
         }
-        if !matches!(
-            principal,
-            Principal::Admin | Principal::AdminSession | Principal::Root | Principal::Everybody
-        ) {
+
+        // Until a node has caught up, it does not know what was revoked or made private.
+        let has_all_rights =
+            is_admin || matches!(principal, Principal::Root | Principal::Everybody);
+        if !has_all_rights {
             self.settings.joining.check(Duty::Clients)?;
         }
         Ok(exposure)
     }
 
-    /// Fails if this node has missed a change that may have closed the resource to strangers.
+    /// Fails if this node's disk was too full to store a change that may have made the resource
+    /// private.
     pub fn require_current_access(&self, resource: Resource<'_>) -> Result<(), Error> {
         let Some(missed) = self.driver.missed_restrictions() else {
             return Ok(());
         };
-        let affects = |owner, bucket, key| missed.affects(BlobId::of_key(owner, bucket, key));
+        // The settings of a bucket are the record of its empty key.
+        let missed_settings = |owner, bucket| missed.affects(BlobId::of_key(owner, bucket, ""));
         let is_outdated = match resource {
             Resource::Blob(blob) => missed.affects(blob),
             Resource::Bucket(bucket) | Resource::PartOf(bucket) => {
-                affects(self.buckets.owner, bucket, "")
+                missed_settings(self.buckets.owner, bucket)
             }
-            Resource::Listing(owner, bucket, _) => affects(owner, bucket, ""),
+            Resource::Listing(owner, bucket, _) => missed_settings(owner, bucket),
             Resource::Object(owner, bucket, key) => {
-                affects(owner, bucket, "") || affects(owner, bucket, key)
+                missed_settings(owner, bucket) || missed.affects(BlobId::of_key(owner, bucket, key))
             }
             Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => {
                 false
             }
         };
         if is_outdated {
-            Err(Unavailable::DiskFull.into())
-        } else {
-            Ok(())
+            return Err(Unavailable::DiskFull.into());
         }
+        Ok(())
     }
 
+    /// Decides a request by the principal's credential and by what is public. Unlike
+    /// [`Self::authorize`], it does not check that this node's records are up to date.
     fn decide(
         &self,
         principal: &Principal,
@@ -156,23 +162,28 @@ impl Service {
         if let Resource::Blob(blob) = resource {
             return self.authorize_blob(principal, right, blob);
         }
-        if matches!(resource, Resource::Object(owner, ..) | Resource::Listing(owner, ..) if owner != self.buckets.owner)
+        if let Resource::Object(owner, ..) | Resource::Listing(owner, ..) = resource
+            && owner != self.buckets.owner
         {
             return self.authorize_foreign(principal, right, resource);
         }
-        match principal.check(right, resource) {
-            // A key or link has decided, so the settings of the bucket need not be read.
-            Ok(exposure @ (Exposure::Private | Exposure::Shared)) => Ok(exposure),
-            _ if right.is_reading() && self.is_public(resource)? => Ok(Exposure::Public),
-            Err(_) if right.is_reading() && self.is_public_but_not_listable(resource)? => {
-                Err(Denial::NotListable.into())
+
+        let verdict = principal.check(right, resource);
+        // If a key or a link allows the request, the settings of the bucket need not be read.
+        let is_allowed_by_credential = matches!(verdict, Ok(Exposure::Private | Exposure::Shared));
+        if right.is_reading() && !is_allowed_by_credential {
+            if self.is_public(resource)? {
+                return Ok(Exposure::Public);
             }
-            verdict => Ok(verdict?),
+            if verdict.is_err() && self.is_public_but_not_listable(resource)? {
+                return Err(Denial::NotListable.into());
+            }
         }
+        verdict.map_err(Error::Denied)
     }
 
-    /// Authorizes a request whose answer depends on the stored state of the resource, and passes
-    /// the barrier that it needs. The decision rests on records that are as fresh as the answer.
+    /// Like [`Self::authorize`], but also passes the read barrier that the request needs, so that
+    /// the decision rests on records that are as fresh as the answer.
     pub async fn authorize_fresh(
         &self,
         principal: &Principal,
@@ -181,19 +192,20 @@ impl Service {
         resource: Resource<'_>,
     ) -> Result<Exposure, Error> {
         let verdict = self.authorize(principal, right, resource);
-        let is_outdated = match verdict {
+        let has_passed_barrier = match verdict {
             Ok(_) => self.barriers.before_read(freshness, resource).await?,
             Err(Error::Denied(_)) => self.barriers.after_refusal(freshness, resource).await?,
             Err(_) => false,
         };
-        if is_outdated {
+        if has_passed_barrier {
+            // The barrier may have brought newer records.
             self.authorize(principal, right, resource)
         } else {
             verdict
         }
     }
 
-    /// Whether the principal has the right on the resource.
+    /// Returns whether the principal has the right on the resource.
     pub fn allows(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> bool {
         self.authorize(principal, right, resource).is_ok()
     }
@@ -201,9 +213,10 @@ impl Service {
     /// Checks that the principal may read the version that a read has found. The object may have
     /// been replaced by a private one since the request was authorized.
     pub fn authorize_version(&self, principal: &Principal, found: &Found) -> Result<(), Error> {
-        let Some((object, owner)) = found.payload.object().zip(found.blob.owner()) else {
+        let (Some(object), Some(owner)) = (found.payload.object(), found.blob.owner()) else {
             return Ok(());
         };
+
         let resource = Resource::Object(owner, &object.bucket, &object.key);
         let may_see_version = !object.is_archived || principal.require_key().is_ok();
         let has_right = may_see_version
@@ -219,22 +232,25 @@ impl Service {
         }
     }
 
-    /// Like [`Self::authorize`], for what needs a right even where objects are public, such as
-    /// earlier versions.
+    /// Checks that the principal's own credential has the right on the resource, even if the
+    /// resource is public. Requests for earlier versions need this, for example.
     pub fn authorize_private(
         &self,
         principal: &Principal,
         right: Right,
         resource: Resource<'_>,
     ) -> Result<(), Error> {
-        Ok(principal.check(right, resource).map(drop)?)
+        principal.check(right, resource)?;
+        Ok(())
     }
 
-    /// Whether the blob is in a bucket of another owner.
+    /// Returns whether the blob is in a bucket of another owner.
     pub fn is_foreign_object(&self, blob: BlobId) -> bool {
         blob.is_of_key() && blob.owner() != Some(self.buckets.owner)
     }
 
+    /// Authorizes a request that names a blob or an object by its GUID. An object needs the same
+    /// right as if the request had named its bucket and key.
     fn authorize_blob(
         &self,
         principal: &Principal,
@@ -245,53 +261,66 @@ impl Service {
             return Err(Error::UnknownPath);
         }
         let Some(owner) = blob.owner().filter(|_| blob.is_of_key()) else {
-            // All concurrent versions must be public, because a client that may read a blob can ask
-            // for any of them.
-            let is_public = |record: Record| {
-                record
-                    .payloads()
-                    .map(|payload| payload.is_public_blob())
-                    .min()
-                    == Some(true)
-            };
-            return match principal.check(right, Resource::Blob(blob)) {
-                Err(_) if right == Right::Read && self.store.blob(blob)?.is_some_and(is_public) => {
-                    Ok(Exposure::Public)
-                }
-                verdict => Ok(verdict?),
-            };
+            return self.authorize_loose_blob(principal, right, blob);
         };
+
         let is_foreign = self.settings.is_locked && owner != self.buckets.owner;
         if is_foreign && right != Right::Read && self.buckets.owner == OwnerId::FOUNDER {
             // The founder may delete what an expelled guest has left behind. The core refuses all
             // other such writes.
             return self.authorize(principal, Right::Admin, Resource::Node);
         }
+
         let record = self.store.blob(blob)?.unwrap_or_default();
         let is_archived = record
             .versions()
             .iter()
             .any(|version| version.content.is_archived());
-        let named = record.place().map(|(bucket, key)| match key {
+        let verdict_by_key = record.place().map(|(bucket, key)| match key {
+            // The record of the empty key has the settings of the bucket.
             "" if !is_foreign => self.authorize(principal, Right::Admin, Resource::Bucket(bucket)),
+            // By its GUID, an earlier version is never public.
             _ if is_archived && (is_foreign || principal.require_key().is_err()) => {
                 Err(principal.refusal(right).into())
             }
             _ if is_archived => Ok(principal.check(right, Resource::Object(owner, bucket, key))?),
             _ => self.authorize(principal, right, Resource::Object(owner, bucket, key)),
         });
-        match named {
+
+        match verdict_by_key {
             Some(Ok(exposure)) => Ok(exposure),
             _ if is_foreign => Err(Error::UnknownPath),
             // The same refusal as for an unknown object, so that it reveals neither the name nor
             // the existence.
             Some(Err(_)) => Err(principal.refusal(right).into()),
+            // The bucket of a deleted or unknown object is unknown, so the principal needs the
+            // right on all buckets.
             None => Ok(principal
                 .check(right, Resource::Blob(blob))?
                 .max(Exposure::Unguarded)),
         }
     }
 
+    /// Authorizes a request for a blob outside buckets. Anybody may read such a blob if it is
+    /// public.
+    fn authorize_loose_blob(
+        &self,
+        principal: &Principal,
+        right: Right,
+        blob: BlobId,
+    ) -> Result<Exposure, Error> {
+        let denial = match principal.check(right, Resource::Blob(blob)) {
+            Ok(exposure) => return Ok(exposure),
+            Err(denial) => denial,
+        };
+        if right == Right::Read && self.store.blob(blob)?.as_ref().is_some_and(is_public_blob) {
+            return Ok(Exposure::Public);
+        }
+        Err(denial.into())
+    }
+
+    /// Authorizes a request for a bucket of another owner. Its public objects can be read, nothing
+    /// can be changed, and all else looks as if it did not exist.
     fn authorize_foreign(
         &self,
         principal: &Principal,
@@ -311,26 +340,15 @@ impl Service {
         }
     }
 
-    /// Whether the settings of a bucket let everybody read the resource.
+    /// Returns whether the settings of a bucket, or the ACL of an object, let everybody read the
+    /// resource.
     fn is_public(&self, resource: Resource<'_>) -> Result<bool, Error> {
         Ok(match resource {
             Resource::PartOf(bucket) => {
                 let config = self.config_of(self.buckets.owner, bucket)?;
                 !config.public_prefixes().is_empty() || config.policy_in_force().touches("")
             }
-            Resource::Object(owner, bucket, key) => {
-                let config = self.config_of(owner, bucket)?;
-                let record = self
-                    .store
-                    .blob(BlobId::of_key(owner, bucket, key))?
-                    .unwrap_or_default();
-                // A client that may read an object can ask for any of its concurrent versions.
-                let objects = record.payloads().filter_map(|payload| payload.object());
-                objects
-                    .map(|object| is_public(&config, object))
-                    .min()
-                    .unwrap_or_else(|| config.is_public_key(key))
-            }
+            Resource::Object(owner, bucket, key) => self.is_public_object(owner, bucket, key)?,
             Resource::Listing(owner, bucket, prefix) => {
                 self.config_of(owner, bucket)?.may_all_list(prefix)
             }
@@ -343,6 +361,25 @@ impl Service {
         })
     }
 
+    /// Returns whether everybody may read the object with that key. Without a live version, only
+    /// the settings of the bucket decide.
+    fn is_public_object(&self, owner: OwnerId, bucket: &str, key: &str) -> Result<bool, Error> {
+        let config = self.config_of(owner, bucket)?;
+        let blob = BlobId::of_key(owner, bucket, key);
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        let mut objects = record
+            .payloads()
+            .filter_map(|payload| payload.object())
+            .peekable();
+        if objects.peek().is_none() {
+            return Ok(config.is_public_key(key));
+        }
+        // A client that may read an object can ask for any of its concurrent versions.
+        Ok(objects.all(|object| is_public(&config, object)))
+    }
+
+    /// Returns whether the resource is a listing whose objects are public. The caller has found
+    /// that the listing itself is not public.
     fn is_public_but_not_listable(&self, resource: Resource<'_>) -> Result<bool, Error> {
         let Resource::Listing(owner, bucket, prefix) = resource else {
             return Ok(false);
@@ -350,9 +387,16 @@ impl Service {
         Ok(self.config_of(owner, bucket)?.is_public(prefix))
     }
 
+    /// Returns the settings of a bucket, or the default settings if the bucket does not exist.
     fn config_of(&self, owner: OwnerId, bucket: &str) -> Result<BucketConfig, Error> {
-        Ok(Bucket::read(&self.store, owner, bucket)?
-            .map(|bucket| bucket.config)
-            .unwrap_or_default())
+        let bucket = Bucket::read(&self.store, owner, bucket)?;
+        Ok(bucket.map(|bucket| bucket.config).unwrap_or_default())
     }
+}
+
+/// Returns whether a blob outside buckets exists and is public. All its concurrent versions must be
+/// public, because a client that may read a blob can ask for any of them.
+fn is_public_blob(record: &Record) -> bool {
+    let exists = record.payloads().next().is_some();
+    exists && record.payloads().all(|payload| payload.is_public_blob())
 }

@@ -96,7 +96,8 @@ async fn store(
     let chunks = body.map_err(|error| body::read_error(error, service.settings.client_timeout));
     let key = service
         .upload_by_link(
-            (&author, client_of(request)),
+            &author,
+            client_of(request),
             objects::object_metadata(&path, headers)?,
             body::content_length(headers),
             chunks,

@@ -44,50 +44,24 @@ impl LinkAliases {
     pub async fn renew(folder: &Path, settings: &Settings, driver: &Handle) -> io::Result<Self> {
         let file = folder.join(FILE_NAME);
         let stored = read(&file)?;
-        let aliases = || stored.lines().filter_map(alias_in);
-        let line_of = |id: &str, secret: &Secret| -> io::Result<(KeyId, String)> {
-            let line = |alias: KeyId| {
-                format!(
-                    "{alias} {}\n",
-                    blake3::hash(format!("{alias}:{id}:{}", secret.reveal()).as_bytes())
-                )
-            };
-            let fresh = KeyId(u64::from_be_bytes(clock::random_bytes()?) | LINK_BIT);
-            let alias = aliases()
-                .find(|alias| stored.contains(&line(*alias)))
-                .unwrap_or(fresh);
-            Ok((alias, line(alias)))
-        };
-        let (admin, admin_line) = settings
-            .admin_key
-            .as_ref()
-            .map(|key| line_of(&key.id, &key.secret))
-            .transpose()?
-            .unzip();
-        let (root, root_line) = settings
-            .root_key
-            .as_ref()
-            .map(|key| line_of(&key.id, &key.secret))
-            .transpose()?
-            .unzip();
-        let keeps_inherited = stored
-            .lines()
-            .next()
-            .is_some_and(|first| first.ends_with(INHERITED) || alias_in(first) == admin);
-        let inherited = stored
-            .lines()
-            .filter(|line| keeps_inherited && line.ends_with(INHERITED))
-            .map(|line| format!("{line}\n"));
-        let current: String = admin_line
-            .into_iter()
-            .chain(inherited)
-            .chain(root_line)
-            .collect();
-        let replaced = aliases()
-            .filter(|alias| current.lines().all(|line| alias_in(line) != Some(*alias)))
-            .collect();
+
+        let mut current = String::new();
+        let mut admin = None;
+        if let Some(key) = &settings.admin_key {
+            let alias = alias_for_key(&stored, &key.id, &key.secret)?;
+            current.push_str(&format_line(alias, &key.id, &key.secret));
+            admin = Some(alias);
+        }
+        current.push_str(&inherited_lines(&stored, admin));
+        let mut root = None;
+        if let Some(key) = &settings.root_key {
+            let alias = alias_for_key(&stored, &key.id, &key.secret)?;
+            current.push_str(&format_line(alias, &key.id, &key.secret));
+            root = Some(alias);
+        }
+
         if current != stored
-            && let Err(error) = replace(&file, &current, replaced, driver).await
+            && let Err(error) = revoke_and_save(&file, &stored, &current, driver).await
         {
             tracing::warn!(
                 "cannot save {}, so the shared links of a changed key may keep working: {error:?}",
@@ -101,63 +75,104 @@ impl LinkAliases {
         })
     }
 
-    /// Puts the file from a backup into a data folder.
+    /// Writes the file of aliases from a backup, whose content is `stored`, into a data folder.
     pub fn import(folder: &Path, stored: &str) -> io::Result<()> {
         if stored.is_empty() {
-            Ok(())
-        } else {
-            write(&folder.join(FILE_NAME), stored)
+            return Ok(());
         }
+        write(&folder.join(FILE_NAME), stored)
     }
 
-    /// Lets the next admin key of a restored folder inherit the alias of the last one.
+    /// Marks the alias of the old admin key in a restored data folder as inherited, so that its
+    /// links keep working under the next admin key.
     pub fn inherit(folder: &Path) -> io::Result<()> {
         let file = folder.join(FILE_NAME);
         let stored = read(&file)?;
-        let Some((alias, rest)) = stored
-            .split_once('\n')
-            .and_then(|(first, rest)| Some((alias_in(first)?, rest)))
-        else {
+        let Some((admin_line, rest)) = stored.split_once('\n') else {
+            return Ok(());
+        };
+        let Some(alias) = alias_in(admin_line) else {
             return Ok(());
         };
         write(&file, &format!("{alias} {INHERITED}\n{rest}"))
     }
 }
 
+/// Returns the alias that the file's content `stored` has for this key, or a new random alias if
+/// the key is new or has changed.
+fn alias_for_key(stored: &str, id: &str, secret: &Secret) -> io::Result<KeyId> {
+    let new_alias = KeyId(u64::from_be_bytes(clock::random_bytes()?) | LINK_BIT);
+    let stored_alias =
+        aliases_in(stored).find(|alias| stored.contains(&format_line(*alias, id, secret)));
+    Ok(stored_alias.unwrap_or(new_alias))
+}
+
+/// Formats the line of a key: its alias, and a hash of the key that is salted with the alias.
+fn format_line(alias: KeyId, id: &str, secret: &Secret) -> String {
+    let hash = blake3::hash(format!("{alias}:{id}:{}", secret.reveal()).as_bytes());
+    format!("{alias} {hash}\n")
+}
+
+/// Returns the lines of `stored` that have inherited aliases, or nothing if the admin key that
+/// inherited them has changed. `admin` is the alias of the current admin key.
+fn inherited_lines(stored: &str, admin: Option<KeyId>) -> String {
+    let Some(first_line) = stored.lines().next() else {
+        return String::new();
+    };
+    let is_just_restored = first_line.ends_with(INHERITED);
+    let is_same_admin_key = alias_in(first_line) == admin;
+
+    let mut lines = String::new();
+    if is_just_restored || is_same_admin_key {
+        for line in stored.lines().filter(|line| line.ends_with(INHERITED)) {
+            lines.push_str(line);
+            lines.push('\n');
+        }
+    }
+    lines
+}
+
+fn aliases_in(content: &str) -> impl Iterator<Item = KeyId> {
+    content.lines().filter_map(alias_in)
+}
+
 fn alias_in(line: &str) -> Option<KeyId> {
     line.split(' ').next()?.parse().ok()
 }
 
-/// Revokes the replaced aliases, and only then removes them from the file.
-async fn replace(
+/// Revokes the aliases that are in `old_content` but not in `new_content`, and then saves
+/// `new_content`. In this order, a failed revocation is repeated at the next start.
+async fn revoke_and_save(
     file: &Path,
-    content: &str,
-    replaced: Vec<KeyId>,
+    old_content: &str,
+    new_content: &str,
     driver: &Handle,
 ) -> Result<(), Error> {
-    for id in replaced {
+    for alias in aliases_in(old_content) {
+        if aliases_in(new_content).any(|current| current == alias) {
+            continue;
+        }
         driver
-            .change_ledger(LedgerChange::RevokeAlias(id))
+            .change_ledger(LedgerChange::RevokeAlias(alias))
             .await??;
         tracing::warn!(
             "the root key or admin key of the last start is missing or has changed; the old key \
              and its shared links no longer work"
         );
     }
-    write(file, content).map_err(Error::of_disk)
+    write(file, new_content).map_err(Error::of_disk)
 }
 
+/// Reads the file of aliases. A missing file counts as empty.
 fn read(file: &Path) -> io::Result<String> {
-    fs::read_to_string(file).or_else(|error| {
-        if error.kind() == io::ErrorKind::NotFound {
-            Ok(String::new())
-        } else {
-            Err(error)
-        }
-    })
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        result => result,
+    }
 }
 
 fn write(file: &Path, content: &str) -> io::Result<()> {
-    gossip_cdn_platform::file::replace(file, &file.with_extension("new"), content.as_bytes())
-        .map(drop)
+    let temporary = file.with_extension("new");
+    gossip_cdn_platform::file::replace(file, &temporary, content.as_bytes())?;
+    Ok(())
 }

@@ -1,11 +1,13 @@
 //! Authentication: looks up a key by its id, and verifies its secret.
 //!
-//! | id | key |
-//! |---|---|
-//! | `GCDN` and 16 hexadecimal digits | an issued key. Only the ledger decides, even if the root key has the same id |
-//! | `admin-` and a GUID | the admin key in the node's data folder |
-//! | `session/` and five more parts | a session, which stands in for one of the other keys |
-//! | any other | the root key in the node's configuration, or else an issued key with that chosen id |
+//! The form of an id says which kind of key it names:
+//!
+//! - `GCDN` and 16 hexadecimal digits: an issued key. Only the ledger decides, even if the root key
+//!   has the same id.
+//! - `admin-` and a GUID: the admin key in the node's data folder.
+//! - `session/` and five more fields: a session, which stands in for one of the other keys.
+//! - Any other: the root key in the node's configuration, or else an issued key with that chosen
+//!   id.
 //!
 //! Every request reads the ledger from the driver's latest snapshot, so a revocation takes effect
 //! immediately, and no request waits for the driver. An open node has no keys. For S3 clients,
@@ -37,10 +39,11 @@ pub const DEMO_SECRET: &str = "gossip-cdn";
 const MAX_SIGNATURES: usize = 16_384;
 /// The pauses between lookups of an unknown key, in milliseconds. Another node may have issued the
 /// key a moment ago.
-const PAUSES: [u64; 3] = [20, 100, 400];
-/// How often a request checks whether the node has had the ledger, and the pause between two
-/// checks. Together they outlast a few rounds of gossip.
+const LOOKUP_PAUSES_MS: [u64; 3] = [20, 100, 400];
+/// How many times a request checks whether the node has received the ledger. With their pauses, the
+/// checks outlast a few rounds of gossip.
 const LEDGER_CHECKS: u32 = 50;
+/// The pause between two checks for the ledger.
 const LEDGER_PAUSE: Duration = Duration::from_millis(100);
 
 /// The key in a node's configuration.
@@ -56,8 +59,15 @@ pub struct RootKey {
 pub struct KnownKey {
     /// The secret.
     pub secret: Secret,
-    /// Who a client is that proves it knows the secret.
+    /// The principal of a client that proves that it knows the secret.
     pub principal: Principal,
+}
+
+/// An issued key that was found in the ledger.
+struct LedgerKey {
+    key: IssuedKey,
+    /// Whether the key is valid now.
+    validity: Result<(), Invalid>,
 }
 
 /// The state of authentication that all workers share.
@@ -76,8 +86,26 @@ pub struct AuthState {
     pub(super) link_uploads: LinkUploads,
 }
 
+impl LedgerKey {
+    /// Converts the key for a check of its secret.
+    ///
+    /// An invalid key becomes [`Principal::Rejected`], so a client that proves the secret learns
+    /// the reason. But an invalid key with a chosen secret is an error at once: the operator may
+    /// use that secret again, so guesses at it must not escape the throttle.
+    fn into_known_key(self) -> Result<KnownKey, Invalid> {
+        let secret = self.key.secret.clone();
+        let principal = match self.validity {
+            Ok(()) => Principal::Issued(Arc::new(self.key)),
+            Err(why) if self.key.chosen_id.is_some() => return Err(why),
+            Err(why) => Principal::Rejected(Denial::Key(why)),
+        };
+        Ok(KnownKey { secret, principal })
+    }
+}
+
 impl AuthState {
-    /// `failed_logins` is the limit for each address and minute.
+    /// Creates the state. `failed_logins` is the limit of failed logins for each address and
+    /// minute.
     pub(crate) fn new(failed_logins: u32) -> Self {
         Self {
             signatures: Cache::new(MAX_SIGNATURES),
@@ -92,7 +120,7 @@ impl AuthState {
 }
 
 impl Service {
-    /// The principal of a client that sent no credential.
+    /// Returns the principal of a client that sent no credential.
     pub fn anonymous(&self) -> Principal {
         if self.settings.is_locked {
             Principal::Anonymous
@@ -114,139 +142,149 @@ impl Service {
         if !self.accepts_secrets_from(plain_from) {
             return Ok(Principal::Rejected(Denial::Plain));
         }
-        let found = self.find_key(id).await?;
-        let guessable = found
-            .as_ref()
-            .ok()
-            .and_then(|known| known.principal.guessable_key());
-        if let Some(key) = guessable
+
+        let lookup = self.find_key(id).await?;
+        let guessable_key = match &lookup {
+            Ok(known) => known.principal.guessable_key(),
+            Err(_) => None,
+        };
+        if let Some(key) = guessable_key
             && let Err(denial) = self.auth.throttle.admit(sender, key).await
         {
             return Ok(Principal::Rejected(denial));
         }
-        let why = match found {
+
+        let why = match lookup {
             Ok(known) if known.secret.matches(secret) => return Ok(known.principal),
-            Ok(_) => Invalid::Unknown,
+            Ok(_) => Invalid::Unknown, // A wrong secret looks like an unknown id.
             Err(why) => why,
         };
-        self.on_invalid(why, sender, guessable).await;
+        self.on_invalid(why, sender, guessable_key).await;
         Ok(Principal::Rejected(Denial::Key(why)))
     }
 
-    /// Counts a failed login if the credential may be a guess, and delays a sender that is over the
-    /// limit.
+    /// Handles an invalid credential. If it may be a guess, counts a failed login, and delays a
+    /// sender that is over the limit. `guessable` is the [`Principal::guessable_key`] of the key
+    /// that the client named.
     pub async fn on_invalid(&self, why: Invalid, sender: Sender, guessable: Option<u64>) {
         if self.settings.is_locked && matches!(why, Invalid::Unknown | Invalid::Foreign) {
             self.auth.throttle.on_failed_login(sender, guessable).await;
         }
     }
 
-    /// An id that a client has sent, if it is safe to log. Any other text may be a secret in the
-    /// wrong field.
+    /// Returns the key id that a client has sent, if it is safe to log: it names a configured key,
+    /// or has the form of a generated id. Any other text may be a secret in the wrong field.
     pub fn loggable_id(&self, id: &str) -> Option<String> {
         let admin = self.settings.admin_key.as_ref();
         let root = self.settings.root_key.as_ref();
         let is_configured =
             admin.is_some_and(|key| key.id == id) || root.is_some_and(|key| key.id == id);
-        (is_configured || id.parse::<KeyId>().is_ok()).then(|| id.to_owned())
+        let is_safe = is_configured || id.parse::<KeyId>().is_ok();
+        is_safe.then(|| id.to_owned())
     }
 
-    /// Looks up a key by its id. The caller verifies that the client knows the secret.
+    /// Looks up a key or a session by its id. The caller verifies that the client knows the secret.
     pub async fn find_key(&self, id: &str) -> Result<Result<KnownKey, Invalid>, Error> {
-        match SessionId::parse(id).filter(|_| self.settings.is_locked) {
-            Some(session) => Box::pin(self.find_session_key(session)).await,
-            None => self.find_lasting_key(id).await,
+        match SessionId::parse(id) {
+            Some(session) if self.settings.is_locked => {
+                Box::pin(self.find_session_key(session)).await
+            }
+            Some(_) | None => self.find_lasting_key(id).await,
         }
     }
 
-    /// Looks up a key that is not that of a session.
+    /// Looks up any key but a session: the admin key, the root key or an issued key. An open node
+    /// knows only the demo key.
     pub(super) async fn find_lasting_key(
         &self,
         id: &str,
     ) -> Result<Result<KnownKey, Invalid>, Error> {
-        let known = |secret: &Secret, principal| KnownKey {
-            secret: secret.clone(),
-            principal,
-        };
-        let settings = &self.settings;
-        if !settings.is_locked {
-            return Ok((id == DEMO_KEY)
-                .then(|| known(&Secret::new(DEMO_SECRET), Principal::Everybody))
-                .ok_or(Invalid::Unknown));
+        if let Some(key) = self.find_configured_key(id) {
+            return Ok(Ok(key));
         }
-        let admin = settings
-            .admin_key
-            .as_ref()
-            .filter(|key| key.id == id)
-            .map(|key| known(&key.secret, Principal::Admin));
-        let root = || {
-            settings
-                .root_key
-                .as_ref()
-                .filter(|key| key.id == id)
-                .map(|key| known(&key.secret, Principal::Root))
-        };
-        if let Some(configured) = admin.or_else(root) {
-            return Ok(Ok(configured));
-        }
-        if id.parse::<KeyId>().is_err() && !is_chosen_id(id) {
+        let may_be_issued =
+            self.settings.is_locked && (id.parse::<KeyId>().is_ok() || is_chosen_id(id));
+        if !may_be_issued {
             return Ok(Err(Invalid::Unknown));
         }
-        Ok(self
-            .issued_key(|ledger| ledger.find(id))
-            .await?
-            .and_then(|(key, validity)| match validity {
-                Ok(()) => Ok(KnownKey {
-                    secret: key.secret.clone(),
-                    principal: Principal::Issued(Arc::new(key)),
-                }),
-                // A chosen secret may be used again, so its guesses must not escape the throttle.
-                Err(why) if key.chosen_id.is_some() => Err(why),
-                Err(why) => Ok(known(&key.secret, Principal::Rejected(Denial::Key(why)))),
-            }))
+        let lookup = self.find_in_ledger(|ledger| ledger.find(id)).await?;
+        Ok(lookup.and_then(LedgerKey::into_known_key))
     }
 
-    /// Whether the key or session with that id is still valid. The client has proved its secret
-    /// earlier.
+    /// Looks up a key that is not in the ledger: the admin key, the root key, or the demo key of an
+    /// open node.
+    fn find_configured_key(&self, id: &str) -> Option<KnownKey> {
+        if !self.settings.is_locked {
+            return (id == DEMO_KEY).then(|| KnownKey {
+                secret: Secret::new(DEMO_SECRET),
+                principal: Principal::Everybody,
+            });
+        }
+        if let Some(admin) = &self.settings.admin_key
+            && admin.id == id
+        {
+            return Some(KnownKey {
+                secret: admin.secret.clone(),
+                principal: Principal::Admin,
+            });
+        }
+        if let Some(root) = &self.settings.root_key
+            && root.id == id
+        {
+            return Some(KnownKey {
+                secret: root.secret.clone(),
+                principal: Principal::Root,
+            });
+        }
+        None
+    }
+
+    /// Returns whether the key or session with that id is still valid. The client has proved its
+    /// secret earlier.
     pub async fn is_valid_key(&self, id: &str) -> Result<bool, Error> {
-        Ok(self
-            .find_key(id)
-            .await?
-            .is_ok_and(|known| known.principal.require_key().is_ok()))
+        let lookup = self.find_key(id).await?;
+        Ok(lookup.is_ok_and(|known| known.principal.require_key().is_ok()))
     }
 
     /// Checks that an issued key is still valid.
     pub(super) async fn check_key(&self, id: KeyId) -> Result<Result<(), Invalid>, Error> {
-        Ok(self
-            .issued_key(|ledger| ledger.entry(id))
-            .await?
-            .and_then(|(_, validity)| validity))
+        let lookup = self.find_in_ledger(|ledger| ledger.entry(id)).await?;
+        Ok(lookup.and_then(|key| key.validity))
     }
 
-    /// A key from the ledger, and whether it is valid now.
-    async fn issued_key(
+    /// Looks up a key in the ledger with `find`, and checks whether the key is valid now. An
+    /// unknown key is looked up again a few times, because another node may have just issued it.
+    async fn find_in_ledger(
         &self,
         find: impl Fn(&Ledger) -> Result<&LedgerEntry, Invalid>,
-    ) -> Result<Result<(IssuedKey, Result<(), Invalid>), Invalid>, Error> {
+    ) -> Result<Result<LedgerKey, Invalid>, Error> {
         self.settings.joining.check(Duty::Clients)?;
-        let mut pauses = PAUSES.into_iter();
+        let mut pauses = LOOKUP_PAUSES_MS.into_iter();
         loop {
             let access = self.driver.access()?;
-            let found = find(access.ledger())
-                .map(|entry| (entry.key.clone(), access.check_key(&entry.key, self.now())));
-            match (found, pauses.next()) {
-                (Err(Invalid::Unknown), Some(pause)) => {
-                    self.await_ledger().await?;
-                    tokio::time::sleep(Duration::from_millis(pause)).await;
+            match find(access.ledger()) {
+                Ok(entry) => {
+                    let key = entry.key.clone();
+                    let validity = access.check_key(&key, self.now());
+                    return Ok(Ok(LedgerKey { key, validity }));
                 }
-                (found, _) => return Ok(found),
+                Err(Invalid::Unknown) => {}
+                Err(why) => return Ok(Err(why)),
             }
+
+            let Some(pause) = pauses.next() else {
+                return Ok(Err(Invalid::Unknown));
+            };
+            self.await_ledger().await?;
+            tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }
 
-    /// Waits until this node has had the ledger of another node since its start, if there is one to
-    /// ask. Until then it cannot tell a wrong credential from a new one, and a client would not try
-    /// again after a 401.
+    /// Waits until this node has received the ledger of another node since its start, unless there
+    /// is no other node to ask.
+    ///
+    /// Until then the node cannot distinguish a wrong credential from a new one, and a client would
+    /// not try again after a 401.
     pub async fn await_ledger(&self) -> Result<(), Error> {
         for _ in 0..LEDGER_CHECKS {
             if self.driver.access()?.knows_all_keys() {
@@ -262,12 +300,18 @@ impl Service {
         ))
     }
 
-    /// Whether the node accepts a secret that came unencrypted from that address. Warns about the
-    /// first such secret.
+    /// Returns whether the node accepts a secret that came unencrypted from `plain_from`; `None`
+    /// means that it did not cross a network unencrypted. Counts unencrypted secrets, and warns
+    /// about the first.
     fn accepts_secrets_from(&self, plain_from: Option<IpAddr>) -> bool {
         let Some(from) = plain_from else { return true };
-        if self.auth.plain_keys.inc() == 0 {
-            tracing::warn!(%from, "a client sent its key over plain HTTP, where others can read it; set up a TLS certificate and use https://");
+        let earlier_count = self.auth.plain_keys.inc();
+        if earlier_count == 0 {
+            tracing::warn!(
+                %from,
+                "a client sent its key over plain HTTP, where others can read it; set up a TLS \
+                 certificate and use https://"
+            );
         }
         self.settings.plain_keys || is_private(from)
     }

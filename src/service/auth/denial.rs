@@ -60,44 +60,39 @@ pub enum Denial {
 }
 
 impl Denial {
-    /// The kind, the code, and the sentence for the client.
+    /// Returns the kind of the error, its code, and the message for the client.
+    #[expect(clippy::too_many_lines, reason = "one message for each denial")]
     pub(crate) fn describe(self) -> (ErrorKind, &'static str, String) {
-        let unauthenticated =
-            |code, sentence: &str| (ErrorKind::Unauthenticated, code, sentence.to_owned());
-        let forbidden = |code, sentence: &str| (ErrorKind::Forbidden, code, sentence.to_owned());
         match self {
             Self::NoKey => unauthenticated(
                 "no-key-sent",
-                "This is private. If somebody sent you this address, ask them for a shared link. If you have an access key, send it \
-                 with the request (curl -u ID:SECRET).",
+                "This is private. If somebody sent you this address, ask them for a shared link. \
+                 If you have an access key, send it with the request (curl -u ID:SECRET).",
             ),
-            Self::Key(Invalid::Unknown | Invalid::Foreign) => {
-                unauthenticated("wrong-key", "The key id or the secret is wrong. Check both, and check that the key is for this network.")
-            }
-            Self::Key(Invalid::Expired(at)) => {
-                unauthenticated("key-expired", &format!("This key expired at {}. Ask for a new one.", rfc3339(at)))
-            }
-            Self::Key(Invalid::Revoked) => unauthenticated("key-revoked", "This key was revoked. Ask for a new one."),
-            Self::Key(Invalid::Exposed) => unauthenticated(
-                "key-exposed",
-                "This key is no longer valid, because a node that knew its secret was expelled or the network secret was \
-                 replaced. Ask for a new one.",
-            ),
+            Self::Key(why) => describe_key(why),
             Self::Link(why) => describe_link(why),
-            Self::BeyondLink => unauthenticated("no-key-sent", "This link does not allow that. Ask its sender for one that does."),
-            Self::LinkPassword => unauthenticated("link-password", "The link's password is missing or wrong. With curl, add -u :PASSWORD."),
-            Self::TooManyGuesses(seconds) => {
-                (ErrorKind::Throttled(seconds), "too-many-guesses", "Too many wrong passwords. Wait a minute.".to_owned())
-            }
+            Self::BeyondLink => unauthenticated(
+                "no-key-sent",
+                "This link does not allow that. Ask its sender for one that does.",
+            ),
+            Self::LinkPassword => unauthenticated(
+                "link-password",
+                "The link's password is missing or wrong. With curl, add -u :PASSWORD.",
+            ),
+            Self::TooManyGuesses(seconds) => (
+                ErrorKind::Throttled(seconds),
+                "too-many-guesses",
+                "Too many wrong passwords. Wait a minute.".to_owned(),
+            ),
             Self::Lacks(Right::Lock) => forbidden(
                 "right",
-                "This retention or legal hold needs the lock right. Issue a key that has it, for example with `gossip-cdn key create \
-                 --may read,write,delete,lock:BUCKET`.",
+                "This retention or legal hold needs the lock right. Issue a key that has it, for \
+                 example with `gossip-cdn key create --may read,write,delete,lock:BUCKET`.",
             ),
             Self::NotDefaultRetention(Retention { mode, until }) => {
                 let sentence = format!(
-                    "This bucket keeps a new version in {} mode until at least {}. Ask for that or for no retention, or use a key \
-                     with the lock right.",
+                    "This bucket keeps a new version in {} mode until at least {}. Ask for that \
+                     or for no retention, or use a key with the lock right.",
                     mode.name(),
                     rfc3339(until)
                 );
@@ -105,73 +100,116 @@ impl Denial {
             }
             Self::RetentionTooLong(days) => {
                 let sentence = format!(
-                    "This bucket allows a retention of at most {days} days. Choose an earlier date, or raise the limit with \
-                     `gossip-cdn bucket set BUCKET --max-retention 365d`."
+                    "This bucket allows a retention of at most {days} days. Choose an earlier \
+                     date, or raise the limit with `gossip-cdn bucket set BUCKET --max-retention \
+                     365d`."
                 );
                 forbidden("retention-too-long", &sentence)
             }
             Self::Disclosure => forbidden(
                 "right",
-                "This could make existing content public, so it also needs the read right. Use a key that has it, or set the ACL \
-                 with the upload.",
+                "This could make existing content public, so it also needs the read right. Use a \
+                 key that has it, or set the ACL with the upload.",
             ),
             Self::Lacks(right) => {
-                let sentence =
-                    format!("This key does not have the {} right here. Check its permissions, and which buckets they name.", right.name());
+                let sentence = format!(
+                    "This key does not have the {} right here. Check its permissions, and which \
+                     buckets they name.",
+                    right.name()
+                );
                 forbidden("right", &sentence)
             }
-            Self::Exists => {
-                forbidden("exists", "This name is already in use. The key has the create right, but replacing needs the write right.")
-            }
+            Self::Exists => forbidden(
+                "exists",
+                "This name is already in use. The key has the create right, but replacing needs \
+                 the write right.",
+            ),
             Self::HasSettings => forbidden(
                 "right",
-                "This bucket has settings, such as a quota, public access or eventual consistency, so removing it needs the admin \
-                 right. Ask for a key that has it.",
+                "This bucket has settings, such as a quota, public access or eventual \
+                 consistency, so removing it needs the admin right. Ask for a key that has it.",
             ),
             Self::HostNameBucket => forbidden(
                 "right",
-                "This key cannot create a bucket with a dot in its name, because such a permission may be meant for purges. Create \
-                 the bucket with `gossip-cdn bucket make` and a key that has the admin right.",
+                "This key cannot create a bucket with a dot in its name, because such a \
+                 permission may be meant for purges. Create the bucket with `gossip-cdn bucket \
+                 make` and a key that has the admin right.",
             ),
-            Self::PublicAccessBlocked => {
-                forbidden("public-access-blocked", "The public access block of this bucket forbids that. Remove the block first.")
-            }
+            Self::PublicAccessBlocked => forbidden(
+                "public-access-blocked",
+                "The public access block of this bucket forbids that. Remove the block first.",
+            ),
             Self::PublicUpload => forbidden(
                 "right",
-                "Making an object public needs the admin right on its bucket, unless `gossip-cdn bucket set BUCKET \
-                 --public-uploads true` has allowed it.",
+                "Making an object public needs the admin right on its bucket, unless `gossip-cdn \
+                 bucket set BUCKET --public-uploads true` has allowed it.",
             ),
-            Self::Locked => forbidden("locked", "This version is protected by a retention period or a legal hold; nothing was changed."),
+            Self::Locked => forbidden(
+                "locked",
+                "This version is protected by a retention period or a legal hold; nothing was \
+                 changed.",
+            ),
             Self::MachineMetadata => forbidden(
                 "right",
-                "Nothing was changed. A site with an origin at a link-local or metadata address, or with a rule for X-Forwarded-For, \
-                 could read a cloud machine's credentials. Use the admin key in the node's data folder for such a site.",
+                "Nothing was changed. A site with an origin at a link-local or metadata address, \
+                 or with a rule for X-Forwarded-For, could read a cloud machine's credentials. \
+                 Use the admin key in the node's data folder for such a site.",
             ),
-            Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
+            Self::NotListable => forbidden(
+                "not-listable",
+                "This folder cannot be listed. Use the full address of a file in it.",
+            ),
             Self::NeedsAdminKey => forbidden(
                 "right",
-                "Only the admin key in the node's data folder can add or remove nodes, change where copies are kept, recover, confirm \
-                 the time, or download secrets and backups. Run the command on the node's machine, as the user that runs the node.",
+                "Only the admin key in the node's data folder can add or remove nodes, change \
+                 where copies are kept, recover, confirm the time, or download secrets and \
+                 backups. Run the command on the node's machine, as the user that runs the node.",
             ),
-            Self::Session => forbidden("right", "A session cannot begin another one. Sign in again with your access key."),
+            Self::Session => forbidden(
+                "right",
+                "A session cannot begin another one. Sign in again with your access key.",
+            ),
             Self::Throttled => (
                 ErrorKind::Throttled(60),
                 "too-many-failed-logins",
-                "Too many logins with this key have failed from this address, so the secret was not checked. Wait a minute, or \
-                 use an issued key."
+                "Too many logins with this key have failed from this address, so the secret was \
+                 not checked. Wait a minute, or use an issued key."
                     .to_owned(),
             ),
             Self::Plain => forbidden(
                 "plain-key",
-                "The key was sent over plain HTTP from a public address, so others could read it. Replace the key and use https://, \
-                 or start the node with --plain-keys.",
+                "The key was sent over plain HTTP from a public address, so others could read \
+                 it. Replace the key and use https://, or start the node with --plain-keys.",
             ),
         }
     }
 }
 
+/// Returns the kind, the code and the message of the error for an invalid key.
+fn describe_key(why: Invalid) -> (ErrorKind, &'static str, String) {
+    match why {
+        Invalid::Unknown | Invalid::Foreign => unauthenticated(
+            "wrong-key",
+            "The key id or the secret is wrong. Check both, and check that the key is for this \
+             network.",
+        ),
+        Invalid::Expired(at) => unauthenticated(
+            "key-expired",
+            &format!("This key expired at {}. Ask for a new one.", rfc3339(at)),
+        ),
+        Invalid::Revoked => {
+            unauthenticated("key-revoked", "This key was revoked. Ask for a new one.")
+        }
+        Invalid::Exposed => unauthenticated(
+            "key-exposed",
+            "This key is no longer valid, because a node that knew its secret was expelled or the \
+             network secret was replaced. Ask for a new one.",
+        ),
+    }
+}
+
+/// Returns the kind, the code and the message of the error for an invalid shared link.
 fn describe_link(why: Invalid) -> (ErrorKind, &'static str, String) {
-    let forbidden = |code, sentence: &str| (ErrorKind::Forbidden, code, sentence.to_owned());
     match why {
         Invalid::Unknown => forbidden(
             "link",
@@ -195,4 +233,12 @@ fn describe_link(why: Invalid) -> (ErrorKind, &'static str, String) {
             "This link was revoked. Ask its sender for a new one.",
         ),
     }
+}
+
+fn unauthenticated(code: &'static str, sentence: &str) -> (ErrorKind, &'static str, String) {
+    (ErrorKind::Unauthenticated, code, sentence.to_owned())
+}
+
+fn forbidden(code: &'static str, sentence: &str) -> (ErrorKind, &'static str, String) {
+    (ErrorKind::Forbidden, code, sentence.to_owned())
 }

@@ -14,7 +14,7 @@ use super::DEMO_SECRET;
 use crate::{Error, Service};
 
 /// The longest validity period that a client can ask for, in seconds: ten years.
-const LONGEST: u64 = 3653 * 24 * 3600;
+const MAX_VALIDITY_SECONDS: u64 = 3653 * 24 * 3600;
 /// The length of a secret, as in S3. Its hexadecimal digits carry 160 random bits.
 const SECRET_LENGTH: usize = 40;
 /// The shortest chosen secret, in bytes, as in MinIO.
@@ -31,7 +31,7 @@ pub struct KeyRequest {
     pub scope: KeyScope,
     /// When the key expires.
     pub until: WallTime,
-    /// Its id and its secret, unless they are to be random.
+    /// The id and the secret that the operator has chosen; `None` for random ones.
     pub chosen: Option<ChosenKey>,
     /// How many bytes the key may upload in total; `None` for no limit.
     pub bytes: Option<u64>,
@@ -43,19 +43,22 @@ pub struct ChosenKey {
     pub id: String,
     /// The secret.
     pub secret: Secret,
-    /// Whether it may replace a key with that id, or follow a revoked one.
+    /// Whether the new key may replace an existing key with that id, or reuse the id of a revoked
+    /// key.
     pub may_replace: bool,
 }
 
 impl KeyRequest {
-    /// Whether a key is what this request would issue.
+    /// Returns whether an existing key already has all the values that this request asks for.
     pub fn is_met_by(&self, key: &IssuedKey) -> bool {
-        (&self.name, &self.scope, self.until, self.bytes)
-            == (&key.name, &key.scope, key.until, key.bytes)
-            && self
-                .chosen
-                .as_ref()
-                .is_none_or(|chosen| key.secret.matches(chosen.secret.reveal()))
+        let has_same_terms = self.name == key.name
+            && self.scope == key.scope
+            && self.until == key.until
+            && self.bytes == key.bytes;
+        match &self.chosen {
+            Some(chosen) => has_same_terms && key.secret.matches(chosen.secret.reveal()),
+            None => has_same_terms,
+        }
     }
 }
 
@@ -63,52 +66,41 @@ impl Service {
     /// Fails if [`Self::issue_key`] would refuse the values of a request.
     pub fn check_key_request(&self, request: &KeyRequest) -> Result<(), Error> {
         self.require_locked()?;
-        let refuse = |code, why| Err(Error::Invalid(code, why));
         if !is_key_name(&request.name) {
-            return refuse(
-                "bad-name",
-                format!(
-                    "The name of a key must have at most {MAX_NAME} bytes and no control \
-                     characters."
-                ),
+            let why = format!(
+                "The name of a key must have at most {MAX_NAME} bytes and no control characters."
             );
+            return Err(Error::Invalid("bad-name", why));
         }
         let Some(ChosenKey { id, secret, .. }) = &request.chosen else {
             return Ok(());
         };
+
         if !is_chosen_id(id) {
-            refuse(
-                "bad-id",
-                format!(
-                    "The id of a key must have 3 to {MAX_NAME} characters of ASCII, and no space, \
-                     quote, slash or any of :,=."
-                ),
-            )
-        } else if AdminKey::node_of(id).is_some()
-            || self
-                .settings
-                .root_key
-                .as_ref()
-                .is_some_and(|root| root.id == *id)
-        {
-            refuse(
-                "bad-id",
-                format!("{id} is the id of the root key or of an admin key. Choose another one."),
-            )
-        } else if secret.reveal().len() < MIN_SECRET
-            || !secret.is_well_formed()
-            || secret.matches(DEMO_SECRET)
-        {
-            refuse(
-                "bad-secret",
-                format!(
-                    "A secret must have {MIN_SECRET} to {MAX_SECRET} bytes and no control \
-                     characters, and differ from the demo's."
-                ),
-            )
-        } else {
-            Ok(())
+            let why = format!(
+                "The id of a key must have 3 to {MAX_NAME} characters of ASCII, and no space, \
+                 quote, slash or any of :,=."
+            );
+            return Err(Error::Invalid("bad-id", why));
         }
+        let root_key = self.settings.root_key.as_ref();
+        let is_root_id = root_key.is_some_and(|root| root.id == *id);
+        let is_admin_id = AdminKey::node_of(id).is_some();
+        if is_root_id || is_admin_id {
+            let why =
+                format!("{id} is the id of the root key or of an admin key. Choose another one.");
+            return Err(Error::Invalid("bad-id", why));
+        }
+
+        let is_too_short = secret.reveal().len() < MIN_SECRET;
+        if is_too_short || !secret.is_well_formed() || secret.matches(DEMO_SECRET) {
+            let why = format!(
+                "A secret must have {MIN_SECRET} to {MAX_SECRET} bytes and no control characters, \
+                 and differ from the demo's."
+            );
+            return Err(Error::Invalid("bad-secret", why));
+        }
+        Ok(())
     }
 
     /// Fails if [`Self::issue_key`] would refuse a chosen secret, because it was revoked or
@@ -118,72 +110,63 @@ impl Service {
     }
 
     /// Issues a key. Returns when it is durable on this node, and on its way to the owner's other
-    /// nodes. A request for a chosen key can be repeated.
+    /// nodes. Repeating the request for a chosen key returns the existing key.
     pub async fn issue_key(&self, request: KeyRequest) -> Result<IssuedKey, Error> {
         self.check_key_request(&request)?;
-        let mut id =
-            KeyId(u64::from_be_bytes(clock::random_bytes().map_err(Error::internal)?) & !LINK_BIT);
-        let mut secret = Secret::new(format!(
-            "{:.SECRET_LENGTH$}",
-            ContentHash(clock::entropy().map_err(Error::internal)?).to_string()
-        ));
+
+        let mut id = random_key_id()?;
+        let mut secret = random_secret()?;
         if let Some(chosen) = &request.chosen {
-            let (held, next_id) = self.look_up_chosen(&chosen.id).await?;
-            match held {
-                Ok(key) if request.is_met_by(&key) => return Ok(key),
-                Err(Invalid::Unknown) => {}
-                _ if chosen.may_replace => {}
-                _ => {
-                    let why = format!(
-                        "Another key has or had the id {}. `gossip-cdn apply` replaces it.",
-                        chosen.id
-                    );
-                    return Err(Error::Conflict("key-exists", why));
-                }
+            let (existing_key, next_id) = self.look_up_chosen(&chosen.id).await?;
+            let is_id_unused = matches!(existing_key, Err(Invalid::Unknown));
+            if let Ok(key) = existing_key
+                && request.is_met_by(&key)
+            {
+                return Ok(key);
+            }
+            if !is_id_unused && !chosen.may_replace {
+                let why = format!(
+                    "Another key has or had the id {}. `gossip-cdn apply` replaces it.",
+                    chosen.id
+                );
+                return Err(Error::Conflict("key-exists", why));
             }
             id = next_id;
             secret = chosen.secret.clone();
         }
-        let KeyRequest {
-            name,
-            scope,
-            until,
-            bytes,
-            chosen,
-        } = request;
-        let chosen_id = chosen.map(|chosen| chosen.id);
+
         let (owner_key, expulsions) = self.key_generation()?;
         let key = IssuedKey {
             id,
-            chosen_id,
+            chosen_id: request.chosen.map(|chosen| chosen.id),
             secret,
-            name,
-            scope,
-            until,
-            bytes,
+            name: request.name,
+            scope: request.scope,
+            until: request.until,
+            bytes: request.bytes,
             issuer: self.id(),
             expulsions,
             owner_key,
         };
-        self.driver
-            .change_ledger(LedgerChange::Issue(Box::new(key.clone())))
-            .await??;
+        let change = LedgerChange::Issue(Box::new(key.clone()));
+        self.driver.change_ledger(change).await??;
         Ok(key)
     }
 
-    /// The valid key with a chosen id, and the [`KeyId`] of its successor.
+    /// Looks up a chosen id in the ledger. Returns the valid key that has this id, or why there is
+    /// none, and the [`KeyId`] that the next key with this chosen id gets.
     async fn look_up_chosen(&self, id: &str) -> Result<(Result<IssuedKey, Invalid>, KeyId), Error> {
         self.await_ledger().await?;
         let access = self.driver.access()?;
-        let held = access.ledger().find(id).and_then(|entry| {
+        let existing_key = access.ledger().find(id).and_then(|entry| {
             access.check_key(&entry.key, self.now())?;
             Ok(entry.key.clone())
         });
-        Ok((held, access.ledger().next_id(id)))
+        Ok((existing_key, access.ledger().next_id(id)))
     }
 
-    /// The keys that have not been revoked, in the order of their names, each with the result of
-    /// checking it now.
+    /// Lists the keys that have not been revoked, sorted by name, each with whether it is valid
+    /// now.
     pub fn issued_keys(&self) -> Result<Vec<CheckedKey>, Error> {
         self.require_locked()?;
         let access = self.driver.access()?;
@@ -205,32 +188,46 @@ impl Service {
             Err(Invalid::Revoked) => return Ok(()),
             Err(_) => return Err(LedgerError::Unknown.into()),
         };
-        Ok(self
-            .driver
-            .change_ledger(LedgerChange::RevokeKey(id))
-            .await??)
+        let change = LedgerChange::RevokeKey(id);
+        self.driver.change_ledger(change).await??;
+        Ok(())
     }
 
     /// Refuses on an open node, which has no keys, shared links or invitations.
     pub fn require_locked(&self) -> Result<(), Error> {
+        if self.settings.is_locked {
+            return Ok(());
+        }
         let why = "This node is open, so anybody can read and write, and it has no keys, shared \
                    links or invitations. To lock a new node, start it with GOSSIP_CDN_ROOT_KEY \
                    and GOSSIP_CDN_ROOT_SECRET set, or with --closed.";
-        if self.settings.is_locked {
-            Ok(())
-        } else {
-            Err(Error::Conflict("open-network", why.to_owned()))
-        }
+        Err(Error::Conflict("open-network", why.to_owned()))
     }
 
-    /// The time that many seconds from now, rounded up to a whole second.
+    /// Returns the time `seconds` from now, rounded up to a whole second. Fails unless the period
+    /// is between one second and ten years.
     pub fn expiry(&self, seconds: u64) -> Result<WallTime, Error> {
-        if !(1..=LONGEST).contains(&seconds) {
+        if !(1..=MAX_VALIDITY_SECONDS).contains(&seconds) {
             return Err(Error::Invalid(
                 "bad-period",
                 "The validity period must be between one second and ten years.".to_owned(),
             ));
         }
-        Ok(WallTime((self.now().0.div_ceil(1000) + seconds) * 1000))
+        let now_seconds = self.now().0.div_ceil(1000);
+        Ok(WallTime((now_seconds + seconds) * 1000))
     }
+}
+
+/// Draws the id of an issued key, in which [`LINK_BIT`] is always clear.
+fn random_key_id() -> Result<KeyId, Error> {
+    let random = clock::random_bytes().map_err(Error::internal)?;
+    Ok(KeyId(u64::from_be_bytes(random) & !LINK_BIT))
+}
+
+/// Draws a secret of [`SECRET_LENGTH`] hexadecimal digits.
+fn random_secret() -> Result<Secret, Error> {
+    let random = clock::entropy().map_err(Error::internal)?;
+    let mut digits = ContentHash(random).to_string();
+    digits.truncate(SECRET_LENGTH);
+    Ok(Secret::new(digits))
 }

@@ -6,8 +6,8 @@
 //! configuration and in the ledger, however the key got there.
 //!
 //! 1. The outcome tells a client whether it has guessed the secret. So each address gets [`BUDGET`]
-//!    different wrong guesses in a minute, and after that chosen secrets pass. A repeated password
-//!    is no new guess.
+//!    different wrong guesses in a minute, and after that a chosen secret is no longer recognized.
+//!    A repeated password does not count as a new guess.
 //! 2. Credentials with the id of a key have a budget of their own, which the tokens of an
 //!    application cannot use up.
 //! 3. None of this counts as a failed login. The users of the other server must neither be delayed,
@@ -28,12 +28,12 @@ use tokio::time::Instant;
 use super::SessionId;
 use crate::{Error, Service};
 
-/// The different wrong guesses of an address in one [`WINDOW`]. The two budgets add up to the
-/// default limit of logins.
+/// How many different wrong guesses an address may make in one [`WINDOW`]. Its two budgets add up
+/// to the default limit of failed logins.
 const BUDGET: usize = 10;
 /// All budgets are renewed after this time.
 const WINDOW: Duration = Duration::from_mins(1);
-/// Most entries in the table: about three megabytes. A full table is cleared.
+/// The maximum number of entries in the table: about three megabytes. A full table is cleared.
 const MAX_ENTRIES: usize = 16_384;
 
 /// Keeps the budgets of guesses. All workers share it.
@@ -55,27 +55,26 @@ struct Window {
 struct Comparison {
     /// The text before the credential's first colon.
     id: Option<String>,
-    /// The parts of the credential that may be a secret.
+    /// The texts in the credential that may be a secret.
     secrets: Vec<String>,
+    /// Whether the credential has the id of a key that a person has chosen.
     has_chosen_id: bool,
+    /// Whether it has the secret of such a key.
     has_chosen_secret: bool,
-    /// Nobody can guess such a secret, so no budget applies.
+    /// Whether it has a generated secret. Nobody can guess one, so no budget applies.
     has_generated_secret: bool,
 }
 
 impl Service {
-    /// Whether a credential that a client at that address has sent for another server is a key of a
-    /// network like this one. It may be `ID:SECRET`, or a secret alone.
+    /// Returns whether a credential that is meant for another server is an access key of a Gossip
+    /// CDN network, and so must not be forwarded. `credential` is `ID:SECRET` or a secret alone,
+    /// and `address` is that of the client.
     pub fn is_own_key(&self, credential: &str, address: IpAddr) -> Result<bool, Error> {
-        let is_own_id = |id: &str| {
-            id.parse::<KeyId>().is_ok()
-                || AdminKey::node_of(id).is_some()
-                || SessionId::parse(id).is_some()
-        };
         let mut comparison = Comparison::new(credential);
-        if comparison.id.as_deref().is_some_and(is_own_id) {
+        if comparison.id.as_deref().is_some_and(is_generated_id) {
             return Ok(true);
         }
+
         if let Some(root) = &self.settings.root_key {
             comparison.add_key(Some(&root.id), &root.secret);
         }
@@ -90,30 +89,35 @@ impl Service {
 }
 
 impl Comparison {
+    /// Splits a credential into its id and its possible secrets. Nothing has been compared yet.
     fn new(credential: &str) -> Self {
-        let (id, after_id) = credential.split_once(':').unzip();
-        // Some APIs take a token in the place of the user name. A secret may contain a colon
-        // itself.
+        let mut id = None;
+        let mut secrets = Vec::new();
+        if let Some((before_colon, after_colon)) = credential.split_once(':') {
+            id = Some(before_colon.to_owned());
+            secrets.push(after_colon.to_owned());
+        }
+        // The whole text may be a secret too: a secret may contain a colon, and some APIs take a
+        // token as the user name, with an empty password.
         let whole = credential.strip_suffix(':').unwrap_or(credential);
+        secrets.push(whole.to_owned());
+
         Self {
-            id: id.map(str::to_owned),
-            secrets: after_id
-                .into_iter()
-                .chain([whole])
-                .map(str::to_owned)
-                .collect(),
+            id,
+            secrets,
             has_chosen_id: false,
             has_chosen_secret: false,
             has_generated_secret: false,
         }
     }
 
-    /// Compares the credential with one more key. A key without a chosen id has a generated secret.
+    /// Compares the credential with one more key, and records what matches. A key without a chosen
+    /// id has a generated secret.
     fn add_key(&mut self, chosen_id: Option<&str>, secret: &Secret) {
         let has_secret = self
             .secrets
             .iter()
-            .any(|sent| is_same(sent, secret.reveal()));
+            .any(|sent| constant_time_eq(sent, secret.reveal()));
         if chosen_id.is_some() {
             self.has_chosen_id |= self.id.as_deref() == chosen_id;
             self.has_chosen_secret |= has_secret;
@@ -123,33 +127,44 @@ impl Comparison {
     }
 }
 
-/// Compares in a time that does not show where two texts differ. [`Secret::matches`] would hash a
-/// stranger's text again for each of a thousand keys.
-fn is_same(sent: &str, secret: &str) -> bool {
+/// Returns whether `id` has the form of the id of a generated key, an admin key or a session.
+fn is_generated_id(id: &str) -> bool {
+    id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || SessionId::parse(id).is_some()
+}
+
+/// Compares two texts in a time that does not show where they differ. [`Secret::matches`] is not
+/// used, because it would hash the client's text again for each of a thousand keys.
+fn constant_time_eq(sent: &str, secret: &str) -> bool {
     sent.as_bytes().ct_eq(secret.as_bytes()).into()
+}
+
+impl Window {
+    fn new() -> Self {
+        Self {
+            since: Instant::now(),
+            guesses: BTreeMap::new(),
+        }
+    }
 }
 
 impl LeakGuard {
     pub(super) fn new() -> Self {
         Self {
             hasher: RandomState::new(),
-            window: Mutex::new(Window {
-                since: Instant::now(),
-                guesses: BTreeMap::new(),
-            }),
+            window: Mutex::new(Window::new()),
         }
     }
 
-    /// Whether a credential has a chosen secret, and its sender may still learn that.
+    /// Returns whether the credential has a chosen secret, and counts it as a wrong guess
+    /// otherwise. Once `address` has used up its budget, the result is always false, so that
+    /// further guesses reveal nothing.
     fn recognizes(&self, comparison: &Comparison, address: IpAddr) -> bool {
         let guess = self.hasher.hash_one(&comparison.secrets);
         let mut window = self.window.lock();
         if window.since.elapsed() >= WINDOW || window.guesses.len() >= MAX_ENTRIES {
-            *window = Window {
-                since: Instant::now(),
-                guesses: BTreeMap::new(),
-            };
+            *window = Window::new();
         }
+
         let guesses = window
             .guesses
             .entry((subnet_of(address), comparison.has_chosen_id))
@@ -194,8 +209,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_different_guesses_with_the_root_id_use_up_its_budget_and_only_for_their_address_and_minute()
-     {
+    async fn only_different_guesses_with_the_root_id_use_up_its_budget_per_address_and_minute() {
         let guard = LeakGuard::new();
         for number in 0..100 {
             finds(&guard, "admin:password", 1);

@@ -8,8 +8,9 @@
 //! 3. A link never outlives its bucket. Its target depends on the bucket's incarnation, so it opens
 //!    nothing in a later bucket of the same name.
 //!
-//! This module has the signed links, and what both kinds share. `stored` and `uploads` have the
-//! rest.
+//! A *signed* link carries its terms in its token, and a *stored* link has a record. This module
+//! has the signed links, and what both kinds share. `stored` has the stored links, and `uploads`
+//! the uploads that they may allow.
 
 mod stored;
 mod uploads;
@@ -30,7 +31,6 @@ pub use self::stored::LinkOptions;
 pub(super) use self::uploads::LinkUploads;
 use super::{AuthState, Denial, Principal, Resource, Shared};
 use crate::barriers::Freshness;
-use crate::buckets::Bucket;
 use crate::{Error, Service};
 
 /// What a client has sent with a shared link.
@@ -39,24 +39,23 @@ pub struct LinkVisit<'a> {
     pub token: &'a str,
     /// The link's password.
     pub password: Option<&'a str>,
-    /// The proof that the client has got for that password earlier.
+    /// The proof that the client received when it sent the right password earlier.
     pub proof: Option<&'a str>,
     /// Where the request comes from.
     pub sender: Sender,
 }
 
 impl Service {
-    /// Makes sure that the bucket of what is to be shared has an incarnation, which
-    /// [`Self::sign_link`] needs.
+    /// Makes sure that the bucket of the shared object or folder has an incarnation, which
+    /// [`Self::sign_link`] needs. Does nothing for a blob outside buckets.
     pub async fn prepare_link(&self, shared: &Shared) -> Result<(), Error> {
-        let name = match shared {
+        let bucket_name = match shared {
             Shared::Folder { bucket, .. } => Some(bucket.clone()),
             Shared::Blob(blob) => self.object_of(*blob)?.map(|object| object.bucket),
         };
-        if let Some(name) = name {
-            self.buckets
-                .incarnation(&self.buckets.bucket(&name)?.ok_or(Error::UnknownBucket)?)
-                .await?;
+        if let Some(name) = bucket_name {
+            let bucket = self.buckets.bucket(&name)?.ok_or(Error::UnknownBucket)?;
+            self.buckets.incarnation(&bucket).await?;
         }
         Ok(())
     }
@@ -84,9 +83,11 @@ impl Service {
         Ok(claims.sign(&identity.secret.into()))
     }
 
-    /// Verifies the token in a request for `resource`. An invalid token is [`Principal::Rejected`]
-    /// and not an error, because the resource may be public. A valid one passes the request's
-    /// barrier.
+    /// Verifies the shared link in a request for `resource`, and passes the request's barrier if
+    /// the link is valid.
+    ///
+    /// An invalid link is [`Principal::Rejected`] and not an error, because the resource may be
+    /// public.
     pub async fn authenticate_link(
         &self,
         visit: &LinkVisit<'_>,
@@ -103,13 +104,16 @@ impl Service {
             }
             Err(why) => Err(Denial::Link(why).into()),
         };
-        let Err(Error::Denied(denial)) = verdict else {
-            return verdict;
-        };
-        if let Denial::Link(why) = denial {
-            self.on_invalid(why, visit.sender, None).await;
+
+        match verdict {
+            Err(Error::Denied(denial)) => {
+                if let Denial::Link(why) = denial {
+                    self.on_invalid(why, visit.sender, None).await;
+                }
+                Ok(Principal::Rejected(denial))
+            }
+            verdict => verdict,
         }
-        Ok(Principal::Rejected(denial))
     }
 
     /// Revokes a signed link. An administrator may revoke any link, and every other key only the
@@ -124,21 +128,25 @@ impl Service {
         if self.creator(principal)? != claims.creator && !is_admin {
             return Err(principal.refusal(Right::Admin).into());
         }
+
         match self.check_token(*token).await? {
-            Ok(()) => Ok(self
-                .driver
-                .change_ledger(LedgerChange::RevokeLink {
+            Ok(()) => {
+                let change = LedgerChange::RevokeLink {
                     id: token.id(),
                     until: claims.until,
                     is_admin,
-                })
-                .await??),
+                };
+                self.driver.change_ledger(change).await??;
+                Ok(())
+            }
             // The link does not work anyway, so the ledger needs no entry for it.
             Err(Invalid::Expired(_) | Invalid::Revoked | Invalid::Exposed) => Ok(()),
             Err(why @ (Invalid::Unknown | Invalid::Foreign)) => Err(Denial::Link(why).into()),
         }
     }
 
+    /// Checks that a signed link is valid and opens `resource`, and returns the principal of its
+    /// holder.
     async fn verify_signed_link(
         &self,
         token: SignedLink,
@@ -146,35 +154,38 @@ impl Service {
         freshness: &Freshness,
     ) -> Result<Principal, Error> {
         self.check_token(token).await?.map_err(Denial::Link)?;
-        // The bucket may have been replaced, and only a record tells in which folder the object of
-        // a GUID is.
+
+        // The next check needs fresh records: the bucket may have been replaced, and only an
+        // object's record says in which folder a GUID is.
         self.barriers.before_read(freshness, resource).await?;
-        let LinkClaims {
-            target,
-            folder,
-            creator,
-            ..
-        } = token.claims;
-        Ok(Principal::reader_of(
-            self.shared_by(target, folder, resource)?,
-            Some(creator),
-        ))
+        let claims = token.claims;
+        let shared = self.shared_by(claims.target, claims.folder, resource)?;
+        Ok(Principal::reader_of(shared, Some(claims.creator)))
     }
 
-    /// What a link with that target opens. Fails unless the resource is part of it.
+    /// Returns the blob or folder that a link shares. Fails unless `resource` is that blob, or is
+    /// in that folder.
+    ///
+    /// A link does not name what it shares. It only has a hash of the name (`target`) and, for a
+    /// folder, the length of its prefix. So the name is taken from `resource`, and checked against
+    /// the hash.
     fn shared_by(
         &self,
         target: BlobId,
-        folder: Option<u16>,
+        folder_length: Option<u16>,
         resource: Resource<'_>,
     ) -> Result<Shared, Error> {
-        let claimed = match resource {
+        let shared = match resource {
             Resource::Object(owner, bucket, key) if owner == self.buckets.owner => {
-                self.claimed(folder, bucket, key)?
+                self.match_link_target(target, folder_length, bucket, key)?
             }
             Resource::Blob(blob) => match self.object_of(blob)? {
-                Some(object) => self.claimed(folder, &object.bucket, &object.key)?,
-                None => folder.is_none().then_some((Shared::Blob(blob), blob)),
+                Some(object) => {
+                    self.match_link_target(target, folder_length, &object.bucket, &object.key)?
+                }
+                // The target of a blob outside buckets is its GUID.
+                None if folder_length.is_none() && blob == target => Some(Shared::Blob(blob)),
+                None => None,
             },
             Resource::Object(..)
             | Resource::Listing(..)
@@ -185,37 +196,31 @@ impl Service {
             | Resource::Invitation
             | Resource::OwnerKey => None,
         };
-        Ok(claimed
-            .filter(|(_, needed)| *needed == target)
-            .map(|(shared, _)| shared)
-            .ok_or(Denial::Link(Invalid::Unknown))?)
+        shared.ok_or(Error::Denied(Denial::Link(Invalid::Unknown)))
     }
 
-    /// What the token must have been made for if it is to open that object, and the target that it
-    /// would then have.
-    fn claimed(
+    /// Returns what a link shares, if its `target` is that of the object `key` or, with
+    /// `folder_length`, that of the folder whose prefix is the first so many bytes of `key`.
+    fn match_link_target(
         &self,
-        folder: Option<u16>,
+        target: BlobId,
+        folder_length: Option<u16>,
         bucket: &str,
         key: &str,
-    ) -> Result<Option<(Shared, BlobId)>, Error> {
-        let (shared, name) = match folder {
-            None => (Shared::Blob(self.buckets.id(bucket, key)), key),
-            Some(length) => {
-                let Some(prefix) = key.get(..length.into()).filter(|prefix| is_folder(prefix))
-                else {
-                    return Ok(None);
-                };
-                (
-                    Shared::Folder {
-                        bucket: bucket.to_owned(),
-                        prefix: prefix.to_owned(),
-                    },
-                    prefix,
-                )
-            }
+    ) -> Result<Option<Shared>, Error> {
+        let Some(length) = folder_length else {
+            let is_match = self.target_in(bucket, key)? == Some(target);
+            return Ok(is_match.then(|| Shared::Blob(self.buckets.id(bucket, key))));
         };
-        Ok(self.target_in(bucket, name)?.map(|target| (shared, target)))
+
+        let Some(prefix) = key.get(..length.into()) else {
+            return Ok(None);
+        };
+        let is_match = is_folder(prefix) && self.target_in(bucket, prefix)? == Some(target);
+        Ok(is_match.then(|| Shared::Folder {
+            bucket: bucket.to_owned(),
+            prefix: prefix.to_owned(),
+        }))
     }
 
     /// Checks a token's signature, its expiry time, and that neither the link nor its creator is
@@ -224,22 +229,26 @@ impl Service {
         let claims = token.claims;
         let mut access = self.driver.access()?;
         if access.signer_keys(claims.signer).is_err() {
+            // A node that has just started may not have heard of the signer yet.
             self.await_ledger().await?;
             access = self.driver.access()?;
         }
+
         let verdict = access.signer_keys(claims.signer).and_then(|keys| {
             self.auth
-                .verify(keys, &claims.signed_bytes(), token.signature)?;
+                .verify_signature(keys, &claims.signed_bytes(), token.signature)?;
             access.check_link(&token, self.now())
         });
-        match (verdict, claims.creator) {
-            (Ok(()), Creator::Issued(id)) => self.check_key(id).await,
-            (verdict, _) => Ok(verdict),
+        if verdict.is_ok()
+            && let Creator::Issued(creator) = claims.creator
+        {
+            return self.check_key(creator).await;
         }
+        Ok(verdict)
     }
 
-    /// Checks that a key may let others read in a bucket. The rights to get and to list do not
-    /// include that.
+    /// Checks that an issued key has the read right on what a link would share. The rights to get
+    /// and to list do not include sharing.
     fn authorize_sharing(&self, principal: &Principal, shared: &Shared) -> Result<(), Error> {
         let Some(key) = principal.issued_key() else {
             return Ok(());
@@ -248,6 +257,7 @@ impl Service {
             Shared::Folder { bucket, prefix } => key.scope.allows(Right::Read, bucket, prefix),
             Shared::Blob(blob) => match self.object_of(*blob)? {
                 Some(object) => key.scope.allows(Right::Read, &object.bucket, &object.key),
+                // The bucket of a deleted or unknown object is unknown, so no right covers it.
                 None => !blob.is_of_key(),
             },
         };
@@ -258,12 +268,16 @@ impl Service {
         }
     }
 
+    /// Returns when a new link expires: `seconds` from now, but no later than the key of its
+    /// creator.
     fn end_of_link(&self, creator: &Principal, seconds: u64) -> Result<WallTime, Error> {
-        Ok(self
-            .expiry(seconds)?
-            .min(creator.issued_key().map_or(NEVER, |key| key.until)))
+        let requested_end = self.expiry(seconds)?;
+        let end_of_key = creator.issued_key().map_or(NEVER, |key| key.until);
+        Ok(requested_end.min(end_of_key))
     }
 
+    /// Returns the name under which links record the principal's key as their creator. Fails on an
+    /// open node, and if the principal has no key.
     fn creator(&self, principal: &Principal) -> Result<Creator, Error> {
         self.require_locked()?;
         let creator = match principal {
@@ -280,7 +294,7 @@ impl Service {
         Ok(creator.ok_or_else(|| principal.refusal(Right::Read))?)
     }
 
-    /// The target of a new link.
+    /// Returns the target of a new link: the value by which the link identifies what it shares.
     fn target_of(&self, shared: &Shared) -> Result<BlobId, Error> {
         let target = match shared {
             Shared::Folder { bucket, prefix } => self.target_in(bucket, prefix)?,
@@ -292,76 +306,74 @@ impl Service {
         target.ok_or(Error::UnknownBucket)
     }
 
-    /// The target of a link to a key or a prefix in the present bucket of that name; `None` if no
-    /// such bucket has settings.
+    /// Returns the target of a link to a key or a prefix: a hash of the key's GUID and the
+    /// incarnation of its bucket. Returns `None` if the bucket does not exist or has no settings.
     fn target_in(&self, bucket: &str, key: &str) -> Result<Option<BlobId>, Error> {
-        let Some(Bucket {
-            incarnation: Some(incarnation),
-            ..
-        }) = self.buckets.bucket(bucket)?
-        else {
+        let incarnation = self
+            .buckets
+            .bucket(bucket)?
+            .and_then(|bucket| bucket.incarnation);
+        let Some(incarnation) = incarnation else {
             return Ok(None);
         };
-        let mut target = [0; 16];
+
         let name = format!("{} {}", self.buckets.id(bucket, key), incarnation.0);
+        let mut hash = [0; 16];
         blake3::Hasher::new()
             .update(name.as_bytes())
             .finalize_xof()
-            .fill(&mut target);
-        Ok(Some(BlobId(Uuid::from_bytes(target))))
+            .fill(&mut hash);
+        Ok(Some(BlobId(Uuid::from_bytes(hash))))
     }
 
-    /// The object with that GUID in one of the owner's buckets, unless it is unknown or deleted.
+    /// Returns the object with that GUID; `None` if it is unknown, deleted, or not in a bucket of
+    /// this node's owner.
     fn object_of(&self, blob: BlobId) -> Result<Option<Object>, Error> {
         if !blob.is_of_key() || self.is_foreign_object(blob) {
             return Ok(None);
         }
-        Ok(self
-            .store
-            .blob(blob)?
-            .unwrap_or_default()
-            .payloads()
-            .find_map(|payload| payload.object().cloned()))
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        let object = record.payloads().find_map(|payload| payload.object());
+        Ok(object.cloned())
     }
 }
 
-/// See [`LinkClaims::folder`].
+/// Returns the length of a shared folder's prefix, for [`LinkClaims::folder`]; `None` if a blob is
+/// shared. Fails if the prefix is too long.
 fn folder_length(shared: &Shared) -> Result<Option<u16>, Error> {
     let Shared::Folder { prefix, .. } = shared else {
         return Ok(None);
     };
-    prefix
-        .len()
-        .try_into()
-        .ok()
-        .filter(|length| *length < u16::MAX)
-        .map(Some)
-        .ok_or(Error::Object(ObjectError::Key))
+    match u16::try_from(prefix.len()) {
+        Ok(length) if length < u16::MAX => Ok(Some(length)),
+        Ok(_) | Err(_) => Err(Error::Object(ObjectError::Key)),
+    }
 }
 
 impl AuthState {
-    /// Checks that one of the keys has signed `signed`.
-    fn verify(
+    /// Checks that `signature` is that of `message` by one of the keys. Valid signatures are
+    /// cached, so that each is verified only once.
+    fn verify_signature(
         &self,
         keys: &[PublicKey],
-        signed: &[u8],
+        message: &[u8],
         signature: Signature,
     ) -> Result<(), Invalid> {
-        let name = |key: &PublicKey| blake3::hash(&[&key.0[..], &signature.0, signed].concat());
-        if !keys
+        let cache_key =
+            |key: &PublicKey| blake3::hash(&[&key.0[..], &signature.0, message].concat());
+        let is_cached = keys
             .iter()
-            .any(|key| self.signatures.get(&name(key)).is_some())
-        {
-            self.signatures_verified.inc();
-            self.signatures.insert(
-                name(
-                    keys.iter()
-                        .find(|key| key.has_signed(signed, signature))
-                        .ok_or(Invalid::Unknown)?,
-                ),
-                (),
-            );
+            .any(|key| self.signatures.get(&cache_key(key)).is_some());
+        if is_cached {
+            return Ok(());
         }
+
+        self.signatures_verified.inc();
+        let signer = keys
+            .iter()
+            .find(|key| key.has_signed(message, signature))
+            .ok_or(Invalid::Unknown)?;
+        self.signatures.insert(cache_key(signer), ());
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Who may set which retention. Nobody can end a retention in compliance mode, so a wrong one is
-//! refused beforehand.
+//! Decides who may set which retention (object lock). Nobody can end a retention in compliance
+//! mode, so a wrong one must be refused before it begins.
 //!
 //! 1. No retention may be longer than the longest retention of its bucket, whoever asks for it.
 //! 2. A key without the lock right can only lengthen the default retention of its own upload. So it
@@ -22,42 +22,47 @@ use crate::buckets::{BucketConfig, Buckets};
 const DAYS_WITHOUT_RIGHT: u16 = 365;
 /// By how many milliseconds a retention may miss a limit. A client computes the date earlier, and
 /// by its own clock.
-const TOLERANCE: u64 = 3_600_000;
+const TOLERANCE_MS: u64 = 3_600_000;
 
-/// Checks a retention that somebody with the lock right asks for.
+/// Checks that a requested retention does not exceed the bucket's longest retention, if it has one.
 pub(super) fn check_length(
     config: &BucketConfig,
-    wanted: Retention,
+    requested: Retention,
     now: WallTime,
 ) -> Result<(), Denial> {
     match config.max_retention_days {
-        Some(days) if exceeds(wanted, days, now) => Err(Denial::RetentionTooLong(days)),
+        Some(days) if exceeds(requested, days, now) => Err(Denial::RetentionTooLong(days)),
         _ => Ok(()),
     }
 }
 
-/// Checks the retention of an upload by a key without the lock right.
+/// Checks the retention of an upload by a key without the lock right. Such a key may only ask for
+/// the bucket's default retention, or for a longer one in the same mode.
 pub(super) fn check_without_right(
     config: &BucketConfig,
-    wanted: Retention,
+    requested: Retention,
     now: WallTime,
 ) -> Result<(), Denial> {
     let default = default_retention(config, now).ok_or(Denial::Lacks(Right::Lock))?;
-    if wanted.mode != default.mode || wanted.until.0.saturating_add(TOLERANCE) < default.until.0 {
+    let is_shorter = requested.until.0.saturating_add(TOLERANCE_MS) < default.until.0;
+    if is_shorter || requested.mode != default.mode {
         return Err(Denial::NotDefaultRetention(default));
     }
-    let is_longer = wanted.until.0 > default.until.0.saturating_add(TOLERANCE);
-    if is_longer && config.max_retention_days.is_none() && exceeds(wanted, DAYS_WITHOUT_RIGHT, now)
-    {
+
+    let is_longer = requested.until.0 > default.until.0.saturating_add(TOLERANCE_MS);
+    let bucket_has_limit = config.max_retention_days.is_some();
+    if is_longer && !bucket_has_limit && exceeds(requested, DAYS_WITHOUT_RIGHT, now) {
         return Err(Denial::Lacks(Right::Lock));
     }
-    check_length(config, wanted, now)
+    check_length(config, requested, now)
 }
 
+/// Returns whether a retention ends more than `days` days after `now`, beyond the tolerance.
 fn exceeds(retention: Retention, days: u16, now: WallTime) -> bool {
-    retention.until.0 > now.0.saturating_add(u64::from(days) * DAY + TOLERANCE)
+    retention.until.0 > now.0.saturating_add(u64::from(days) * DAY + TOLERANCE_MS)
 }
 
+/// Returns the retention that the bucket gives a version that is written at `now`.
 fn default_retention(config: &BucketConfig, now: WallTime) -> Option<Retention> {
     config.lock?.retention(now)
 }
@@ -73,27 +78,26 @@ impl Buckets {
         author: &Principal,
         object: &mut Arc<Object>,
     ) -> Result<(), Error> {
-        let Some(own) = object.retention else {
+        let Some(requested) = object.retention else {
             return Ok(());
         };
         let Some(bucket) = self.bucket(&object.bucket)? else {
             return Ok(());
         };
         let now = self.now();
-        if author
-            .check(
-                Right::Lock,
-                Resource::Object(self.owner, &object.bucket, &object.key),
-            )
-            .is_ok()
+
+        let resource = Resource::Object(self.owner, &object.bucket, &object.key);
+        let has_lock_right = author.check(Right::Lock, resource).is_ok();
+        if has_lock_right {
+            check_length(&bucket.config, requested, now)?;
+        } else if let Some(default) = default_retention(&bucket.config, now)
+            && default.mode == requested.mode
+            && default.until > requested.until
         {
-            check_length(&bucket.config, own, now)?;
-        } else if default_retention(&bucket.config, now)
-            .is_some_and(|default| default.mode == own.mode && default.until > own.until)
-        {
+            // A version without a retention of its own gets the default.
             Arc::make_mut(object).retention = None;
         } else {
-            check_without_right(&bucket.config, own, now)?;
+            check_without_right(&bucket.config, requested, now)?;
         }
         Ok(())
     }

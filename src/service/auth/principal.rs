@@ -10,10 +10,10 @@ use gossip_cdn_protocol::model::grant::stored_link::LinkId;
 
 use super::{Denial, Exposure, Resource};
 
-/// The number of the admin key in [`gossip_cdn_server::pool::Client::Key`]. No issued key has this
-/// bit.
+/// The number of the admin key in [`gossip_cdn_server::pool::Client::Key`]. It differs from all ids
+/// of issued keys, in which [`LINK_BIT`] is clear.
 pub(crate) const ADMIN: u64 = LINK_BIT;
-/// The number of the root key.
+/// The number of the root key in [`gossip_cdn_server::pool::Client::Key`].
 pub(crate) const ROOT: u64 = LINK_BIT | 1;
 
 /// The sender of a request, as far as its credential proves it.
@@ -47,7 +47,7 @@ pub struct LinkAccess {
     pub creator: Option<Creator>,
     /// Whether it allows downloads and lists.
     pub may_read: bool,
-    /// The link, if it allows uploads. That is no [`Right`], so only
+    /// The link's id, if it allows uploads. This permission is not a [`Right`], so only
     /// [`crate::Service::upload_by_link`] honours it.
     pub uploads: Option<LinkId>,
 }
@@ -67,7 +67,7 @@ pub enum Shared {
 }
 
 impl Principal {
-    /// The holder of a link that only reads.
+    /// Returns the principal of a client whose link allows reading `shared`, and no uploads.
     pub fn reader_of(shared: Shared, creator: Option<Creator>) -> Self {
         Self::Link(Arc::new(LinkAccess {
             shared,
@@ -77,7 +77,7 @@ impl Principal {
         }))
     }
 
-    /// What the client's shared link allows, if it has a valid one.
+    /// Returns what the client's shared link allows, if it has a valid one.
     pub fn link(&self) -> Option<&LinkAccess> {
         if let Self::Link(link) = self {
             Some(link)
@@ -86,12 +86,12 @@ impl Principal {
         }
     }
 
-    /// Whether the client has a link that allows uploads.
+    /// Returns whether the client has a link that allows uploads.
     pub fn has_upload_link(&self) -> bool {
         self.link().is_some_and(|link| link.uploads.is_some())
     }
 
-    /// The key, if the client sent an issued one.
+    /// Returns the client's key, if it is an issued one.
     pub fn issued_key(&self) -> Option<&IssuedKey> {
         if let Self::Issued(key) = self {
             Some(key)
@@ -100,17 +100,17 @@ impl Principal {
         }
     }
 
-    /// The number of its key if a person has chosen the secret, which may then be weak.
+    /// Returns the number of the client's key, if a person has chosen its secret. Such a secret may
+    /// be weak, so guesses at it are throttled under this number.
     pub fn guessable_key(&self) -> Option<u64> {
-        let issued = self.issued_key().filter(|key| key.chosen_id.is_some());
         if matches!(self, Self::Root) {
-            Some(ROOT)
-        } else {
-            issued.map(|key| key.id.0)
+            return Some(ROOT);
         }
+        let key = self.issued_key()?;
+        key.chosen_id.is_some().then_some(key.id.0)
     }
 
-    /// Checks that the client has a valid key of any scope, or needs none.
+    /// Checks that the client has a valid key of any scope, or needs none because the node is open.
     pub fn require_key(&self) -> Result<(), Denial> {
         match self {
             Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => {
@@ -120,37 +120,39 @@ impl Principal {
         }
     }
 
-    /// Checks the credential alone, without regard to what is public or who owns a bucket.
+    /// Checks that the client's credential gives it the right on the resource, without regard to
+    /// what is public or who owns a bucket. Returns who else may see the response.
     pub(crate) fn check(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, Denial> {
-        match (self, resource) {
-            (
-                Self::Everybody,
-                Resource::Bucket(_)
+        let is_in_bucket = matches!(
+            resource,
+            Resource::Bucket(_)
                 | Resource::PartOf(_)
                 | Resource::Object(..)
-                | Resource::Listing(..),
-            ) => Ok(Exposure::Unguarded),
-            (Self::Everybody, _) => Ok(Exposure::Public),
-            (
-                Self::AdminSession | Self::Root | Self::Issued(_),
-                Resource::Invitation | Resource::OwnerKey,
-            ) => Err(Denial::NeedsAdminKey),
-            (Self::Root | Self::Issued(_), Resource::Membership) => Err(Denial::NeedsAdminKey),
-            (Self::Admin | Self::AdminSession | Self::Root, _) => Ok(Exposure::Private),
-            (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => {
-                Ok(Exposure::Private)
-            }
-            (Self::Link(link), _)
+                | Resource::Listing(..)
+        );
+        let refuses_sessions = matches!(resource, Resource::Invitation | Resource::OwnerKey);
+        let needs_admin_key = refuses_sessions || matches!(resource, Resource::Membership);
+
+        match self {
+            Self::Everybody if is_in_bucket => Ok(Exposure::Unguarded),
+            Self::Everybody => Ok(Exposure::Public),
+            Self::AdminSession if refuses_sessions => Err(Denial::NeedsAdminKey),
+            Self::Root | Self::Issued(_) if needs_admin_key => Err(Denial::NeedsAdminKey),
+            Self::Admin | Self::AdminSession | Self::Root => Ok(Exposure::Private),
+            Self::Issued(key) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
+            Self::Link(link)
                 if right.is_reading() && link.may_read && link.shared.opens(resource) =>
             {
                 Ok(Exposure::Shared)
             }
-            _ => Err(self.refusal(right)),
+            Self::Anonymous | Self::Issued(_) | Self::Link(_) | Self::Rejected(_) => {
+                Err(self.refusal(right))
+            }
         }
     }
 
-    /// Why the client is refused. The reason does not depend on the resource, so it reveals nothing
-    /// about it.
+    /// Returns the reason to give when the client is refused. The reason does not depend on the
+    /// resource, so it reveals nothing about the resource.
     pub(crate) fn refusal(&self, right: Right) -> Denial {
         match self {
             Self::Rejected(denial) => *denial,
@@ -164,6 +166,7 @@ impl Principal {
 }
 
 impl Shared {
+    /// Returns whether the resource is the shared blob, or is in the shared folder.
     pub(super) fn opens(&self, resource: Resource<'_>) -> bool {
         match (self, resource) {
             (Self::Blob(shared), Resource::Blob(blob)) => *shared == blob,
@@ -179,19 +182,21 @@ impl Shared {
     }
 }
 
+/// Returns whether the scope of an issued key includes the right on the resource.
 fn is_in_scope(scope: &KeyScope, right: Right, resource: Resource<'_>) -> bool {
     match resource {
         Resource::Node | Resource::Blob(_) => scope.allows_everywhere(right),
         Resource::Membership | Resource::Invitation | Resource::OwnerKey => false,
         Resource::Bucket(bucket) => scope.allows_bucket(right, bucket),
+        // Any right in a bucket lets a key learn that the bucket exists.
         Resource::PartOf(bucket) if right == Right::Read => {
             [Right::Get, Right::List, Right::Create, Right::Delete]
                 .into_iter()
                 .any(|right| scope.allows_part_of(right, bucket))
         }
         Resource::PartOf(bucket) => scope.allows_part_of(right, bucket),
-        // Whoever may read a listing may also download or share all of it. Only the list right
-        // gives just the names.
+        // Reading a listing includes downloading all its objects. The list right alone gives only
+        // their names.
         Resource::Listing(_, bucket, prefix) if right == Right::Read => {
             scope.allows(Right::Get, bucket, prefix) && scope.allows(Right::List, bucket, prefix)
         }

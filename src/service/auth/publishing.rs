@@ -1,4 +1,4 @@
-//! Who may make an object public.
+//! Decides who may make an object public.
 //!
 //! 1. A public ACL needs the admin right, unless the object is public anyway, or the bucket allows
 //!    public uploads.
@@ -13,12 +13,16 @@ use super::{Denial, Principal, Resource};
 use crate::buckets::{Bucket, BucketConfig, check_public_name};
 use crate::{Error, Service};
 
-/// Whether everybody may read a version of an object, in a bucket with those settings.
+/// Returns whether everybody may read a version of an object, in a bucket with those settings.
 pub fn is_public(config: &BucketConfig, object: &Object) -> bool {
-    (!object.is_archived || config.has_public_versions(&object.key))
-        && is_public_if_current(config, object)
+    if object.is_archived && !config.has_public_versions(&object.key) {
+        return false;
+    }
+    is_public_if_current(config, object)
 }
 
+/// Returns whether a version would be public as the current version of its key. Its own ACL takes
+/// precedence over the bucket's settings, unless the bucket ignores public ACLs.
 fn is_public_if_current(config: &BucketConfig, object: &Object) -> bool {
     match object.acl {
         Some(Acl::PublicRead) => {
@@ -37,35 +41,39 @@ impl Service {
         bucket: &Bucket,
         key: &str,
     ) -> Result<(), Error> {
-        let is_allowed = bucket.config.is_public_key(key) || bucket.config.allows_public_uploads;
         if bucket.config.access_block().block_acls {
             return Err(Denial::PublicAccessBlocked.into());
         }
-        if is_allowed || self.allows(principal, Right::Admin, Resource::Bucket(&bucket.name)) {
-            check_public_name(&bucket.name)
-        } else {
-            Err(Denial::PublicUpload.into())
+        let is_allowed = bucket.config.is_public_key(key)
+            || bucket.config.allows_public_uploads
+            || self.allows(principal, Right::Admin, Resource::Bucket(&bucket.name));
+        if !is_allowed {
+            return Err(Denial::PublicUpload.into());
         }
+        check_public_name(&bucket.name)
     }
 
-    /// Checks that the principal may make the bytes public that a key already has.
+    /// Checks that the principal may make the existing content of `key` public, which needs the
+    /// read right.
     pub(super) fn authorize_disclosure(
         &self,
         principal: &Principal,
         bucket: &Bucket,
         key: &str,
     ) -> Result<(), Error> {
-        match principal.check(
-            Right::Read,
-            Resource::Object(self.buckets.owner, &bucket.name, key),
-        ) {
+        let object = Resource::Object(self.buckets.owner, &bucket.name, key);
+        match principal.check(Right::Read, object) {
             Ok(_) => Ok(()),
             Err(_) => Err(Denial::Disclosure.into()),
         }
     }
 
-    /// Checks that removing a version of a key can disclose no earlier one. Other versions may be
-    /// removed at the same time, so any earlier version counts, and not only the next.
+    /// Checks that the principal cannot gain access to an earlier version of `key` by removing a
+    /// version. It passes if the principal may read the key anyway, or if no earlier version would
+    /// be public as the current one.
+    ///
+    /// Other versions may be removed at the same time, so every earlier version counts, and not
+    /// only the next.
     pub(super) fn authorize_uncovering(
         &self,
         principal: &Principal,
@@ -75,12 +83,15 @@ impl Service {
         let Err(refusal) = self.authorize_disclosure(principal, bucket, key) else {
             return Ok(());
         };
+
         for listed in self.buckets.versions_of(&bucket.name, key)? {
             let Some((_, version)) = self.buckets.version(&bucket.name, key, listed.id)? else {
                 continue;
             };
-            let earlier = version.object().filter(|object| object.is_archived);
-            if earlier.is_some_and(|object| is_public_if_current(&bucket.config, object)) {
+            if let Some(object) = version.object()
+                && object.is_archived
+                && is_public_if_current(&bucket.config, object)
+            {
                 return Err(refusal);
             }
         }

@@ -23,7 +23,7 @@ use super::{Denial, KnownKey, Principal, Resource};
 use crate::{Error, Service};
 
 /// For how many seconds a session lasts at most: a week.
-const LONGEST: u64 = 7 * 24 * 3600;
+const MAX_SESSION_SECONDS: u64 = 7 * 24 * 3600;
 
 /// The key of a new session.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub struct SessionId<'a> {
 }
 
 impl<'a> SessionId<'a> {
-    /// Parses the id of a key; `None` if it is not that of a session.
+    /// Parses a key id as that of a session. Returns `None` for any other id.
     pub fn parse(text: &'a str) -> Option<Self> {
         let (until, rest) = text.strip_prefix("session/")?.split_once('/')?;
         let (began, rest) = rest.split_once('/')?;
@@ -64,27 +64,36 @@ impl<'a> SessionId<'a> {
         })
     }
 
-    /// The id under which the ledger records its end. It is a hash, so that nobody can choose that
-    /// of something else.
+    /// Returns the id under which the ledger records the revocation of this session.
+    ///
+    /// Like the id of a link, it has [`LINK_BIT`] set, and shares the [`CREATOR_BITS`] with the id
+    /// of the parent key. The other bits are a hash, so that a client cannot choose the id of
+    /// another link or session.
     fn ledger_id(self) -> KeyId {
         let mut hash = [0; 8];
         blake3::Hasher::new()
             .update(self.text.as_bytes())
             .finalize_xof()
             .fill(&mut hash);
-        let creator = self.parent.parse().map_or(0, |KeyId(id)| id);
-        KeyId(LINK_BIT | creator & CREATOR_BITS | u64::from_be_bytes(hash) & !CREATOR_BITS)
+        let hash_bits = u64::from_be_bytes(hash) & !CREATOR_BITS;
+
+        let creator_bits = match self.parent.parse() {
+            Ok(KeyId(parent)) => parent & CREATOR_BITS,
+            Err(_) => 0, // Only a generated key has a numeric id.
+        };
+        KeyId(LINK_BIT | creator_bits | hash_bits)
     }
 }
 
+/// Derives the secret of the session `id` from the secret of its parent key.
 fn secret_of(id: &str, parent: &Secret) -> Secret {
     let key = blake3::derive_key("gossip-cdn session 1", parent.reveal().as_bytes());
     Secret::new(blake3::keyed_hash(&key, id.as_bytes()).to_string())
 }
 
 impl Service {
-    /// Begins a session for a client that has proved the key with the id `parent`, under the host
-    /// name `host`.
+    /// Begins a session of `seconds` for a client that has authenticated with the key whose id is
+    /// `parent`. `host` is the host name of its request.
     pub async fn begin_session(
         &self,
         parent: &str,
@@ -95,16 +104,18 @@ impl Service {
         if SessionId::parse(parent).is_some() {
             return Err(Denial::Session.into());
         }
-        if !(1..=LONGEST).contains(&seconds) {
+        if !(1..=MAX_SESSION_SECONDS).contains(&seconds) {
             return Err(Error::Invalid(
                 "bad-period",
                 "A session lasts between one second and a week.".to_owned(),
             ));
         }
-        let known = self.find_lasting_key(parent).await?.map_err(Denial::Key)?;
+
+        let parent_key = self.find_lasting_key(parent).await?.map_err(Denial::Key)?;
         let until = self.expiry(seconds)?;
         let nonce = u64::from_be_bytes(clock::random_bytes().map_err(Error::internal)?);
-        // A colon would end the id. No site can have such a name.
+        // A colon would end the id in `ID:SECRET`, and a slash would end the field. No site can
+        // have such a name, so it can be left out.
         let host = if host.contains([':', '/']) { "" } else { host };
         let id = format!(
             "session/{}/{}/{nonce:016x}/{host}/{parent}",
@@ -112,32 +123,32 @@ impl Service {
             self.now().0
         );
         Ok(SessionKey {
-            secret: secret_of(&id, &known.secret),
+            secret: secret_of(&id, &parent_key.secret),
             id,
             until,
         })
     }
 
-    /// Ends the session with that id, which the client has proved, on all nodes.
+    /// Revokes the session `id` on all nodes. The client has authenticated with that session.
     pub async fn end_session(&self, principal: &Principal, id: &str) -> Result<(), Error> {
         self.require_locked()?;
         let why =
             "This key is not that of a session. To end an issued key, use `gossip-cdn key revoke`.";
         let session =
             SessionId::parse(id).ok_or_else(|| Error::Conflict("no-session", why.to_owned()))?;
+
         let is_admin = self.allows(principal, Right::Admin, Resource::Node);
-        Ok(self
-            .driver
-            .change_ledger(LedgerChange::RevokeLink {
-                id: session.ledger_id(),
-                until: session.until,
-                is_admin,
-            })
-            .await??)
+        let change = LedgerChange::RevokeLink {
+            id: session.ledger_id(),
+            until: session.until,
+            is_admin,
+        };
+        self.driver.change_ledger(change).await??;
+        Ok(())
     }
 
-    /// The key of a session. One that has ended has none, so that it is of no use for guessing the
-    /// parent's secret.
+    /// Returns the secret and the principal of a session. A session that has ended yields no
+    /// secret, so that it is of no use for guessing the parent's secret.
     pub(super) async fn find_session_key(
         &self,
         session: SessionId<'_>,
@@ -145,25 +156,27 @@ impl Service {
         if self.now() >= session.until {
             return Ok(Err(Invalid::Expired(session.until)));
         }
-        let is_exposed = self.may_have_hosted(session.host, session.began);
+        // The scripts of a site under the same host name could have read the session's secret.
+        let may_have_leaked = self.may_have_hosted(session.host, session.began);
         let access = self.driver.access()?;
-        if is_exposed
+        if may_have_leaked
             || access
                 .ledger()
                 .is_revoked(session.ledger_id(), session.until)
         {
             return Ok(Err(Invalid::Revoked));
         }
-        Ok(self
-            .find_lasting_key(session.parent)
-            .await?
-            .map(|parent| KnownKey {
-                secret: secret_of(session.text, &parent.secret),
-                principal: if matches!(parent.principal, Principal::Admin) {
-                    Principal::AdminSession
-                } else {
-                    parent.principal
-                },
-            }))
+
+        let parent = match self.find_lasting_key(session.parent).await? {
+            Ok(parent) => parent,
+            Err(why) => return Ok(Err(why)),
+        };
+        let secret = secret_of(session.text, &parent.secret);
+        let principal = if matches!(parent.principal, Principal::Admin) {
+            Principal::AdminSession
+        } else {
+            parent.principal
+        };
+        Ok(Ok(KnownKey { secret, principal }))
     }
 }

@@ -33,7 +33,8 @@ pub const FAILED_LOGINS: u32 = 20;
 const WINDOW: Duration = Duration::from_mins(1);
 /// How long a throttled client waits for its answer.
 const DELAY: Duration = Duration::from_secs(1);
-/// Most entries in the table: about a megabyte. A full table is cleared, which locks nobody out.
+/// The maximum number of entries in the table: about a megabyte. A full table is cleared, which
+/// locks nobody out.
 const MAX_ENTRIES: usize = 16_384;
 
 /// The failed logins of the current minute. All workers share it.
@@ -74,21 +75,33 @@ impl Throttle {
         }
     }
 
-    /// Whether the sender has made too many guesses at the key with that number.
+    /// Returns whether the sender has made too many guesses at the key with the number `key` in the
+    /// current minute.
     pub fn blocks(&self, sender: Sender, key: u64) -> bool {
-        let limit = if sender.previous == Some(Client::Key(key)) {
+        if self.limit == 0 {
+            return false;
+        }
+        // A connection that has already proved the key gets twice the limit, so that a stranger at
+        // the same address cannot lock it out.
+        let has_proved_key = sender.previous == Some(Client::Key(key));
+        let limit = if has_proved_key {
             self.limit.saturating_mul(2)
         } else {
             self.limit
         };
+
         let window = self.window.lock();
-        let count = window.counts.get(&(subnet_of(sender.address), Some(key)));
-        limit > 0 && count.is_some_and(|count| *count >= limit && window.since.elapsed() < WINDOW)
+        let Some(&count) = window.counts.get(&(subnet_of(sender.address), Some(key))) else {
+            return false;
+        };
+        count >= limit && window.since.elapsed() < WINDOW
     }
 
-    /// Fails if the sender may not try that key now. The result must not depend on the secret, so
-    /// call this immediately before or after the secret is checked, without waiting for the client
-    /// in between.
+    /// Fails, after a delay, if the sender has made too many guesses at the key with the number
+    /// `key`.
+    ///
+    /// The result must not depend on the secret, so call this immediately before or after the
+    /// secret is checked, without waiting for the client in between.
     pub async fn admit(&self, sender: Sender, key: u64) -> Result<(), Denial> {
         if !self.blocks(sender, key) {
             return Ok(());
@@ -101,12 +114,15 @@ impl Throttle {
     /// Counts a failed login, and delays the caller if the sender is over the limit. `key` is the
     /// key that the client named, if it has a chosen secret.
     pub async fn on_failed_login(&self, sender: Sender, key: Option<u64>) {
-        if self.count(sender.address, key) > self.limit && self.limit > 0 {
+        let count = self.count_failure(sender.address, key);
+        if self.limit > 0 && count > self.limit {
             tokio::time::sleep(DELAY).await;
         }
     }
 
-    fn count(&self, address: IpAddr, key: Option<u64>) -> u32 {
+    /// Counts a failed login, and returns how many the subnet of `address` has had for `key` in the
+    /// current minute. Warns once a minute if an address reaches the limit.
+    fn count_failure(&self, address: IpAddr, key: Option<u64>) -> u32 {
         self.failed_logins.inc();
         let mut window = self.window.lock();
         if window.since.elapsed() >= WINDOW {
@@ -114,20 +130,26 @@ impl Throttle {
         } else if window.counts.len() >= MAX_ENTRIES {
             window.counts.clear();
         }
-        let count = *window
-            .counts
-            .entry((subnet_of(address), key))
-            .and_modify(|count| *count = count.saturating_add(1))
-            .or_insert(1);
-        let threshold = if self.limit == 0 {
+        let counter = window.counts.entry((subnet_of(address), key)).or_default();
+        *counter = counter.saturating_add(1);
+        let count = *counter;
+
+        // The warning is logged even if throttling is off.
+        let warning_threshold = if self.limit == 0 {
             FAILED_LOGINS
         } else {
             self.limit
         };
-        let is_first = count >= threshold && !std::mem::replace(&mut window.has_warned, true);
-        drop(window);
-        if is_first {
-            tracing::warn!(target: AUDIT, client = %address, count, root_key = key == Some(ROOT), "many failed logins from one address within a minute");
+        if count >= warning_threshold && !window.has_warned {
+            window.has_warned = true;
+            drop(window);
+            tracing::warn!(
+                target: AUDIT,
+                client = %address,
+                count,
+                root_key = key == Some(ROOT),
+                "many failed logins from one address within a minute"
+            );
         }
         count
     }
@@ -206,7 +228,7 @@ mod tests {
     async fn the_table_is_bounded() {
         let throttle = Throttle::new(3);
         for number in 0..20_000_u32 {
-            throttle.count(number.to_be_bytes().into(), None);
+            throttle.count_failure(number.to_be_bytes().into(), None);
         }
         assert!(throttle.window.lock().counts.len() <= MAX_ENTRIES);
     }

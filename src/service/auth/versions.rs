@@ -31,16 +31,18 @@ impl Service {
         let Some(retention) = object.retention else {
             return Ok(());
         };
-        let check = if self.authorize_locking(author, bucket, key).is_ok() {
-            locks::check_length
+
+        let has_lock_right = self.authorize_locking(author, bucket, key).is_ok();
+        if has_lock_right {
+            locks::check_length(&bucket.config, retention, self.now())?;
         } else {
-            locks::check_without_right
-        };
-        Ok(check(&bucket.config, retention, self.now())?)
+            locks::check_without_right(&bucket.config, retention, self.now())?;
+        }
+        Ok(())
     }
 
-    /// Checks that the author may write a live version of a blob again. An object keeps its ACL and
-    /// its locks then.
+    /// Checks that the author may write a live version of a blob again, as a new version. The new
+    /// version of an object keeps the ACL and the locks, so it needs the rights to set them.
     pub fn authorize_rewrite(
         &self,
         author: &Principal,
@@ -58,7 +60,8 @@ impl Service {
         self.authorize_new_version(author, &bucket, object)
     }
 
-    /// Checks the further rights for an edit of the versions of `key`.
+    /// Checks the rights that `action` needs on `key`, beyond the right to delete or replace it,
+    /// which the caller has checked.
     pub(crate) fn authorize_edit(
         &self,
         author: &Principal,
@@ -66,13 +69,8 @@ impl Service {
         key: &str,
         action: &Action,
     ) -> Result<(), Error> {
-        let require = |right| {
-            self.authorize_private(
-                author,
-                right,
-                Resource::Object(self.buckets.owner, &bucket.name, key),
-            )
-        };
+        let object = Resource::Object(self.buckets.owner, &bucket.name, key);
+        let require = |right| self.authorize_private(author, right, object);
         match action {
             Action::Mark | Action::ImportMarker(_) | Action::Resolve(_) => Ok(()),
             Action::Destroy(_) => {
@@ -86,14 +84,11 @@ impl Service {
                     .version(&bucket.name, key, *id)?
                     .ok_or(Error::UnknownVersion)?;
                 let restored = version.content.payload().map(Payload::as_new_version);
-                self.authorize_new_version(
-                    author,
-                    bucket,
-                    restored
-                        .as_ref()
-                        .and_then(Payload::object)
-                        .ok_or(Error::UnknownVersion)?,
-                )
+                let restored_object = restored
+                    .as_ref()
+                    .and_then(Payload::object)
+                    .ok_or(Error::UnknownVersion)?;
+                self.authorize_new_version(author, bucket, restored_object)
             }
             Action::Annotate { annotation, .. } => match annotation {
                 Annotation::Acl(Acl::PublicRead) => {
@@ -116,16 +111,14 @@ impl Service {
         }
     }
 
+    /// Checks that the author has the lock right on `key`.
     fn authorize_locking(
         &self,
         author: &Principal,
         bucket: &Bucket,
         key: &str,
     ) -> Result<(), Error> {
-        self.authorize_private(
-            author,
-            Right::Lock,
-            Resource::Object(self.buckets.owner, &bucket.name, key),
-        )
+        let object = Resource::Object(self.buckets.owner, &bucket.name, key);
+        self.authorize_private(author, Right::Lock, object)
     }
 }

@@ -1,9 +1,10 @@
 //! Creates, lists, verifies and revokes stored links (proposal 0072).
 //!
-//! 1. The log orders all writes of a link's record. So a link to a strong bucket ends with the
-//!    barrier of the next read.
+//! 1. The log orders all writes of a link's record. So in a strong bucket, the barrier of the next
+//!    read makes a revocation take effect.
 //! 2. A key sees and revokes its own links. An administrator sees and revokes all.
-//! 3. The number of links is limited. Each new link removes some that have ended, so no job has to.
+//! 3. The number of links is limited. Creating a link deletes some that have ended, so no
+//!    background job is needed.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -26,17 +27,17 @@ use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
 use crate::{Error, Service};
 
-/// Most links of an owner: about 5 MB on each node. Requests at the same time can exceed it by
-/// their number.
+/// The maximum number of links of an owner: about 5 MB on each node. Concurrent requests can each
+/// add one more.
 const MAX_LINKS: usize = 10_000;
-/// Most links of one key without the admin right.
+/// The maximum number of links of one key without the admin right.
 const MAX_LINKS_OF_KEY: usize = 1000;
-/// How many ended links a new one removes.
+/// How many ended links are deleted when a new link is created.
 const REMOVED_AT_ONCE: usize = 16;
 
 /// The link that a client asks for.
 pub struct LinkOptions {
-    /// What it is for; may be empty.
+    /// What the link is for; may be empty.
     pub name: String,
     /// For how many seconds it is valid.
     pub seconds: u64,
@@ -48,34 +49,49 @@ pub struct LinkOptions {
     pub quota: Option<u64>,
 }
 
+/// Decides which links a principal may see and revoke: its own, or all if it is an administrator.
+struct LinkRights {
+    creator: Creator,
+    is_admin: bool,
+}
+
+impl LinkRights {
+    fn may_manage(&self, link: &StoredLink) -> bool {
+        self.is_admin || link.creator == self.creator
+    }
+}
+
 impl LinkOptions {
-    /// Fails if no link can have these options.
+    /// Fails if the name, the password or the quota is not valid for a link.
     pub fn check(&self) -> Result<(), Error> {
-        let why = if !is_key_name(&self.name) {
-            format!(
+        if !is_key_name(&self.name) {
+            let why = format!(
                 "The name of a link must have at most {MAX_NAME} bytes and no control characters."
-            )
-        } else if self
-            .password
-            .as_ref()
-            .is_some_and(|password| password.reveal().is_empty() || !password.is_well_formed())
+            );
+            return Err(Error::Invalid("bad-link", why));
+        }
+        if let Some(password) = &self.password
+            && (password.reveal().is_empty() || !password.is_well_formed())
         {
-            format!(
+            let why = format!(
                 "The password of a link must have 1 to {MAX_SECRET} bytes and no control \
                  characters."
-            )
-        } else if self.quota == Some(0) || self.quota.is_none() && !self.may_read {
-            "A link for uploads needs a quota above zero.".to_owned()
-        } else {
-            return Ok(());
-        };
-        Err(Error::Invalid("bad-link", why))
+            );
+            return Err(Error::Invalid("bad-link", why));
+        }
+        let allows_nothing = !self.may_read && self.quota.is_none();
+        if allows_nothing || self.quota == Some(0) {
+            let why = "A link for uploads needs a quota above zero.";
+            return Err(Error::Invalid("bad-link", why.to_owned()));
+        }
+        Ok(())
     }
 }
 
 impl Service {
-    /// Creates a link whose URL has that path. The caller has checked the options, and that the
-    /// principal may read what the link lets others read.
+    /// Creates a stored link whose URL has the path `path`, and returns it with its secret. The
+    /// caller has checked the options, and that the principal may read what the link lets others
+    /// read.
     pub async fn create_link(
         &self,
         principal: &Principal,
@@ -99,11 +115,12 @@ impl Service {
         }
         self.make_room_for_link(principal).await?;
         self.prepare_link(shared).await?;
+
         let seed = ContentHash(clock::entropy().map_err(Error::internal)?);
-        let secret = self
-            .derive_secret(seed)
-            .map_or_else(|| clock::random_bytes().map(LinkSecret), Ok)
-            .map_err(Error::internal)?;
+        let secret = match self.derive_secret(seed) {
+            Some(secret) => secret,
+            None => LinkSecret(clock::random_bytes().map_err(Error::internal)?),
+        };
         let link = StoredLink {
             digest: secret.digest(),
             seed,
@@ -123,38 +140,40 @@ impl Service {
             quota,
             used: 0,
         };
-        self.write_link(link.clone(), Precondition::Absent)
-            .await
-            .map(|()| (link, secret))
+        self.write_link(link.clone(), Precondition::Absent).await?;
+        Ok((link, secret))
     }
 
-    /// The working links that the principal may see, the newest first. Each has its secret if this
-    /// node can derive it.
+    /// Lists the valid links that the principal may see, the newest first. Each comes with its
+    /// secret if this node can derive it.
     pub async fn list_links(
         &self,
         principal: &Principal,
         freshness: &Freshness,
     ) -> Result<Vec<(StoredLink, Option<LinkSecret>)>, Error> {
-        let may_manage = self.manager_of_links(principal)?;
+        let rights = self.link_rights(principal)?;
+        // This only passes the barrier. The links are read afterwards, on a blocking thread.
         self.barriers.list(freshness, None, || Ok(())).await?;
-        let mut links = self.checked_links().await?;
-        links.retain(|(link, validity)| validity.is_ok() && may_manage(link));
+
+        let mut links = Vec::new();
+        for (link, validity) in self.checked_links().await? {
+            if validity.is_ok() && rights.may_manage(&link) {
+                let secret = self
+                    .derive_secret(link.seed)
+                    .filter(|secret| secret.digest() == link.digest);
+                links.push((link, secret));
+            }
+        }
         links.sort_by_key(|(link, _)| Reverse(link.created));
-        let with_secret = |(link, _): (StoredLink, _)| {
-            let secret = self
-                .derive_secret(link.seed)
-                .filter(|secret| secret.digest() == link.digest);
-            (link, secret)
-        };
-        Ok(links.into_iter().map(with_secret).collect())
+        Ok(links)
     }
 
-    /// Revokes a stored link for good.
+    /// Revokes a stored link permanently. Succeeds if it is already revoked.
     pub async fn revoke_link(&self, principal: &Principal, id: LinkId) -> Result<(), Error> {
-        let may_manage = self.manager_of_links(principal)?;
+        let rights = self.link_rights(principal)?;
         self.barriers.pass().await?;
         match self.stored_link(id)? {
-            Ok(link) if may_manage(&link) => self.delete_link(id).await,
+            Ok(link) if rights.may_manage(&link) => self.delete_link(id).await,
             Ok(_) => Err(principal.refusal(Right::Admin).into()),
             Err(Invalid::Revoked) => Ok(()),
             Err(_) => Err(Error::NotFound(
@@ -164,7 +183,8 @@ impl Service {
         }
     }
 
-    /// Fails if giving a bucket a site would stop a link that takes uploads into it.
+    /// Fails if the bucket has no site yet, and a link accepts uploads into it. Adding a site would
+    /// stop that link, because a site's bucket accepts no uploads by links.
     pub fn check_no_upload_link<'a>(
         &'a self,
         bucket: &'a str,
@@ -172,17 +192,20 @@ impl Service {
         Box::pin(self.check_no_upload_link_unboxed(bucket))
     }
 
+    /// Fails if a valid link accepts uploads into a bucket that is about to get its first site.
     async fn check_no_upload_link_unboxed(&self, bucket: &str) -> Result<(), Error> {
-        if self
+        let would_get_site = self
             .buckets
             .bucket(bucket)?
-            .is_none_or(|bucket| bucket.config.site.is_some())
-        {
+            .is_some_and(|bucket| bucket.config.site.is_none());
+        if !would_get_site {
             return Ok(());
         }
-        let folder = path_of(bucket, "");
+
+        let bucket_path = path_of(bucket, "");
         for (link, validity) in self.checked_links().await? {
-            if validity.is_ok() && link.quota.is_some() && link.path.starts_with(&folder) {
+            let accepts_uploads = validity.is_ok() && link.quota.is_some();
+            if accepts_uploads && link.path.starts_with(&bucket_path) {
                 let id = link.id();
                 let why = format!(
                     "A site would stop the link that takes uploads into {}. Give the site another \
@@ -195,15 +218,19 @@ impl Service {
         Ok(())
     }
 
-    /// The proof that stands in for a link's password; `None` if it has none. Only a client that
-    /// has proved the password may get it.
+    /// Returns the proof that a client can send instead of a link's password; `None` if the link is
+    /// unknown or has no password. Only a client that has sent the right password may get the
+    /// proof.
     pub fn password_proof(&self, secret: LinkSecret) -> Option<Secret> {
-        Some(proof_of(
-            secret,
-            &self.stored_link(secret.id()).ok()?.ok()?.password?,
-        ))
+        let Ok(Ok(link)) = self.stored_link(secret.id()) else {
+            return None;
+        };
+        let password_hash = link.password?;
+        Some(proof_of(secret, &password_hash))
     }
 
+    /// Checks that a stored link is valid and opens `resource`, and that the client knows its
+    /// password. Returns the principal of its holder.
     pub(super) async fn verify_stored_link(
         &self,
         secret: LinkSecret,
@@ -212,36 +239,53 @@ impl Service {
         freshness: &Freshness,
     ) -> Result<Principal, Error> {
         let id = secret.id();
-        if self.stored_link(id)? == Err(Invalid::Unknown) {
-            // Another node may have created it a moment ago.
-            self.barriers
-                .after_refusal(freshness, Resource::Blob(id.blob(self.buckets.owner)))
-                .await?;
-        }
-        self.stored_link(id)?.map_err(Denial::Link)?;
-        self.barriers.before_read(freshness, resource).await?;
-        let link = self.stored_link(id)?.map_err(Denial::Link)?;
+        let link = self.read_fresh_link(id, resource, freshness).await?;
         if link.digest != secret.digest() {
             return Err(Denial::Link(Invalid::Unknown).into());
         }
         self.check_stored_link(&link).await?;
-        // The password comes first, because the next check tells which GUIDs are in a folder.
+
+        // The password comes first, because the next check reveals which GUIDs are in a folder.
         if let Some(hash) = &link.password {
             self.check_password(secret, hash, visit).await?;
         }
         let shared = self.shared_by(link.target, link.folder, resource)?;
+        // A link that only accepts uploads must not reveal that either.
         if !link.may_read && matches!(resource, Resource::Blob(_)) {
             return Err(Denial::Link(Invalid::Unknown).into());
         }
+
+        let accepts_uploads = link.quota.is_some();
         Ok(Principal::Link(Arc::new(LinkAccess {
             shared,
             creator: Some(link.creator),
             may_read: link.may_read,
-            uploads: link.quota.map(|_| id),
+            uploads: accepts_uploads.then_some(id),
         })))
     }
 
-    /// Fails if a link has expired, or has ended with its creator.
+    /// Reads a link's record, after the barrier that a request for `resource` needs. Fails if the
+    /// link is unknown or revoked.
+    async fn read_fresh_link(
+        &self,
+        id: LinkId,
+        resource: Resource<'_>,
+        freshness: &Freshness,
+    ) -> Result<StoredLink, Error> {
+        if self.stored_link(id)? == Err(Invalid::Unknown) {
+            // Another node may have created the link a moment ago.
+            let link_record = Resource::Blob(id.blob(self.buckets.owner));
+            self.barriers.after_refusal(freshness, link_record).await?;
+        }
+        // An unknown or revoked link is refused without a further barrier.
+        self.stored_link(id)?.map_err(Denial::Link)?;
+
+        // The barrier may bring the link's revocation, so the link is read again.
+        self.barriers.before_read(freshness, resource).await?;
+        Ok(self.stored_link(id)?.map_err(Denial::Link)?)
+    }
+
+    /// Fails if a link has expired, or if the key that created it is no longer valid.
     pub(super) async fn check_stored_link(&self, link: &StoredLink) -> Result<(), Error> {
         self.driver
             .access()?
@@ -253,63 +297,53 @@ impl Service {
         Ok(())
     }
 
-    /// The link with that id, according to this node.
+    /// Reads a link from the local store. The inner error says whether the link is unknown or
+    /// revoked.
     pub(super) fn stored_link(&self, id: LinkId) -> Result<Result<StoredLink, Invalid>, Error> {
-        Ok(StoredLink::of(
-            &self
-                .store
-                .blob(id.blob(self.buckets.owner))?
-                .unwrap_or_default(),
-        )
-        .cloned())
+        let blob = id.blob(self.buckets.owner);
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        Ok(StoredLink::of(&record).cloned())
     }
 
+    /// Writes a link's record, if `precondition` holds for the existing record.
     pub(super) async fn write_link(
         &self,
         link: StoredLink,
         precondition: Precondition,
     ) -> Result<(), Error> {
-        // Two equal charges are two uploads, so neither may count as a repeat of the other.
-        let name = Some(ContentHash(clock::entropy().map_err(Error::internal)?).to_string());
+        // Two uploads of the same size make equal writes. A random request name keeps one from
+        // counting as a retry of the other.
+        let random = clock::entropy().map_err(Error::internal)?;
         let options = WriteOptions {
             condition: Condition(vec![precondition]),
-            name,
+            name: Some(ContentHash(random).to_string()),
             ..WriteOptions::default()
         };
-        let write = options.write(
-            Some(link.id().blob(self.buckets.owner)),
-            Change::System(SystemRecord::Link(link).into()),
-        );
-        self.blobs
-            .write(&Principal::Admin, write, None)
-            .await
-            .map(drop)
+        let blob = link.id().blob(self.buckets.owner);
+        let write = options.write(Some(blob), Change::System(SystemRecord::Link(link).into()));
+        self.blobs.write(&Principal::Admin, write, None).await?;
+        Ok(())
     }
 
+    /// Deletes a link's record. Succeeds if the record is already gone.
     async fn delete_link(&self, id: LinkId) -> Result<(), Error> {
-        match Box::pin(self.blobs.delete(
-            &Principal::Admin,
-            id.blob(self.buckets.owner),
-            &WriteOptions::default(),
-        ))
-        .await
-        {
+        let blob = id.blob(self.buckets.owner);
+        let options = WriteOptions::default();
+        match Box::pin(self.blobs.delete(&Principal::Admin, blob, &options)).await {
             Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// Rule 2, as a test for each link.
-    fn manager_of_links(
-        &self,
-        principal: &Principal,
-    ) -> Result<impl Fn(&StoredLink) -> bool + use<>, Error> {
-        let creator = self.creator(principal)?;
-        let is_admin = self.allows(principal, Right::Admin, Resource::Node);
-        Ok(move |link: &StoredLink| is_admin || link.creator == creator)
+    /// Returns the principal's rights on stored links. Fails if it has no key.
+    fn link_rights(&self, principal: &Principal) -> Result<LinkRights, Error> {
+        Ok(LinkRights {
+            creator: self.creator(principal)?,
+            is_admin: self.allows(principal, Right::Admin, Resource::Node),
+        })
     }
 
-    /// All links, each with the result of checking it now.
+    /// Reads all links of the owner, each with whether it is valid now.
     async fn checked_links(&self) -> Result<Vec<(StoredLink, Result<(), Invalid>)>, Error> {
         let store = self.store.clone();
         let owner = self.buckets.owner;
@@ -325,31 +359,27 @@ impl Service {
         Ok(checked.collect())
     }
 
-    /// Rule 3.
+    /// Deletes some links that have ended, and then fails if the owner or the principal's key has
+    /// too many valid links to create another.
     async fn make_room_for_link(&self, principal: &Principal) -> Result<(), Error> {
         let links = self.checked_links().await?;
         let creator = self.creator(principal)?;
-        // Neither a wrong clock nor a node that lags behind a new network secret may remove a link
-        // that works.
-        let has_ended = |(link, validity): &&(StoredLink, _)| {
-            *validity == Err(Invalid::Revoked) || Some(link.until) <= self.reached_time()
-        };
-        join_all(
-            links
-                .iter()
-                .filter(has_ended)
-                .take(REMOVED_AT_ONCE)
-                .map(|(link, _)| self.delete_link(link.id())),
-        )
-        .await;
-        let working = || links.iter().filter(|(_, validity)| validity.is_ok());
-        let is_over_share = working()
+
+        let deletions = links
+            .iter()
+            .filter(|(link, validity)| self.has_link_ended(link, *validity))
+            .take(REMOVED_AT_ONCE)
+            .map(|(link, _)| self.delete_link(link.id()));
+        // A failed deletion is tried again with the next new link.
+        join_all(deletions).await;
+
+        let valid_links = || links.iter().filter(|(_, validity)| validity.is_ok());
+        let links_of_key = valid_links()
             .filter(|(link, _)| link.creator == creator)
-            .count()
-            >= MAX_LINKS_OF_KEY;
-        if working().count() >= MAX_LINKS
-            || is_over_share && !self.allows(principal, Right::Admin, Resource::Node)
-        {
+            .count();
+        let is_key_at_limit = links_of_key >= MAX_LINKS_OF_KEY
+            && !self.allows(principal, Right::Admin, Resource::Node);
+        if valid_links().count() >= MAX_LINKS || is_key_at_limit {
             let why = format!(
                 "There can be {MAX_LINKS} links, and {MAX_LINKS_OF_KEY} of one key. Revoke some, \
                  or use a signed link."
@@ -359,68 +389,71 @@ impl Service {
         Ok(())
     }
 
-    /// `None` at a node without the network secret.
+    /// Returns whether a link is certain never to work again, so that its record can be deleted.
+    ///
+    /// It is not enough that the link is invalid at this node, whose clock may be wrong, or which
+    /// may not have the new network secret yet.
+    fn has_link_ended(&self, link: &StoredLink, validity: Result<(), Invalid>) -> bool {
+        validity == Err(Invalid::Revoked)
+            || self.reached_time().is_some_and(|now| link.until <= now)
+    }
+
+    /// Derives a link's secret from its seed and the network secret, so that the link's URL can be
+    /// shown again later. Returns `None` at a node without the network secret.
     fn derive_secret(&self, seed: ContentHash) -> Option<LinkSecret> {
-        let key = blake3::derive_key(
-            "gossip-cdn link secret 1",
-            self.owner_key().ok()?.secret().reveal().as_bytes(),
-        );
-        blake3::keyed_hash(&key, &seed.0)
-            .as_bytes()
-            .first_chunk()
-            .copied()
-            .map(LinkSecret)
+        let network_secret = self.owner_key().ok()?.secret().reveal();
+        let key = blake3::derive_key("gossip-cdn link secret 1", network_secret.as_bytes());
+        let hash = blake3::keyed_hash(&key, &seed.0);
+        hash.as_bytes().first_chunk().copied().map(LinkSecret)
     }
 
+    /// Hashes a link's password for its record.
     async fn hash_password(&self, secret: LinkSecret, password: &Secret) -> Result<Secret, Error> {
-        self.auth
-            .link_passwords
-            .hash(with_secret(secret, password.reveal()))
-            .await
-            .map(Secret::new)
-            .map_err(Error::internal)
+        let input = with_secret(secret, password.reveal());
+        let hash = self.auth.link_passwords.hash(input).await;
+        hash.map(Secret::new).map_err(Error::internal)
     }
 
+    /// Checks that the client has sent the password whose hash is `hash`, or the proof that it has
+    /// sent that password earlier.
     async fn check_password(
         &self,
         secret: LinkSecret,
         hash: &Secret,
         visit: &LinkVisit<'_>,
     ) -> Result<(), Denial> {
-        if visit
-            .proof
-            .is_some_and(|proof| proof_of(secret, hash).matches(proof))
+        if let Some(proof) = visit.proof
+            && proof_of(secret, hash).matches(proof)
         {
             return Ok(());
         }
-        let given = with_secret(secret, visit.password.ok_or(Denial::LinkPassword)?);
-        match self
-            .auth
-            .link_passwords
-            .check(&given, hash.reveal(), visit.sender.address)
+
+        let password = visit.password.ok_or(Denial::LinkPassword)?;
+        let input = with_secret(secret, password);
+        let passwords = &self.auth.link_passwords;
+        match passwords
+            .check(&input, hash.reveal(), visit.sender.address)
             .await
         {
             Ok(true) => Ok(()),
             Ok(false) => Err(Denial::LinkPassword),
-            Err(wait) => Err(Denial::TooManyGuesses(
-                u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX),
-            )),
+            Err(wait) => {
+                let seconds = u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
+                Err(Denial::TooManyGuesses(seconds))
+            }
         }
     }
 }
 
-/// What is hashed for a password. With the secret in it, the record alone is of no use for
-/// guessing.
+/// Prefixes a password with the link's secret before it is hashed. The link's record does not
+/// contain the secret, so the record alone is of no use for guessing the password.
 fn with_secret(secret: LinkSecret, password: &str) -> String {
     format!("{secret} {password}")
 }
 
+/// Derives the proof of a link's password from the link's secret and the password's hash.
 fn proof_of(secret: LinkSecret, hash: &Secret) -> Secret {
-    Secret::new(
-        ContentHash(blake3::derive_key(
-            "gossip-cdn link proof 1",
-            with_secret(secret, hash.reveal()).as_bytes(),
-        ))
-        .to_string(),
-    )
+    let input = with_secret(secret, hash.reveal());
+    let proof = blake3::derive_key("gossip-cdn link proof 1", input.as_bytes());
+    Secret::new(ContentHash(proof).to_string())
 }

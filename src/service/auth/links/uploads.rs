@@ -1,20 +1,21 @@
 //! Uploads by a shared link (proposal 0072).
 //!
-//! 1. An upload never replaces a file. If its name is taken, it gets another one, and if its link
-//!    may not read, it always does. Otherwise a race between two uploads would tell whether a name
-//!    is taken.
-//! 2. It is charged to the link's record by compare-and-swap before it is published. So all nodes
-//!    together keep the quota, and an upload that is still arriving ends with its link.
-//! 3. It publishes nothing: it lands only in a private folder, and keeps no header but its
-//!    thumbnail.
-//! 4. The uploads that are arriving at one node fit into what their link has left, so they cannot
-//!    fill a disk.
+//! 1. An upload never replaces a file. If its name is taken, it is renamed. If its link does not
+//!    allow reading, it is always renamed, because otherwise a race between two uploads would
+//!    reveal whether a name is taken.
+//! 2. An upload is charged to the link's record by compare-and-swap before its version is written.
+//!    So the quota holds across all nodes, and an upload fails if its link ends while it is
+//!    arriving.
+//! 3. An upload makes nothing public. It goes only into a private folder, and keeps no header but
+//!    its thumbnail.
+//! 4. The uploads that are arriving at one node must fit into the remaining quota of their link, so
+//!    they cannot fill a disk.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
@@ -34,109 +35,112 @@ use crate::quota::{Limit, UploadMeter, limited_key};
 use crate::readiness::joining::Duty;
 use crate::{Error, ErrorKind, Service};
 
-/// How often a charge is tried while other nodes keep coming first.
+/// How many times a charge is tried if the charges of other nodes keep coming first.
 const TRIES: u64 = 50;
-/// How often an upload that is arriving looks whether its link is revoked.
+/// How often an arriving upload checks whether its link is revoked.
 const RECHECK: Duration = Duration::from_secs(1);
 
 /// The uploads by links that are in progress at this node.
 #[derive(Debug, Default)]
 pub(crate) struct LinkUploads {
-    /// The link and the length of each upload that has not been charged yet.
-    arriving: Mutex<Vec<Weak<(LinkId, u64)>>>,
+    /// The uploads that have not been charged yet.
+    arriving: Mutex<Vec<Weak<ArrivingUpload>>>,
     /// Held during a charge, so that only other nodes compete for a link's record.
     charging: tokio::sync::Mutex<()>,
 }
 
+/// An upload that counts against its link's quota at this node, until this value is dropped.
+#[derive(Debug)]
+struct ArrivingUpload {
+    link: LinkId,
+    /// The most bytes that the upload can have.
+    length: u64,
+}
+
 impl LinkUploads {
-    /// Rule 4. The upload counts until the result is dropped.
-    fn admit(&self, id: LinkId, length: u64, left: u64) -> Result<Arc<(LinkId, u64)>, Error> {
+    /// Admits an upload of at most `length` bytes, if it fits into `quota_left` together with the
+    /// other uploads that are arriving by the same link. It counts until the result is dropped.
+    fn admit(
+        &self,
+        link: LinkId,
+        length: u64,
+        quota_left: u64,
+    ) -> Result<Arc<ArrivingUpload>, Error> {
         let mut arriving = self.arriving.lock();
         arriving.retain(|upload| upload.strong_count() > 0);
-        let others = arriving
-            .iter()
-            .filter_map(Weak::upgrade)
-            .filter(|upload| upload.0 == id)
-            .map(|upload| upload.1);
-        if others.fold(length, u64::saturating_add) > left {
-            return Err(Error::Busy(
-                1,
-                "Other uploads may use up this link's quota. Try again when they have ended."
-                    .to_owned(),
-            ));
+
+        let mut total_length = length;
+        for other in arriving.iter().filter_map(Weak::upgrade) {
+            if other.link == link {
+                total_length = total_length.saturating_add(other.length);
+            }
         }
-        let upload = Arc::new((id, length));
+        if total_length > quota_left {
+            let why = "Other uploads may use up this link's quota. Try again when they have ended.";
+            return Err(Error::Busy(1, why.to_owned()));
+        }
+
+        let upload = Arc::new(ArrivingUpload { link, length });
         arriving.push(Arc::downgrade(&upload));
         Ok(upload)
     }
 }
 
 impl Service {
-    /// Stores a file for the holder of a link, and returns the key that it has got. `length` is the
-    /// announced one.
+    /// Stores a file for the holder of a link, and returns the key under which it is stored.
+    /// `length` is the length that the client has announced.
     pub async fn upload_by_link(
         &self,
-        (author, client): (&Principal, Client),
+        author: &Principal,
+        client: Client,
         mut object: Object,
         length: Option<u64>,
         chunks: impl Stream<Item = Result<Bytes, Error>> + Unpin,
     ) -> Result<String, Error> {
-        let access = author.link().filter(|link| {
-            link.shared.opens(Resource::Object(
-                self.buckets.owner,
-                &object.bucket,
-                &object.key,
-            ))
-        });
-        let id = access
-            .and_then(|link| link.uploads)
-            .ok_or_else(|| author.refusal(Right::Create))?;
+        // Check the request, and choose the file's name.
+        let link_id = self.upload_link_of(author, &object)?;
         self.settings.joining.check(Duty::Clients)?;
-        // A browser whose cache is off adds this. It is then meant for the request, and not for the
-        // file.
-        object.headers.remove("cache-control");
-        if let Some(name) = object
-            .headers
-            .keys()
-            .find(|name| !THUMBNAIL_HEADERS.contains(&name.as_str()))
-        {
-            return Err(Error::Invalid(
-                "bad-header",
-                format!("An upload by a link cannot have the header {name}."),
-            ));
-        }
+        clean_headers(&mut object)?;
         let incarnation = self
-            .private_bucket(&object)?
+            .bucket_for_link_upload(&object)?
             .incarnation
             .ok_or(Error::UnknownBucket)?;
-        object.key = self.free_key(&object, access.is_some_and(|link| link.may_read))?;
+        let may_read = author.link().is_some_and(|link| link.may_read);
+        object.key = self.key_for_link_upload(&object.bucket, &object.key, may_read)?;
         object.validate().map_err(Error::Object)?;
 
-        let quotas = &self.blobs.quotas;
+        // Count the arriving bytes against the quotas of the link and of the bucket.
         self.blobs.check_size(length.unwrap_or(0))?;
-        let left = self.stored_link(id)?.map_err(Denial::Link)?.bytes_left();
-        let mut of_link = UploadMeter::of_link(left, length)?;
+        let quota_left = self
+            .stored_link(link_id)?
+            .map_err(Denial::Link)?
+            .bytes_left();
+        let mut link_meter = UploadMeter::of_link(quota_left, length)?;
+        let max_length = length.unwrap_or(quota_left);
         let arriving = self
             .auth
             .link_uploads
-            .admit(id, length.unwrap_or(left), left)?;
-        let mut of_bucket = quotas
+            .admit(link_id, max_length, quota_left)?;
+        let quotas = &self.blobs.quotas;
+        let mut bucket_meter = quotas
             .meter(author, length, || Some(quotas.demand_of(&object)))
             .await?;
         let mut detector = TypeDetector::new(None, Some(base_name(&object.key)))?;
-        let chunks = self
-            .until_revoked(id, chunks)
-            .inspect_ok(|chunk| detector.read(chunk))
-            .map(|chunk| of_bucket.take(of_link.take(chunk?)?));
+        let chunks = self.until_revoked(link_id, chunks).map(|chunk| {
+            let chunk = chunk?;
+            detector.read(&chunk);
+            bucket_meter.take(link_meter.take(chunk)?)
+        });
+
+        // Receive the bytes.
         let options = WriteOptions {
             condition: Condition(vec![Precondition::Absent]),
             ..WriteOptions::default()
         };
-        let target = self.blobs.target(
-            Some(self.buckets.id(&object.bucket, &object.key)),
-            Some(&object.bucket),
-            &options,
-        )?;
+        let blob = self.buckets.id(&object.bucket, &object.key);
+        let target = self
+            .blobs
+            .target(Some(blob), Some(&object.bucket), &options)?;
         let permit = self.blobs.admit(client, length.unwrap_or(0)).await?;
         let kept = self
             .blobs
@@ -144,51 +148,37 @@ impl Service {
             .await?;
         drop(permit);
 
-        let key = object.key.clone();
+        // The folder may have become public while the bytes were arriving.
+        self.bucket_for_link_upload(&object)?;
         let cost = record_cost("", Some(&object)) + kept.extent.size;
-        self.private_bucket(&object)?;
-        self.change_use(id, |link| {
-            if cost <= link.bytes_left() {
-                Ok(link.used + cost)
-            } else {
-                Err(Limit::Link(link.bytes_left()).into())
-            }
-        })
-        .await?;
+        self.charge_link(link_id, cost).await?;
         drop(arriving);
+
+        let key = object.key.clone();
         let arrived = Arrived::of_object(kept, detector.media_type(), object, author.clone());
-        let Err(error) = self
-            .buckets
-            .put(
-                arrived,
-                options,
-                RequiredBucket::Incarnation(incarnation, None),
-            )
-            .await
-        else {
-            return Ok(key);
-        };
-        // After any other error, the file may have been stored.
-        if matches!(
-            error.describe().0,
-            ErrorKind::Precondition(_)
-                | ErrorKind::QuotaExceeded
-                | ErrorKind::Full
-                | ErrorKind::Busy(_)
-                | ErrorKind::Unavailable(_)
-        ) {
-            self.change_use(id, |link| Ok(link.used.saturating_sub(cost)))
-                .await?;
+        let same_bucket = RequiredBucket::Incarnation(incarnation, None);
+        if let Err(error) = self.buckets.put(arrived, options, same_bucket).await {
+            if has_stored_nothing(&error) {
+                self.refund_link(link_id, cost).await?;
+            }
+            return Err(explain_taken_name(error));
         }
-        let taken = "Another upload has taken this name in the meantime. Send the file again.";
-        Err(if matches!(error, Error::Precondition(_)) {
-            Error::Busy(1, taken.to_owned())
-        } else {
-            error
-        })
+        Ok(key)
     }
 
-    /// Checks that the principal may let others upload there.
+    /// Returns the id of the author's link. Fails unless that link accepts the upload of `object`.
+    fn upload_link_of(&self, author: &Principal, object: &Object) -> Result<LinkId, Denial> {
+        let resource = Resource::Object(self.buckets.owner, &object.bucket, &object.key);
+        if let Some(link) = author.link()
+            && let Some(id) = link.uploads
+            && link.shared.opens(resource)
+        {
+            return Ok(id);
+        }
+        Err(author.refusal(Right::Create))
+    }
+
+    /// Checks that the principal may create a link that accepts uploads into `shared`.
     pub(super) fn authorize_upload_link(
         &self,
         principal: &Principal,
@@ -200,116 +190,180 @@ impl Service {
                 "Only the link of a folder can take uploads. End its name with a slash.".to_owned(),
             ));
         };
-        self.authorize(
-            principal,
-            Right::Create,
-            Resource::Object(self.buckets.owner, bucket, prefix),
-        )?;
+
+        let folder = Resource::Object(self.buckets.owner, bucket, prefix);
+        self.authorize(principal, Right::Create, folder)?;
         if limited_key(principal).is_some() {
             return Err(Error::Conflict(
                 "limited-key",
                 "A key with a quota of its own cannot create a link for uploads.".to_owned(),
             ));
         }
-        self.private_bucket(&Object::new(bucket, prefix)).map(drop)
+        self.bucket_for_link_upload(&Object::new(bucket, prefix))?;
+        Ok(())
     }
 
+    /// Passes on the chunks of an upload, but fails soon after the link `id` is revoked.
     fn until_revoked(
         &self,
         id: LinkId,
         chunks: impl Stream<Item = Result<Bytes, Error>>,
     ) -> impl Stream<Item = Result<Bytes, Error>> {
-        let mut checked = Instant::now();
+        let mut last_check = Instant::now();
         chunks.map(move |chunk| {
-            if checked.elapsed() >= RECHECK {
+            if last_check.elapsed() >= RECHECK {
                 self.stored_link(id)?.map_err(Denial::Link)?;
-                checked = Instant::now();
+                last_check = Instant::now();
             }
             chunk
         })
     }
 
-    /// The bucket of an object. Fails unless a stranger may put a file there.
-    fn private_bucket(&self, object: &Object) -> Result<Bucket, Error> {
+    /// Returns the bucket of `object`. Fails unless a link may upload the object there: the bucket
+    /// must be strong, and the object must not become public or part of a site.
+    fn bucket_for_link_upload(&self, object: &Object) -> Result<Bucket, Error> {
         let bucket = self
             .buckets
             .bucket(&object.bucket)?
             .ok_or(Error::UnknownBucket)?;
-        let why = if bucket.config.is_public_key(&object.key)
+
+        let would_be_published = bucket.config.is_public_key(&object.key)
             || bucket.config.site.is_some()
-            || object.is_of_release()
-        {
-            "A link takes no uploads into a public folder or a site, because they would be \
-             published. Use a private folder."
-        } else if !self.barriers.is_strong(Resource::Bucket(&bucket.name))? {
-            "Uploads by a link need a strong bucket, so that they replace nothing. A guest has \
-             none."
-        } else {
-            return Ok(bucket);
-        };
-        Err(Error::Conflict("no-uploads", why.to_owned()))
+            || object.is_of_release();
+        if would_be_published {
+            let why = "A link takes no uploads into a public folder or a site, because they would \
+                       be published. Use a private folder.";
+            return Err(Error::Conflict("no-uploads", why.to_owned()));
+        }
+        if !self.barriers.is_strong(Resource::Bucket(&bucket.name))? {
+            let why = "Uploads by a link need a strong bucket, so that they replace nothing. A \
+                       guest has none.";
+            return Err(Error::Conflict("no-uploads", why.to_owned()));
+        }
+        Ok(bucket)
     }
 
-    /// Rule 1: the object's key, or one such as `IMG_4000-3f9a1c.HEIC`.
-    fn free_key(
+    /// Chooses the key of an upload: `key` itself if it is free, or else `key` with a random
+    /// suffix.
+    ///
+    /// A link that does not allow reading always gets a suffix, so that its holder cannot learn
+    /// which names are taken.
+    fn key_for_link_upload(
         &self,
-        Object { bucket, key, .. }: &Object,
+        bucket: &str,
+        key: &str,
         may_read: bool,
     ) -> Result<String, Error> {
-        let extension = base_name(key)
-            .rsplit_once('.')
-            .filter(|(stem, _)| !stem.is_empty())
-            .map_or(0, |(_, extension)| extension.len() + 1);
-        let (stem, extension) = key.split_at(key.len() - extension);
-        let other = format!(
-            "{stem}-{:06x}{extension}",
-            u32::from_be_bytes(clock::random_bytes().map_err(Error::internal)?) >> 8
-        );
+        let key_with_suffix = with_random_suffix(key)?;
         let is_taken = self.buckets.object(bucket, key)?.is_some()
             || self.buckets.has_folder(bucket, &format!("{key}/"))?;
-        Ok(if !may_read || is_taken {
-            other
+        if may_read && !is_taken {
+            Ok(key.to_owned())
         } else {
-            key.clone()
-        })
+            Ok(key_with_suffix)
+        }
     }
 
-    /// Sets the bytes that a link has used, atomically. Fails if the link has ended.
-    async fn change_use(
+    /// Adds `cost` to the bytes that a link has used. Fails if that would exceed its quota.
+    async fn charge_link(&self, id: LinkId, cost: u64) -> Result<(), Error> {
+        self.update_link_usage(id, |link| {
+            if cost > link.bytes_left() {
+                return Err(Limit::Link(link.bytes_left()).into());
+            }
+            Ok(link.used + cost)
+        })
+        .await
+    }
+
+    /// Undoes [`Self::charge_link`].
+    async fn refund_link(&self, id: LinkId, cost: u64) -> Result<(), Error> {
+        self.update_link_usage(id, |link| Ok(link.used.saturating_sub(cost)))
+            .await
+    }
+
+    /// Sets the bytes that a link has used to the result of `new_usage`, by compare-and-swap. Fails
+    /// if the link has ended.
+    async fn update_link_usage(
         &self,
         id: LinkId,
-        used: impl Fn(&StoredLink) -> Result<u64, Error>,
+        new_usage: impl Fn(&StoredLink) -> Result<u64, Error>,
     ) -> Result<(), Error> {
-        // In a minority, each upload fails here instead of waiting for its turn to fail.
+        // Without a majority, all uploads fail at this barrier together, instead of one after the
+        // other under the lock.
         self.barriers.pass().await?;
-        let _turn = self.auth.link_uploads.charging.lock().await;
+        let _charging = self.auth.link_uploads.charging.lock().await;
+
+        let blob = id.blob(self.buckets.owner);
         for attempt in 0..TRIES {
-            let record = self
-                .store
-                .blob(id.blob(self.buckets.owner))?
-                .unwrap_or_default();
+            let record = self.store.blob(blob)?.unwrap_or_default();
             let link = StoredLink::of(&record).map_err(Denial::Link)?;
             self.check_stored_link(link).await?;
-            match self
-                .write_link(
-                    StoredLink {
-                        used: used(link)?,
-                        ..link.clone()
-                    },
-                    Precondition::Clock(record.join()),
-                )
-                .await
-            {
-                Err(Error::Precondition(_)) => {
-                    tokio::time::sleep(Duration::from_millis(attempt)).await
-                }
+
+            let updated_link = StoredLink {
+                used: new_usage(link)?,
+                ..link.clone()
+            };
+            let if_unchanged = Precondition::Clock(record.join());
+            match self.write_link(updated_link, if_unchanged).await {
+                Err(Error::Precondition(_)) => {} // Another node came first.
                 result => return result,
             }
+
+            // Back off a little longer each time, and then wait for the other node's write.
+            tokio::time::sleep(Duration::from_millis(attempt)).await;
             self.barriers.pass().await?;
         }
-        Err(Error::Busy(
-            1,
-            "Many files are being uploaded with this link. Try again.".to_owned(),
-        ))
+        let why = "Many files are being uploaded with this link. Try again.";
+        Err(Error::Busy(1, why.to_owned()))
     }
+}
+
+/// Removes `Cache-Control` from an upload's headers, and fails if any header remains that does not
+/// belong to a thumbnail.
+fn clean_headers(object: &mut Object) -> Result<(), Error> {
+    // A browser whose cache is off adds this header. It is meant for the request, not for the file.
+    object.headers.remove("cache-control");
+    for name in object.headers.keys() {
+        if !THUMBNAIL_HEADERS.contains(&name.as_str()) {
+            let why = format!("An upload by a link cannot have the header {name}.");
+            return Err(Error::Invalid("bad-header", why));
+        }
+    }
+    Ok(())
+}
+
+/// Inserts six random hexadecimal digits before a key's extension: `IMG_4000-3f9a1c.HEIC`.
+fn with_random_suffix(key: &str) -> Result<String, Error> {
+    let extension_length = match base_name(key).rsplit_once('.') {
+        Some((stem, extension)) if !stem.is_empty() => ".".len() + extension.len(),
+        Some(_) | None => 0, // A name such as `.profile` has no extension.
+    };
+    let (stem, extension) = key.split_at(key.len() - extension_length);
+
+    let random = clock::random_bytes().map_err(Error::internal)?;
+    let suffix = u32::from_be_bytes(random) >> 8; // Six digits hold 24 of the 32 bits.
+    Ok(format!("{stem}-{suffix:06x}{extension}"))
+}
+
+/// Returns whether a write that failed with `error` is certain to have stored nothing.
+fn has_stored_nothing(error: &Error) -> bool {
+    let (kind, _, _) = error.describe();
+    matches!(
+        kind,
+        ErrorKind::Precondition(_)
+            | ErrorKind::QuotaExceeded
+            | ErrorKind::Full
+            | ErrorKind::Busy(_)
+            | ErrorKind::Unavailable(_)
+    )
+}
+
+/// Turns the failed precondition of an upload, which means that its name was taken meanwhile, into
+/// a request to try again. Other errors are returned unchanged.
+fn explain_taken_name(error: Error) -> Error {
+    if matches!(error, Error::Precondition(_)) {
+        let why = "Another upload has taken this name in the meantime. Send the file again.";
+        return Error::Busy(1, why.to_owned());
+    }
+    error
 }
