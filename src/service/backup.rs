@@ -2,9 +2,9 @@
 //!
 //! 1. The backup shows one moment, which follows a read barrier if a majority answers.
 //! 2. A block that the client has already is not sent.
-//! 3. A block that this node lacks is passed on from another node, without being stored here.
-//!    Those come before the node's own files, because only the latter are protected from an
-//!    overwrite.
+//! 3. A block that this node lacks is passed on from another node, without being stored here. Such
+//!    blocks are sent first, because the snapshot protects only local blocks from garbage
+//!    collection.
 //! 4. A node sends one backup at a time, and buffers only a few frames for it.
 
 use std::io::{self, BufWriter, Write};
@@ -24,18 +24,18 @@ use tokio::task::spawn_blocking;
 
 use crate::{Error, Service};
 
-/// Most frames that wait for the client.
-const QUEUE: usize = 16;
+/// The maximum number of frames that wait for the client.
+const MAX_QUEUED_FRAMES: usize = 16;
 
-/// The right to send the node's one backup.
+/// The permit to send a backup. A node has only one.
 pub struct BackupTurn(
     #[expect(dead_code, reason = "it is held until the backup ends")] OwnedSemaphorePermit,
 );
 
-/// What a client asks for.
+/// The backup that a client asks for.
 #[derive(Debug)]
 pub struct BackupRequest {
-    /// The pieces that the client has.
+    /// The hashes of the blocks that the client already has.
     pub saved: Vec<ContentHash>,
     /// Whether to leave out the blocks that only other nodes have.
     pub is_local: bool,
@@ -43,84 +43,96 @@ pub struct BackupRequest {
 
 /// Where the bytes of a block come from.
 enum Source {
+    /// This node's store.
     Local(BlockReader),
+    /// Other nodes that have the block.
     Peers(RemoteBlock),
+    /// The intact ranges of suspect pieces.
     Combined(Combiner),
 }
 
 impl Service {
-    /// Fails while another backup of this node is under way.
+    /// Takes the permit to send a backup. Fails while another backup of this node is under way.
     pub fn backup_turn(&self) -> Result<BackupTurn, Error> {
-        let busy = |_| {
-            Error::Busy(
-                1,
-                "Another backup of this node is under way; try again when it has ended.".to_owned(),
-            )
+        let Ok(permit) = Arc::clone(&self.backups).try_acquire_owned() else {
+            let why = "Another backup of this node is under way; try again when it has ended.";
+            return Err(Error::Busy(1, why.to_owned()));
         };
-        Arc::clone(&self.backups)
-            .try_acquire_owned()
-            .map(BackupTurn)
-            .map_err(busy)
+        Ok(BackupTurn(permit))
     }
 
-    /// The frames of a backup. Dropping the stream ends the backup.
+    /// Returns the frames of a backup as a stream. The last frame has the manifest, or the reason
+    /// of a failure. Dropping the stream ends the backup.
     pub fn backup(
         self: Arc<Self>,
-        turn: BackupTurn,
+        permit: BackupTurn,
         request: BackupRequest,
     ) -> impl Stream<Item = Frame> {
-        let (frames, mut queue) = mpsc::channel(QUEUE);
-        let produce = async move {
-            let last = self
-                .send_pieces(request, &frames)
-                .await
-                .map_or_else(failed, |manifest| Frame::End(Box::new(manifest)));
-            drop(turn);
+        let (frames, mut queue) = mpsc::channel(MAX_QUEUED_FRAMES);
+        let producer = async move {
+            let last_frame = match self.send_backup(request, &frames).await {
+                Ok(manifest) => Frame::End(Box::new(manifest)),
+                Err(error) => report_failure(&error),
+            };
+            drop(permit);
             // The receiver belongs to the same stream, so it is still there.
-            frames.send(last).await.ok();
+            frames.send(last_frame).await.ok();
         };
-        stream::select(
-            stream::poll_fn(move |context| queue.poll_recv(context)),
-            stream::once(produce).filter_map(|()| async { None }),
-        )
+
+        // The producer yields no items itself. It is merged into the stream so that it runs when
+        // the stream is polled, and stops when the stream is dropped.
+        let queued_frames = stream::poll_fn(move |context| queue.poll_recv(context));
+        let producer = stream::once(producer).filter_map(|()| async { None });
+        stream::select(queued_frames, producer)
     }
 
-    fn send_pieces<'a>(
+    /// Sends the database and all blocks that the client needs, and returns the manifest.
+    fn send_backup<'a>(
         &'a self,
         request: BackupRequest,
         frames: &'a mpsc::Sender<Frame>,
     ) -> LocalBoxFuture<'a, Result<Manifest, Error>> {
-        Box::pin(self.send_pieces_unboxed(request, frames))
+        Box::pin(self.send_backup_unboxed(request, frames))
     }
 
-    async fn send_pieces_unboxed(
+    /// Sends the database and then each block, and returns the manifest with the numbers of the
+    /// blocks that were left out.
+    async fn send_backup_unboxed(
         &self,
         request: BackupRequest,
         frames: &mpsc::Sender<Frame>,
     ) -> Result<Manifest, Error> {
-        let is_local = request.is_local;
-        let (mut manifest, mut rest) = self.send_database(request.saved, frames.clone()).await?;
-        rest.sort_by_key(|block| block.is_here);
-        for block in rest {
-            if is_local && !block.is_here {
+        let (mut manifest, mut remaining_blocks) =
+            self.send_database(request.saved, frames.clone()).await?;
+
+        // Blocks of other nodes come first, because the snapshot protects only local blocks from
+        // garbage collection.
+        remaining_blocks.sort_by_key(|block| block.is_here);
+        for block in remaining_blocks {
+            if request.is_local && !block.is_here {
                 manifest.skipped += 1;
-            } else if !self.send_block(&block, frames).await? {
+                continue;
+            }
+            let was_sent = self.send_block(&block, frames).await?;
+            if !was_sent {
                 manifest.unreadable += 1;
             }
         }
         Ok(manifest)
     }
 
-    /// Takes a snapshot, and sends all that it reads from the database. Returns the blocks that
-    /// remain to be sent.
+    /// Takes a snapshot, and sends its dump, the hashes of the `saved` blocks that it still needs,
+    /// and the small blocks that are stored in the database. Returns the manifest, and the blocks
+    /// that remain to be sent.
     async fn send_database(
         &self,
         mut saved: Vec<ContentHash>,
         frames: mpsc::Sender<Frame>,
     ) -> Result<(Manifest, Vec<Needed>), Error> {
-        // A barrier would make a node without a history found one.
-        let is_current = self.driver.status().await?.log.founding.is_none()
-            || self.driver.barrier(Barrier::Read).await.is_ok();
+        // A node without a log skips the barrier, which would make it create a log.
+        let has_log = self.driver.status().await?.log.founding.is_some();
+        let is_current = !has_log || self.driver.barrier(Barrier::Read).await.is_ok();
+
         let store = self.store.clone();
         let settings = Arc::clone(&self.settings);
         let owner = self.buckets.owner;
@@ -130,8 +142,10 @@ impl Service {
             let is_saved = |hash| saved.binary_search(&hash).is_ok();
             let time = rfc3339(driver.now());
             let (snapshot, blocks) = store.snapshot(owner, is_saved)?;
-            let (kept, new): (Vec<_>, Vec<_>) =
+            let (saved_blocks, new_blocks): (Vec<_>, Vec<_>) =
                 blocks.into_iter().partition(|block| is_saved(block.hash));
+
+            let dump_hash = send_dump(&snapshot, &frames)?;
             let manifest = Manifest {
                 format: Snapshot::FORMAT,
                 release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -140,53 +154,60 @@ impl Service {
                 cluster: settings.cluster.clone(),
                 time,
                 is_current,
-                database: send_dump(&snapshot, &frames)?,
+                database: dump_hash,
                 files: snapshot.live_blobs(),
                 skipped: 0,
                 unreadable: 0,
                 link_aliases: settings.link_aliases.stored.clone(),
             };
-            for kept in kept.chunks(MAX_KEPT) {
+
+            for batch in saved_blocks.chunks(MAX_KEPT) {
+                let hashes = batch.iter().map(|block| block.hash).collect();
                 frames
-                    .blocking_send(Frame::Keep(kept.iter().map(|block| block.hash).collect()))
+                    .blocking_send(Frame::Keep(hashes))
                     .map_err(client_gone)?;
             }
-            Ok((manifest, send_small(&snapshot, new, &frames)?))
+            let remaining_blocks = send_small_blocks(&snapshot, new_blocks, &frames)?;
+            Ok((manifest, remaining_blocks))
         };
         spawn_blocking(send).await.map_err(Error::internal)?
     }
 
-    /// Sends a block from this node's store, from another node, or from suspect pieces. Returns
-    /// false if none works.
+    /// Sends a block from the first source that works: this node's store, another node, or a
+    /// combination of suspect pieces. Returns false if none works.
     async fn send_block(
         &self,
-        &Needed { hash, size, .. }: &Needed,
+        block: &Needed,
         frames: &mpsc::Sender<Frame>,
     ) -> Result<bool, Error> {
+        let Needed { hash, size, .. } = *block;
+
         let store = self.store.clone();
-        if let Ok(Some(reader)) = spawn_blocking(move || store.block(hash))
+        let local_copy = spawn_blocking(move || store.block(hash))
             .await
-            .map_err(Error::internal)?
+            .map_err(Error::internal)?;
+        if let Ok(Some(reader)) = local_copy
             && send_from(hash, reader.size(), Source::Local(reader), frames).await?
         {
             return Ok(true);
         }
+
         let remote = self.reader.at_any_member(Block { hash, size }).await?;
         let combiner = remote.combiner();
-        Ok(send_from(hash, size, Source::Peers(remote), frames).await?
-            || send_from(hash, size, Source::Combined(combiner), frames).await?)
+        if send_from(hash, size, Source::Peers(remote), frames).await? {
+            return Ok(true);
+        }
+        send_from(hash, size, Source::Combined(combiner), frames).await
     }
 }
 
-/// Sends the dump as a piece, and returns its hash. Blocks.
+/// Sends the dump of the database, followed by its hash, and returns the hash. Blocks the thread.
 fn send_dump(snapshot: &Snapshot, frames: &mpsc::Sender<Frame>) -> Result<ContentHash, Error> {
-    let mut sink = BufWriter::with_capacity(
-        MAX_DATA,
-        DataFrames {
-            frames,
-            hasher: blake3::Hasher::new(),
-        },
-    );
+    let writer = DataFrames {
+        frames,
+        hasher: blake3::Hasher::new(),
+    };
+    let mut sink = BufWriter::with_capacity(MAX_DATA, writer);
     snapshot.dump(&mut sink)?;
     let hash = ContentHash(sink.get_ref().hasher.finalize().into());
     frames
@@ -195,27 +216,28 @@ fn send_dump(snapshot: &Snapshot, frames: &mpsc::Sender<Frame>) -> Result<Conten
     Ok(hash)
 }
 
-/// Sends the blocks that the snapshot has in its database, and returns the others. Blocks.
-fn send_small(
+/// Sends those of `blocks` that the snapshot has in its database, and returns the others. Blocks
+/// the thread.
+fn send_small_blocks(
     snapshot: &Snapshot,
     blocks: Vec<Needed>,
     frames: &mpsc::Sender<Frame>,
 ) -> Result<Vec<Needed>, Error> {
-    let mut rest = Vec::new();
+    let mut remaining_blocks = Vec::new();
     for block in blocks {
-        match snapshot.small_block(block.hash)? {
-            Some(bytes) => {
-                [Frame::Data(bytes), Frame::Piece(block.hash)]
-                    .into_iter()
-                    .try_for_each(|frame| frames.blocking_send(frame).map_err(client_gone))?;
-            }
-            None => rest.push(block),
+        let Some(bytes) = snapshot.small_block(block.hash)? else {
+            remaining_blocks.push(block);
+            continue;
+        };
+        for frame in [Frame::Data(bytes), Frame::Piece(block.hash)] {
+            frames.blocking_send(frame).map_err(client_gone)?;
         }
     }
-    Ok(rest)
+    Ok(remaining_blocks)
 }
 
-/// Sends a block as a piece. Returns false if it cannot be read to its end.
+/// Reads a block from `source`, and sends its bytes followed by its hash. If a read fails, tells
+/// the client to discard the bytes, and returns false.
 async fn send_from(
     hash: ContentHash,
     size: u64,
@@ -223,46 +245,51 @@ async fn send_from(
     frames: &mpsc::Sender<Frame>,
 ) -> Result<bool, Error> {
     let mut offset = 0;
-    let mut last = Frame::Piece(hash);
     while offset < size {
-        let length = usize::try_from(size - offset).map_or(MAX_DATA, |left| left.min(MAX_DATA));
+        let remaining = usize::try_from(size - offset).unwrap_or(usize::MAX);
+        let length = remaining.min(MAX_DATA);
         match source.read(offset, length).await {
             Ok(bytes) => frames.send(Frame::Data(bytes)).await.map_err(client_gone)?,
             Err(error) => {
                 tracing::debug!(%hash, %error, "cannot read a block for a backup");
-                last = Frame::Discard;
-                break;
+                frames.send(Frame::Discard).await.map_err(client_gone)?;
+                return Ok(false);
             }
         }
         offset += length as u64;
     }
-    frames.send(last).await.map_err(client_gone)?;
-    Ok(offset == size)
+    frames.send(Frame::Piece(hash)).await.map_err(client_gone)?;
+    Ok(true)
 }
 
 impl Source {
+    /// Reads `length` bytes of the block, beginning at `offset`.
     async fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        let reader = match self {
-            Self::Peers(remote) => return remote.read(offset..offset + length as u64).await,
-            Self::Combined(combiner) => return combiner.read(offset..offset + length as u64).await,
-            Self::Local(reader) => reader.clone(),
-        };
-        let read = move || match reader {
-            // A small block fits into one frame.
-            BlockReader::Inline(bytes) => Ok(bytes),
-            BlockReader::File(file) => file.read(offset, length).map_err(io::Error::other),
-        };
-        spawn_blocking(read).await?
+        let range = offset..offset + length as u64;
+        match self {
+            Self::Peers(remote) => remote.read(range).await,
+            Self::Combined(combiner) => combiner.read(range).await,
+            Self::Local(reader) => {
+                let reader = reader.clone();
+                let read = move || match reader {
+                    // A small block fits into one frame, so the range is the whole block.
+                    BlockReader::Inline(bytes) => Ok(bytes),
+                    BlockReader::File(file) => file.read(offset, length).map_err(io::Error::other),
+                };
+                spawn_blocking(read).await?
+            }
+        }
     }
 }
 
-/// Turns what is written into data frames, and hashes it.
+/// A writer that sends its input as data frames, and hashes it.
 struct DataFrames<'a> {
     frames: &'a mpsc::Sender<Frame>,
     hasher: blake3::Hasher,
 }
 
 impl Write for DataFrames<'_> {
+    /// Sends as many of the bytes as fit into one frame. Blocks the thread while the queue is full.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let bytes = &bytes[..bytes.len().min(MAX_DATA)];
         self.frames
@@ -277,11 +304,14 @@ impl Write for DataFrames<'_> {
     }
 }
 
+/// Converts the failure to queue a frame, which means that the client has disconnected.
 fn client_gone<T>(_: mpsc::error::SendError<T>) -> Error {
     Error::BodyCut("the client of a backup has disconnected".to_owned())
 }
 
-fn failed(error: Error) -> Frame {
+/// Logs the failure of a backup, and returns the frame that reports it to the client.
+fn report_failure(error: &Error) -> Frame {
     tracing::error!("a backup has failed: {error:?}");
-    Frame::Failed(error.describe().2)
+    let (_, _, message) = error.describe();
+    Frame::Failed(message)
 }

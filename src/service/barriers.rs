@@ -30,26 +30,30 @@ use crate::auth::{Principal, Resource};
 /// How long a read without credentials waits for a barrier. A guess: more than a round trip between
 /// continents.
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a page of a list is read if gossip keeps overtaking the log. The second try normally
-/// succeeds.
+/// How many times a page of a list is read if gossip keeps overtaking the log. The second try
+/// normally succeeds.
 const LIST_TRIES: usize = 10;
 
 /// How fresh the reads of one request must be, and the barrier that it has tried.
 #[derive(Debug)]
 pub struct Freshness {
     level: Level,
+    /// The result of the request's barrier: see [`Handle::barrier`].
     barrier: OnceCell<Result<u64, Unavailable>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Level {
+    /// Passes a barrier before the first read.
     Latest,
+    /// Tries a barrier only after a miss or a refusal, and ignores its failure.
     Anonymous,
+    /// Never passes a barrier.
     Stale,
 }
 
 impl Freshness {
-    /// The freshness that a client gets unless it asks for less.
+    /// Returns the freshness that a client gets unless it asks for less.
     pub fn of(principal: &Principal) -> Self {
         if matches!(principal, Principal::Anonymous | Principal::Rejected(_)) {
             Self::anonymous()
@@ -58,7 +62,7 @@ impl Freshness {
         }
     }
 
-    /// Linearizable reads.
+    /// Returns the freshness of linearizable reads, which pass a barrier first.
     pub fn latest() -> Self {
         Self {
             level: Level::Latest,
@@ -66,7 +70,7 @@ impl Freshness {
         }
     }
 
-    /// Local reads that try a barrier after a miss.
+    /// Returns the freshness of local reads that try a barrier only after a miss.
     pub fn anonymous() -> Self {
         Self {
             level: Level::Anonymous,
@@ -74,7 +78,7 @@ impl Freshness {
         }
     }
 
-    /// Local reads.
+    /// Returns the freshness of local reads that never pass a barrier.
     pub fn stale() -> Self {
         Self {
             level: Level::Stale,
@@ -82,8 +86,8 @@ impl Freshness {
         }
     }
 
-    /// Whether the request has passed a barrier, so that waiting for gossip would bring it no
-    /// ordered write.
+    /// Returns whether the request has passed a barrier. If so, waiting for gossip would bring it
+    /// no further ordered write.
     pub fn has_passed_barrier(&self) -> bool {
         matches!(self.barrier.get(), Some(Ok(_)))
     }
@@ -108,38 +112,40 @@ impl Barriers {
         }
     }
 
-    /// Whether the log orders the bucket settings of this node's owner. It does not for a guest,
-    /// whose buckets are all eventual.
+    /// Returns whether the log orders the bucket settings of this node's owner. It does not for a
+    /// guest, whose buckets are all eventual.
     pub fn orders_buckets(&self) -> bool {
         self.owner == OwnerId::FOUNDER
     }
 
-    /// Whether the resource is a strong bucket or is in one, according to this node. An unknown
-    /// bucket is strong.
+    /// Returns whether the resource is a strong bucket or is in one, according to the local store.
+    /// An unknown bucket counts as strong.
     pub fn is_strong(&self, resource: Resource<'_>) -> Result<bool, StoreError> {
         if !self.may_be_strong(resource) {
             return Ok(false);
         }
-        let record = |blob| {
+        let read_record = |blob| {
             self.store
                 .blob(blob)
                 .map(Option::<Record>::unwrap_or_default)
         };
         match resource {
-            Resource::Blob(blob) => consistency::is_strong(self.owner, blob, None, record),
+            Resource::Blob(blob) => consistency::is_strong(self.owner, blob, None, read_record),
             Resource::Bucket(bucket)
             | Resource::PartOf(bucket)
             | Resource::Object(_, bucket, _)
-            | Resource::Listing(_, bucket, _) => Ok(!consistency::is_eventual(&record(
-                BlobId::of_key(self.owner, bucket, ""),
-            )?)),
+            | Resource::Listing(_, bucket, _) => {
+                let settings = read_record(BlobId::of_key(self.owner, bucket, ""))?;
+                Ok(!consistency::is_eventual(&settings))
+            }
             Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => {
                 Ok(false)
             }
         }
     }
 
-    /// Like [`Self::is_strong`], but whatever the settings say. So it reveals nothing about the
+    /// Returns whether the resource could be in a strong bucket, judging only by its kind and its
+    /// owner. Unlike [`Self::is_strong`], it reads no settings, so it reveals nothing about the
     /// resource.
     fn may_be_strong(&self, resource: Resource<'_>) -> bool {
         if !self.orders_buckets() {
@@ -155,25 +161,25 @@ impl Barriers {
         }
     }
 
-    /// Passes the request's barrier if it needs one to read the resource. Returns whether it has
-    /// just done so.
+    /// Passes the request's barrier if a read of the resource needs one. Returns true if the
+    /// barrier has just passed, so that anything read earlier may be outdated.
     pub async fn before_read(
         &self,
         freshness: &Freshness,
         resource: Resource<'_>,
     ) -> Result<bool, Error> {
-        let is_due = freshness.level == Level::Latest
+        let may_need_barrier = freshness.level == Level::Latest
             && !freshness.has_passed_barrier()
             && !self.driver.needs_no_barrier();
-        if is_due && self.is_strong(resource)? {
+        if may_need_barrier && self.is_strong(resource)? {
             self.pass_once(freshness).await
         } else {
             Ok(false)
         }
     }
 
-    /// Call this when the resource was not found. Returns whether to look again, because a barrier
-    /// has just passed.
+    /// Passes the request's barrier after a resource in a strong bucket was not found. Returns true
+    /// if the barrier has just passed, so that the caller should look again.
     pub async fn after_miss(
         &self,
         freshness: &Freshness,
@@ -186,8 +192,11 @@ impl Barriers {
         }
     }
 
-    /// Like [`Self::after_miss`], for a refused request. The bucket may have become public, in
-    /// either mode, or the record that links a GUID to its bucket may be on its way.
+    /// Passes the request's barrier after access to the resource was refused. Returns true if the
+    /// barrier has just passed, so that the caller should check again.
+    ///
+    /// An eventual bucket needs this too: it may have become public, or the record that links a
+    /// GUID to its bucket may be on its way.
     pub(crate) async fn after_refusal(
         &self,
         freshness: &Freshness,
@@ -200,22 +209,30 @@ impl Barriers {
         }
     }
 
-    /// Reads a page of the keys of `bucket`, or else of the list of buckets. `read` must use one
-    /// view of the store.
+    /// Reads a page of a list with `read`, as fresh as the request needs. The list has the keys of
+    /// `bucket`, or the buckets themselves if that is `None`. `read` must use one view of the
+    /// store.
     ///
-    /// Gossip may bring a version ahead of its slot, so that a page would show a write without an
-    /// earlier one. If that may have happened, the barrier and the read are repeated.
+    /// Gossip may bring a version before the log has reached its slot, so that a page would show a
+    /// write without an earlier one. If such an early version has arrived since the barrier, the
+    /// barrier and the read are repeated.
     pub(crate) async fn list<T>(
         &self,
         freshness: &Freshness,
         bucket: Option<Resource<'_>>,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<T, Error> {
-        if freshness.level != Level::Latest
-            || !bucket.map_or(Ok(self.orders_buckets()), |bucket| self.is_strong(bucket))?
-        {
+        if freshness.level != Level::Latest {
             return Ok(read()?);
         }
+        let is_ordered = match bucket {
+            Some(bucket) => self.is_strong(bucket)?,
+            None => self.orders_buckets(),
+        };
+        if !is_ordered {
+            return Ok(read()?);
+        }
+
         let mut early_versions = self.barrier_of(freshness).await?;
         for _ in 0..LIST_TRIES {
             let page = read()?;
@@ -236,16 +253,26 @@ impl Barriers {
         Ok(())
     }
 
+    /// Passes the request's barrier, unless the request accepts stale reads. Returns true only for
+    /// the call that has started the barrier, and only if the barrier has passed.
     async fn pass_once(&self, freshness: &Freshness) -> Result<bool, Error> {
-        let is_first = !freshness.barrier.initialized();
+        let is_first_call = !freshness.barrier.initialized();
         match freshness.level {
-            Level::Latest => Ok(self.barrier_of(freshness).await.map(|_| is_first)?),
-            Level::Anonymous => Ok(self.barrier_of(freshness).await.is_ok() && is_first),
+            Level::Latest => {
+                self.barrier_of(freshness).await?;
+                Ok(is_first_call)
+            }
+            Level::Anonymous => {
+                // A request without credentials is still answered if the barrier fails.
+                let has_passed = self.barrier_of(freshness).await.is_ok();
+                Ok(has_passed && is_first_call)
+            }
             Level::Stale => Ok(false),
         }
     }
 
-    /// The result of the request's barrier, which begins with the first call.
+    /// Returns the result of the request's barrier. The first call starts the barrier, and later
+    /// calls share its result. A request without credentials waits only for [`ANONYMOUS_TIMEOUT`].
     async fn barrier_of(&self, freshness: &Freshness) -> Result<u64, Unavailable> {
         let pass = || async {
             let barrier = self.driver.barrier(Barrier::Read);
@@ -256,7 +283,7 @@ impl Barriers {
                 .await
                 .unwrap_or(Err(Unavailable::NoMajority))
         };
-        // Most requests that hold this future never get here, so it is kept out of their size.
+        // Most requests never get here, so this future is boxed to keep their futures small.
         *Box::pin(freshness.barrier.get_or_init(pass)).await
     }
 }
