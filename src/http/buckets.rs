@@ -134,7 +134,9 @@ pub(crate) async fn list_buckets(
         .buckets_of(
             &principal,
             &auth::freshness(&request),
-            (&query.prefix, &query.after, limit + 1),
+            &query.prefix,
+            &query.after,
+            limit + 1,
         )
         .await?;
     let next = (found.len() > limit).then(|| found[limit - 1].name.clone());

@@ -136,7 +136,7 @@ pub(super) async fn list_buckets(
     // One more bucket than the page holds shows whether the list goes on.
     let mut buckets = call
         .service
-        .buckets_of(&call.principal, &call.freshness, (prefix, after, limit + 1))
+        .buckets_of(&call.principal, &call.freshness, prefix, after, limit + 1)
         .await?;
     let mut continuation_token = None;
     if buckets.len() > limit {

@@ -49,8 +49,10 @@ impl Call {
         self.service
             .edit(
                 &self.principal,
-                (bucket, key),
-                (action, bypasses_governance),
+                bucket,
+                key,
+                action,
+                bypasses_governance,
                 options,
             )
             .await

@@ -10,11 +10,11 @@
 //! | `write` | the options of a write, deletes, restores, and waiting for replication |
 //! | `recent` | the latest uploads that may have only one copy |
 //! | `names` | the names by which a repeated request takes effect only once |
-//! | `news` | waiting for a record that is on its way here |
+//! | `in_transit` | waiting for a record that is on its way here |
 //! | `queries` | lists of blobs, and the nodes that have their copies |
 
+mod in_transit;
 mod names;
-mod news;
 mod put;
 mod queries;
 mod recent;
@@ -41,7 +41,7 @@ use crate::quota::Quotas;
 pub struct Blobs {
     store: Store,
     pub(crate) driver: Handle,
-    /// Finishes writes even if the client is gone.
+    /// Runs writes to their end even if the client disconnects.
     pub(crate) tasks: Tasks,
     limits: Limits,
     pub(crate) uploads: Pool,
@@ -58,9 +58,9 @@ pub struct Blobs {
 /// Limits of uploads.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Largest payload, in bytes.
+    /// The maximum size of a payload, in bytes.
     pub max_blob: u64,
-    /// Most payloads received at once.
+    /// The maximum number of concurrent uploads.
     pub max_uploads: usize,
 }
 
@@ -69,24 +69,24 @@ pub struct Limits {
 pub struct Counts {
     /// Uploads that were admitted, whatever became of them.
     pub admitted: Counter,
-    /// Payloads published.
+    /// Uploads that were published.
     pub uploads: Counter,
-    /// Their bytes.
+    /// The bytes of the published uploads.
     pub uploaded_bytes: Counter,
-    /// Payloads opened.
+    /// Downloads that have begun.
     pub downloads: Counter,
-    /// Of them, those that were not on this node yet.
+    /// Downloads whose bytes were not on this node yet.
     pub downloads_missed: Counter,
-    /// Bytes of payloads sent; each API counts its own.
+    /// The bytes sent in downloads; each API counts its own.
     pub downloaded_bytes: Counter,
     /// Blobs and versions that this node has deleted because they expired.
     pub expired: Counter,
-    /// Blobs and versions that it has examined for that.
+    /// Blobs and versions that this node has examined to see whether they have expired.
     pub expiry_reads: Counter,
 }
 
 impl Blobs {
-    /// Makes the blob operations of a store, whose core is behind `driver`.
+    /// Creates the blob operations for a store, and for the protocol core behind `driver`.
     pub fn new(store: Store, driver: Handle, tasks: Tasks, limits: Limits) -> Self {
         let barriers = Barriers::new(store.clone(), driver.clone());
         Self {
@@ -104,7 +104,7 @@ impl Blobs {
         }
     }
 
-    /// Counts a download in the metrics.
+    /// Counts a download in the metrics, and returns `opened` unchanged.
     pub(crate) fn count(&self, opened: Opened) -> Opened {
         self.counts.downloads.inc();
         if !opened.is_hit {
@@ -113,7 +113,7 @@ impl Blobs {
         opened
     }
 
-    /// How many payloads are being received.
+    /// Returns how many uploads are being received.
     pub fn uploads_running(&self) -> usize {
         self.uploads.used()
     }

@@ -10,8 +10,8 @@
 //!    bucket back, as a private one.
 //! 4. Settings can still be concurrent, after two histories have met or among the nodes of a guest.
 //!    The stricter ones then apply: see [`BucketSettings::of`].
-//! 5. A bucket is not removed while it has a site. Lists leave it out if it only holds the settings
-//!    of a cache.
+//! 5. A bucket is not removed while it has a site. Lists leave out a bucket that only holds the
+//!    settings of a cache.
 
 mod config;
 mod import;
@@ -27,7 +27,7 @@ use gossip_cdn_platform::clock;
 pub use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::{BucketSettings, Incarnation, MAX_CONFIG, MAX_LIFECYCLE};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
@@ -50,12 +50,14 @@ const EDIT_TRIES: usize = 100;
 const EDIT_PAUSE: Duration = Duration::from_millis(10);
 
 /// What to do with the record of a bucket's settings.
-enum Edit {
+enum SettingsEdit {
+    /// Leave the record unchanged.
     Keep,
+    /// Write these settings.
     Write(BucketSettings),
-    /// Write it, if the bucket is empty.
+    /// Write these settings, if the bucket is empty.
     WriteIfEmpty(BucketSettings),
-    /// Delete it, if the bucket is empty.
+    /// Delete the record, if the bucket is empty.
     Delete,
 }
 
@@ -65,7 +67,7 @@ pub struct Buckets {
     store: Store,
     /// Shared, because every upload clones this value for its task.
     blobs: Arc<Blobs>,
-    /// Their owner.
+    /// The owner of these buckets.
     pub owner: OwnerId,
 }
 
@@ -74,7 +76,7 @@ pub struct Buckets {
 pub struct Bucket {
     /// Its name.
     pub name: String,
-    /// When it was made.
+    /// When it was created.
     pub created: WallTime,
     /// Its settings.
     pub config: BucketConfig,
@@ -84,42 +86,39 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// The bucket of that owner and name, if it exists.
+    /// Reads a bucket from the local store; `None` if it does not exist.
     pub(crate) fn read(
         store: &Store,
         owner: OwnerId,
         name: &str,
     ) -> Result<Option<Self>, StoreError> {
-        Self::with(store, owner, name, &settings_record(store, owner, name)?)
+        let record = settings_record(store, owner, name)?;
+        Self::from_record(store, owner, name, &record)
     }
 
-    fn with(
+    /// Builds a bucket from the record of its settings. Without live settings, a bucket still
+    /// exists while it has an object. Returns `None` if it has neither.
+    fn from_record(
         store: &Store,
         owner: OwnerId,
         name: &str,
         record: &Record,
     ) -> Result<Option<Self>, StoreError> {
-        if let Some(BucketSettings {
-            name,
-            incarnation,
-            created,
-            config,
-            ..
-        }) = BucketSettings::of(record)
-        {
+        if let Some(settings) = BucketSettings::of(record) {
             return Ok(Some(Self {
-                name,
-                created: created.unwrap_or_default(),
-                config,
-                incarnation: Some(incarnation),
+                name: settings.name,
+                created: settings.created.unwrap_or_default(),
+                config: settings.config,
+                incarnation: Some(settings.incarnation),
             }));
         }
-        let Some(first) = first_stamp(store, owner, name)? else {
+
+        let Some(stamp) = stamp_of_first_object(store, owner, name)? else {
             return Ok(None);
         };
         Ok(Some(Self {
             name: name.to_owned(),
-            created: first.wall(),
+            created: stamp.wall(),
             config: initial_config(record),
             incarnation: None,
         }))
@@ -127,52 +126,32 @@ impl Bucket {
 }
 
 impl Service {
-    /// Like [`Buckets::list_visible`], but as fresh as the request needs,
-    /// and only the buckets in which its key has a right.
+    /// Lists the buckets in which the principal's key has a right, as fresh as the request needs.
+    /// See [`Buckets::list_visible`] for the other parameters.
     pub async fn buckets_of(
         &self,
         principal: &Principal,
         freshness: &Freshness,
-        (prefix, after, limit): (&str, &str, usize),
+        prefix: &str,
+        after: &str,
+        limit: usize,
     ) -> Result<Vec<Bucket>, Error> {
         principal.require_key()?;
         // No permission names the empty bucket, so this check succeeds only for a key that covers
         // all buckets.
-        let limited = principal
-            .issued_key()
-            .filter(|_| principal.check(Right::Read, Resource::PartOf("")).is_err());
-        let read = || {
-            let Some(key) = limited else {
-                return self.buckets.list_visible(prefix, after, limit);
-            };
-            let mut found = BTreeMap::new();
-            for name in key.scope.buckets() {
-                let buckets = match name.strip_suffix('*') {
-                    Some(start) if start.starts_with(prefix) || prefix.starts_with(start) => {
-                        self.buckets.list_visible(start.max(prefix), after, limit)?
-                    }
-                    None if name.starts_with(prefix) && name > after => {
-                        match self.buckets.bucket(name)? {
-                            Some(bucket) if !self.buckets.is_only_cache(&bucket)? => vec![bucket],
-                            Some(_) | None => continue,
-                        }
-                    }
-                    Some(_) | None => continue,
-                };
-                found.extend(
-                    buckets
-                        .into_iter()
-                        .map(|bucket| (bucket.name.clone(), bucket)),
-                );
+        let covers_all_buckets = principal.check(Right::Read, Resource::PartOf("")).is_ok();
+        let read = || match principal.issued_key() {
+            Some(key) if !covers_all_buckets => {
+                self.buckets.list_in_scope(&key.scope, prefix, after, limit)
             }
-            Ok(found.into_values().take(limit).collect())
+            Some(_) | None => self.buckets.list_visible(prefix, after, limit),
         };
         self.barriers.list(freshness, None, read).await
     }
 }
 
 impl Buckets {
-    /// The buckets of the node's own owner.
+    /// Creates the bucket operations for this node's own owner.
     pub fn new(store: Store, blobs: Blobs) -> Self {
         Self {
             owner: store.identity().owner(),
@@ -181,7 +160,7 @@ impl Buckets {
         }
     }
 
-    /// The buckets of another owner, which this node can only read.
+    /// Returns the buckets of another owner, which this node can only read.
     pub fn of(&self, owner: OwnerId) -> Self {
         Self {
             owner,
@@ -194,21 +173,26 @@ impl Buckets {
         self.blobs.driver.now()
     }
 
-    /// The GUID of a key.
+    /// Returns the GUID of a key.
     pub fn id(&self, bucket: &str, key: &str) -> BlobId {
         BlobId::of_key(self.owner, bucket, key)
     }
 
-    /// The winner of a key, unless the key is unknown or deleted.
+    /// Returns the stamp and the payload of a key's current version; `None` if the key is unknown
+    /// or deleted.
     pub fn object(&self, bucket: &str, key: &str) -> Result<Option<(Stamp, Payload)>, StoreError> {
         let record = self.store.blob(self.id(bucket, key))?.unwrap_or_default();
-        Ok(record
-            .winner()
-            .and_then(|winner| Some((winner.stamp, winner.content.payload()?.clone()))))
+        let Some(winner) = record.winner() else {
+            return Ok(None);
+        };
+        Ok(winner
+            .content
+            .payload()
+            .map(|payload| (winner.stamp, payload.clone())))
     }
 
-    /// A page of a bucket's keys, as fresh as the request needs. It is empty if there is no such
-    /// bucket.
+    /// Lists a page of a bucket's keys, as fresh as the request needs. The page is empty if there
+    /// is no such bucket.
     pub async fn keys(
         &self,
         freshness: &Freshness,
@@ -216,42 +200,43 @@ impl Buckets {
         query: KeyQuery<'_>,
     ) -> Result<KeyPage, Error> {
         let listing = Resource::Listing(self.owner, bucket, query.prefix);
+        let read = || self.store.objects(self.owner, bucket, query);
         self.blobs
             .barriers
-            .list(freshness, Some(listing), || {
-                self.store.objects(self.owner, bucket, query)
-            })
+            .list(freshness, Some(listing), read)
             .await
     }
 
-    /// The bucket of that name. If this node does not know it, the request passes its barrier and
-    /// looks again.
+    /// Returns the bucket of that name. If this node does not know it, passes the barrier of the
+    /// request and looks again.
     pub async fn find(&self, freshness: &Freshness, name: &str) -> Result<Bucket, Error> {
         if let Some(bucket) = self.bucket(name)? {
             return Ok(bucket);
         }
-        self.blobs
-            .barriers
-            .after_miss(freshness, Resource::Listing(self.owner, name, ""))
-            .await?;
+        let listing = Resource::Listing(self.owner, name, "");
+        self.blobs.barriers.after_miss(freshness, listing).await?;
         self.bucket(name)?.ok_or(Error::UnknownBucket)
     }
 
-    /// The bucket of that name, according to this node.
+    /// Reads the bucket of that name from the local store, without a barrier.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
         Bucket::read(&self.store, self.owner, name)
     }
 
-    /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
+    /// Lists at most `limit` buckets whose names begin with `prefix` and come after `after`, sorted
+    /// by name.
     pub fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, StoreError> {
-        self.store
-            .buckets(self.owner, prefix, after, limit)?
-            .iter()
-            .filter_map(|name| self.bucket(name).transpose())
-            .collect()
+        let mut buckets = Vec::new();
+        for name in self.store.buckets(self.owner, prefix, after, limit)? {
+            if let Some(bucket) = self.bucket(&name)? {
+                buckets.push(bucket);
+            }
+        }
+        Ok(buckets)
     }
 
-    /// Like [`Self::list`], without the buckets that only hold the settings of a cache.
+    /// Lists buckets like [`Self::list`], but leaves out those that only hold the settings of a
+    /// cache. Reads further pages until it has `limit` buckets, or there are no more.
     pub fn list_visible(
         &self,
         prefix: &str,
@@ -273,17 +258,62 @@ impl Buckets {
         Ok(visible)
     }
 
-    /// Whether a bucket has no objects, and no settings but a site that sends all requests to
-    /// origins.
+    /// Lists those buckets of [`Self::list_visible`] that the permissions in `scope` name.
+    fn list_in_scope(
+        &self,
+        scope: &KeyScope,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Bucket>, StoreError> {
+        let mut by_name = BTreeMap::new();
+        for pattern in scope.buckets() {
+            for bucket in self.list_matching(pattern, prefix, after, limit)? {
+                by_name.insert(bucket.name.clone(), bucket);
+            }
+        }
+        Ok(by_name.into_values().take(limit).collect())
+    }
+
+    /// Lists those buckets of [`Self::list_visible`] that match `pattern`, which is the name of a
+    /// bucket, or the beginning of a name followed by `*`.
+    fn list_matching(
+        &self,
+        pattern: &str,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Bucket>, StoreError> {
+        if let Some(pattern_prefix) = pattern.strip_suffix('*') {
+            // A name must begin with both prefixes, so the longer one decides.
+            return if pattern_prefix.starts_with(prefix) {
+                self.list_visible(pattern_prefix, after, limit)
+            } else if prefix.starts_with(pattern_prefix) {
+                self.list_visible(prefix, after, limit)
+            } else {
+                Ok(Vec::new())
+            };
+        }
+
+        let is_in_range = pattern.starts_with(prefix) && pattern > after;
+        if is_in_range
+            && let Some(bucket) = self.bucket(pattern)?
+            && !self.is_only_cache(&bucket)?
+        {
+            return Ok(vec![bucket]);
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns whether a bucket only holds the settings of a cache: it has no objects, and no
+    /// settings but a site that sends all requests to origins.
     fn is_only_cache(&self, bucket: &Bucket) -> Result<bool, StoreError> {
-        let Some(site) = bucket
-            .config
-            .site
-            .as_ref()
-            .filter(|site| site.has_only_origins())
-        else {
+        let Some(site) = &bucket.config.site else {
             return Ok(false);
         };
+        if !site.has_only_origins() {
+            return Ok(false);
+        }
         let only_site = BucketConfig {
             site: Some(site.clone()),
             ..BucketConfig::default()
@@ -291,29 +321,24 @@ impl Buckets {
         Ok(bucket.config == only_site && !self.store.has_objects(self.owner, &bucket.name)?)
     }
 
-    /// Whether any key of a bucket begins with `prefix`. The empty prefix is a folder as soon as
-    /// the bucket exists.
+    /// Returns whether any key of a bucket begins with `prefix`. The empty prefix is a folder as
+    /// soon as the bucket exists.
     pub fn has_folder(&self, bucket: &str, prefix: &str) -> Result<bool, StoreError> {
         if prefix.is_empty() {
             return Ok(self.bucket(bucket)?.is_some());
         }
-        let page = self.store.objects(
-            self.owner,
-            bucket,
-            KeyQuery {
-                prefix,
-                limit: 1,
-                ..KeyQuery::default()
-            },
-        )?;
+        let query = KeyQuery {
+            prefix,
+            limit: 1,
+            ..KeyQuery::default()
+        };
+        let page = self.store.objects(self.owner, bucket, query)?;
         Ok(!page.objects.is_empty())
     }
 
-    /// What a bucket of this node's owner holds, and its quotas.
-    pub fn usage(
-        &self,
-        Bucket { name, config, .. }: &Bucket,
-    ) -> Result<BucketUsageResponse, StoreError> {
+    /// Returns how many objects and bytes a bucket holds, and its quotas.
+    pub fn usage(&self, bucket: &Bucket) -> Result<BucketUsageResponse, StoreError> {
+        let Bucket { name, config, .. } = bucket;
         let BucketUsage { objects, bytes } = self.store.bucket_usage(self.owner, name)?;
         let unfinished_bytes = self.store.unfinished_bytes(self.owner, name)?;
         Ok(BucketUsageResponse {
@@ -325,17 +350,14 @@ impl Buckets {
         })
     }
 
-    /// The names of the first `limit` buckets, and what each one holds.
+    /// Returns the names of the first `limit` buckets, and what each one holds.
     pub fn usages(&self, limit: usize) -> Result<Vec<(String, BucketUsage)>, StoreError> {
-        let names = self.store.buckets(self.owner, "", "", limit)?;
-        names
-            .into_iter()
-            .map(|name| {
-                self.store
-                    .bucket_usage(self.owner, &name)
-                    .map(|usage| (name, usage))
-            })
-            .collect()
+        let mut usages = Vec::new();
+        for name in self.store.buckets(self.owner, "", "", limit)? {
+            let usage = self.store.bucket_usage(self.owner, &name)?;
+            usages.push((name, usage));
+        }
+        Ok(usages)
     }
 
     /// Creates a private, strong bucket if this node does not know one of that name.
@@ -360,33 +382,23 @@ impl Buckets {
         name: &str,
         change: impl Fn(&mut BucketConfig),
     ) -> Result<bool, Error> {
-        // Some clients create their bucket before every upload. That must not stop an eventual
-        // bucket in a minority.
+        // Some clients create their bucket before every upload. An eventual bucket must accept
+        // uploads in a minority, so it skips the barrier.
         if self.blobs.barriers.is_strong(Resource::Bucket(name))? {
             self.blobs.barriers.pass().await?;
         }
         if self.bucket(name)?.is_some() {
             return Ok(false);
         }
-        if author
-            .issued_key()
-            .is_some_and(|key| !key.scope.allows_making(name))
-        {
-            return Err(Denial::Lacks(Right::Create).into());
-        }
-        if is_host_name(name) && author.check(Right::Create, Resource::Node).is_err() {
-            author
-                .check(Right::Admin, Resource::Bucket(name))
-                .map_err(|_| Denial::HostNameBucket)?;
-        }
-        self.blobs
-            .quotas
-            .charge(author, RECORD_OVERHEAD + name.len() as u64)
-            .await?;
+
+        check_may_create(author, name)?;
+        let cost = RECORD_OVERHEAD + name.len() as u64;
+        self.blobs.quotas.charge(author, cost).await?;
         self.write_first_settings(name, change).await
     }
 
-    /// The incarnation of a bucket. One that has no settings gets them first.
+    /// Returns the incarnation of a bucket. If the bucket has objects but no settings, and thus no
+    /// incarnation, first writes its default settings.
     pub(crate) async fn incarnation(&self, bucket: &Bucket) -> Result<Incarnation, Error> {
         if let Some(incarnation) = bucket.incarnation {
             return Ok(incarnation);
@@ -397,7 +409,8 @@ impl Buckets {
             .ok_or(Error::UnknownBucket)
     }
 
-    /// Writes the settings of a bucket, unless it has live ones. Returns whether it wrote them.
+    /// Writes the initial settings of a bucket, as modified by `change`, unless it already has live
+    /// settings. Returns whether it wrote them.
     async fn write_first_settings(
         &self,
         name: &str,
@@ -405,23 +418,23 @@ impl Buckets {
     ) -> Result<bool, Error> {
         let decide = |record: &Record| {
             if record.is_live() {
-                return Ok(Edit::Keep);
+                return Ok(SettingsEdit::Keep);
             }
+
+            let defaults = BucketConfig::default();
             let mut config = initial_config(record);
             change(&mut config);
-            check_change(
-                name,
-                &BucketConfig::default(),
-                &config,
-                self.blobs.barriers.orders_buckets(),
-            )?;
-            let is_provisional = record.winner().is_none() && config == BucketConfig::default();
-            Ok(Edit::Write(BucketSettings {
+            let may_be_strong = self.blobs.barriers.orders_buckets();
+            check_change(name, &defaults, &config, may_be_strong)?;
+
+            let is_first_of_its_name = record.winner().is_none();
+            let is_provisional = is_first_of_its_name && config == defaults;
+            Ok(SettingsEdit::Write(BucketSettings {
                 is_provisional,
                 ..BucketSettings::new(name, new_incarnation()?, config)
             }))
         };
-        self.edit(name, decide).await
+        self.edit_settings(name, decide).await
     }
 
     /// Changes the settings of a bucket. `change` may run more than once. If it fails, nothing is
@@ -432,10 +445,15 @@ impl Buckets {
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
-        self.edit(name, |record| self.changed(name, record, &change))
+        let decide = |record: &Record| {
+            let bucket = Bucket::from_record(&self.store, self.owner, name, record)?
+                .ok_or(Error::UnknownBucket)?;
+            self.plan_change(&bucket, &change)
+        };
+        self.edit_settings(name, decide)
             .await
-            .map(drop)
-            .map_err(of_mode_change)
+            .map_err(explain_mode_change)?;
+        Ok(())
     }
 
     /// Fails if [`Self::configure`] would refuse the change now because of the settings. Writes
@@ -446,100 +464,79 @@ impl Buckets {
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
-        self.changed(
-            name,
-            &settings_record(&self.store, self.owner, name)?,
-            &change,
-        )
-        .map(drop)
+        let bucket = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
+        self.plan_change(&bucket, change)?;
+        Ok(())
     }
 
-    /// The same, for a bucket that is created first if it is missing.
+    /// Fails if [`Self::configure`] would refuse the change now, also because the bucket is not
+    /// empty. A missing bucket is treated as a new one with the default settings. Writes nothing.
     pub async fn check_configure_even_if_new(
         &self,
         name: &str,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
-        let new = || Bucket {
+        let bucket = self.bucket(name)?.unwrap_or_else(|| Bucket {
             name: name.to_owned(),
             created: self.now(),
             config: BucketConfig::default(),
             incarnation: None,
-        };
-        match self.edit_of(&self.bucket(name)?.unwrap_or_else(new), change)? {
-            Edit::WriteIfEmpty(_) => self.check_empty(name).map_err(of_mode_change),
-            Edit::Keep | Edit::Write(_) | Edit::Delete => Ok(()),
+        });
+        match self.plan_change(&bucket, change)? {
+            SettingsEdit::WriteIfEmpty(_) => self.check_empty(name).map_err(explain_mode_change),
+            SettingsEdit::Keep | SettingsEdit::Write(_) | SettingsEdit::Delete => Ok(()),
         }
     }
 
-    /// The write that applies `change` to the stored settings.
-    fn changed(
-        &self,
-        name: &str,
-        record: &Record,
-        change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
-    ) -> Result<Edit, Error> {
-        self.edit_of(
-            &Bucket::with(&self.store, self.owner, name, record)?.ok_or(Error::UnknownBucket)?,
-            change,
-        )
-    }
-
-    fn edit_of(
+    /// Applies `change` to a copy of the bucket's settings, checks the result, and returns the edit
+    /// that would store it.
+    fn plan_change(
         &self,
         bucket: &Bucket,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
-    ) -> Result<Edit, Error> {
+    ) -> Result<SettingsEdit, Error> {
         let name = &bucket.name;
         let mut config = bucket.config.clone();
         change(&mut config)?;
-        check_change(
-            name,
-            &bucket.config,
-            &config,
-            self.blobs.barriers.orders_buckets(),
-        )?;
+        let may_be_strong = self.blobs.barriers.orders_buckets();
+        check_change(name, &bucket.config, &config, may_be_strong)?;
         access_logs::check_settings(&self.owner_settings()?, name, &config)?;
+
         let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
-        let incarnation = bucket.incarnation.map_or_else(new_incarnation, Ok)?;
+        let incarnation = match bucket.incarnation {
+            Some(incarnation) => incarnation,
+            None => new_incarnation()?,
+        };
         let settings = BucketSettings {
             created: Some(bucket.created),
             ..BucketSettings::new(name, incarnation, config)
         };
-        settings.validate().map_err(|error| {
-            let why = if error == ObjectError::SettingsTooLarge {
-                format!(
-                    "The settings of a bucket, with its policy and its site, must fit into \
-                     {MAX_CONFIG} bytes, and its lifecycle rules into {MAX_LIFECYCLE}."
-                )
-            } else {
-                "A public prefix must not contain a control character.".to_owned()
-            };
-            Error::Invalid("bad-settings", why)
-        })?;
-        Ok(if becomes_strong {
-            Edit::WriteIfEmpty(settings)
+        settings.validate().map_err(explain_invalid_settings)?;
+
+        if becomes_strong {
+            Ok(SettingsEdit::WriteIfEmpty(settings))
         } else {
-            Edit::Write(settings)
-        })
+            Ok(SettingsEdit::Write(settings))
+        }
     }
 
     /// Removes an empty bucket that no site and no access log needs. Its settings are removed too,
     /// so unless they are the defaults, the author needs the admin right.
     pub async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
         let decide = |record: &Record| {
-            let bucket =
-                Bucket::with(&self.store, self.owner, name, record)?.ok_or(Error::UnknownBucket)?;
-            // The error for a bucket with objects advises deleting them, which would destroy a
-            // site.
+            let bucket = Bucket::from_record(&self.store, self.owner, name, record)?
+                .ok_or(Error::UnknownBucket)?;
+            // The site is checked first, because the error for a bucket with objects advises
+            // deleting them, which would destroy the site.
             check_no_site(&bucket)?;
             self.check_empty(name)?;
             self.check_loss_of_settings(author, &bucket)?;
-            Ok(Edit::Delete)
+            Ok(SettingsEdit::Delete)
         };
         self.blobs.barriers.pass().await?;
-        self.edit(name, decide).await.map(drop)
+        self.edit_settings(name, decide).await?;
+        Ok(())
     }
 
     /// Fails if [`Self::remove`] would refuse the bucket even after its objects were deleted.
@@ -551,30 +548,27 @@ impl Buckets {
         self.check_loss_of_settings(author, &bucket)
     }
 
+    /// Checks that the bucket's settings may be removed with it. Any but the default settings need
+    /// the admin right, and no access log may depend on them.
     fn check_loss_of_settings(&self, author: &Principal, bucket: &Bucket) -> Result<(), Error> {
-        if bucket.config != BucketConfig::default()
-            && author
-                .check(Right::Admin, Resource::Bucket(&bucket.name))
-                .is_err()
-        {
+        let defaults = BucketConfig::default();
+        let is_admin = author
+            .check(Right::Admin, Resource::Bucket(&bucket.name))
+            .is_ok();
+        if bucket.config != defaults && !is_admin {
             return Err(Denial::HasSettings.into());
         }
-        access_logs::check_settings(
-            &self.owner_settings()?,
-            &bucket.name,
-            &BucketConfig::default(),
-        )
+        access_logs::check_settings(&self.owner_settings()?, &bucket.name, &defaults)
     }
 
+    /// Reads the owner's settings that belong to no bucket from the local store.
     pub(crate) fn owner_settings(&self) -> Result<OwnerSettings, Error> {
-        Ok(OwnerSettings::of(
-            &self
-                .store
-                .blob(OwnerSettings::blob(self.owner))?
-                .unwrap_or_default(),
-        ))
+        let blob = OwnerSettings::blob(self.owner);
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        Ok(OwnerSettings::of(&record))
     }
 
+    /// Fails if the local store has any object of the bucket.
     fn check_empty(&self, name: &str) -> Result<(), Error> {
         if self.store.has_objects(self.owner, name)? {
             Err(Error::BucketNotEmpty)
@@ -583,74 +577,98 @@ impl Buckets {
         }
     }
 
-    /// Reads the settings of a bucket and applies what `decide` returns, atomically. The caller has
-    /// passed a barrier. Waits until the live members know the result. Returns whether anything was
-    /// written.
-    async fn edit(
+    /// Reads the record of a bucket's settings, and applies the edit that `decide` returns, by
+    /// compare-and-swap. Returns whether anything was written.
+    ///
+    /// The caller has passed a barrier. After a write, this waits until the live members know it.
+    async fn edit_settings(
         &self,
         name: &str,
-        decide: impl Fn(&Record) -> Result<Edit, Error>,
+        decide: impl Fn(&Record) -> Result<SettingsEdit, Error>,
     ) -> Result<bool, Error> {
         let blob = self.id(name, "");
-        for tries_left in (0..EDIT_TRIES).rev() {
+        for attempt in 1..=EDIT_TRIES {
             let record = settings_record(&self.store, self.owner, name)?;
-            let unchanged = Condition(vec![Precondition::Clock(record.join())]);
-            let empty = unchanged
-                .clone()
-                .and(Precondition::BucketIsEmpty(name.to_owned()));
+            let if_unchanged = Condition(vec![Precondition::Clock(record.join())]);
+            let is_empty = Precondition::BucketIsEmpty(name.to_owned());
             let (change, condition) = match decide(&record)? {
-                Edit::Keep => return Ok(false),
-                Edit::Write(settings) => (Change::Configure(settings.into()), unchanged),
-                // The leader may not have heard yet of this node's objects in an eventual
-                // bucket.
-                Edit::WriteIfEmpty(settings) => self
-                    .check_empty(name)
-                    .map(|()| (Change::Configure(settings.into()), empty))?,
-                Edit::Delete => (Change::Delete, empty),
+                SettingsEdit::Keep => return Ok(false),
+                SettingsEdit::Write(settings) => (Change::Configure(settings.into()), if_unchanged),
+                SettingsEdit::WriteIfEmpty(settings) => {
+                    // The leader may not have heard yet of this node's objects in an eventual
+                    // bucket.
+                    self.check_empty(name)?;
+                    (
+                        Change::Configure(settings.into()),
+                        if_unchanged.and(is_empty),
+                    )
+                }
+                SettingsEdit::Delete => (Change::Delete, if_unchanged.and(is_empty)),
             };
-            let write = WriteOptions {
+
+            let options = WriteOptions {
                 condition,
                 ..WriteOptions::default()
-            }
-            .write(Some(blob), change);
+            };
+            let write = options.write(Some(blob), change);
             match self.blobs.write(&Principal::Admin, write, None).await {
                 Ok(_) => {
                     self.blobs.make_visible(blob).await;
                     return Ok(true);
                 }
+                // A concurrent write came first.
                 Err(Error::Precondition(_) | Error::Deleted(_)) => {}
-                // It may not have heard of this node's deletes either.
-                Err(Error::BucketNotEmpty) if tries_left > 0 => {}
+                // The leader may not have heard yet of this node's deletes.
+                Err(Error::BucketNotEmpty) if attempt < EDIT_TRIES => {}
                 Err(error) => return Err(error),
             }
             tokio::time::sleep(EDIT_PAUSE).await;
         }
-        Err(Error::Busy(
-            1,
-            "Other requests are changing this bucket at the same time. Try again.".to_owned(),
-        ))
+        let why = "Other requests are changing this bucket at the same time. Try again.";
+        Err(Error::Busy(1, why.to_owned()))
     }
 }
 
-/// This node's record of a bucket's settings. It is empty if there is none.
+/// Reads this node's record of a bucket's settings. The record is empty if there is none.
 fn settings_record(store: &Store, owner: OwnerId, bucket: &str) -> Result<Record, StoreError> {
     Ok(store
         .blob(BlobId::of_key(owner, bucket, ""))?
         .unwrap_or_default())
 }
 
-fn check_no_site(Bucket { name, config, .. }: &Bucket) -> Result<(), Error> {
-    if config.site.is_none() {
+/// Checks that the author may create a bucket of that name.
+fn check_may_create(author: &Principal, name: &str) -> Result<(), Denial> {
+    if let Some(key) = author.issued_key()
+        && !key.scope.allows_making(name)
+    {
+        return Err(Denial::Lacks(Right::Create));
+    }
+    // A permission that names a host may be meant only for purging that host's cache.
+    if is_host_name(name) {
+        let may_create_any = author.check(Right::Create, Resource::Node).is_ok();
+        let is_admin = author.check(Right::Admin, Resource::Bucket(name)).is_ok();
+        if !may_create_any && !is_admin {
+            return Err(Denial::HostNameBucket);
+        }
+    }
+    Ok(())
+}
+
+/// Refuses the removal of a bucket that has a site.
+fn check_no_site(bucket: &Bucket) -> Result<(), Error> {
+    if bucket.config.site.is_none() {
         return Ok(());
     }
+    let name = &bucket.name;
     Err(Error::BucketState(format!(
         "Removing this bucket would end the site {name}, with its host names and rules. If you \
          want that, run `gossip-cdn site rm {name}` first."
     )))
 }
 
-/// Explains why a change of the settings needs an empty bucket.
-fn of_mode_change(error: Error) -> Error {
+/// Replaces [`Error::BucketNotEmpty`] with an error that explains why a change of the settings
+/// needs an empty bucket. Other errors are returned unchanged.
+fn explain_mode_change(error: Error) -> Error {
     let why = "Only an empty bucket can become strong. Create a new bucket, and copy the objects \
                into it.";
     if matches!(error, Error::BucketNotEmpty) {
@@ -660,31 +678,41 @@ fn of_mode_change(error: Error) -> Error {
     }
 }
 
-fn new_incarnation() -> Result<Incarnation, Error> {
-    Ok(Incarnation(u64::from_be_bytes(
-        clock::random_bytes().map_err(Error::internal)?,
-    )))
+/// Converts the reason why the settings of a bucket are not valid to an error for the client.
+fn explain_invalid_settings(error: ObjectError) -> Error {
+    let why = if error == ObjectError::SettingsTooLarge {
+        format!(
+            "The settings of a bucket, with its policy and its site, must fit into {MAX_CONFIG} \
+             bytes, and its lifecycle rules into {MAX_LIFECYCLE}."
+        )
+    } else {
+        "A public prefix must not contain a control character.".to_owned()
+    };
+    Error::Invalid("bad-settings", why)
 }
 
-/// Whether a name in a permission may stand for the host of an origin, whose cache the key is meant
-/// to purge. Such a permission does not allow creating a bucket. Only the name counts, because
-/// other nodes may have other origins.
+fn new_incarnation() -> Result<Incarnation, Error> {
+    let random = clock::random_bytes().map_err(Error::internal)?;
+    Ok(Incarnation(u64::from_be_bytes(random)))
+}
+
+/// Returns whether a name in a permission may stand for the host of an origin, whose cache the key
+/// is meant to purge. Such a permission does not allow creating a bucket. Only the name counts,
+/// because other nodes may have other origins.
 pub fn is_host_name(name: &str) -> bool {
     name.contains('.')
 }
 
-/// When the first object of a bucket was written; `None` if it is empty.
-fn first_stamp(store: &Store, owner: OwnerId, bucket: &str) -> Result<Option<Stamp>, StoreError> {
-    Ok(store
-        .objects(
-            owner,
-            bucket,
-            KeyQuery {
-                limit: 1,
-                ..KeyQuery::default()
-            },
-        )?
-        .objects
-        .first()
-        .map(|object| object.stamp))
+/// Returns the stamp of the object with the first key of a bucket; `None` if the bucket is empty.
+fn stamp_of_first_object(
+    store: &Store,
+    owner: OwnerId,
+    bucket: &str,
+) -> Result<Option<Stamp>, StoreError> {
+    let query = KeyQuery {
+        limit: 1,
+        ..KeyQuery::default()
+    };
+    let page = store.objects(owner, bucket, query)?;
+    Ok(page.objects.first().map(|object| object.stamp))
 }

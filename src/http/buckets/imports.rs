@@ -42,7 +42,7 @@ pub(crate) async fn list_imports(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let mut buckets = service
-        .buckets_of(&principal, &auth::freshness(&request), ("", "", usize::MAX))
+        .buckets_of(&principal, &auth::freshness(&request), "", "", usize::MAX)
         .await?;
     buckets
         .retain(|bucket| service.allows(&principal, Right::Admin, Resource::Bucket(&bucket.name)));

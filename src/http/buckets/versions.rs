@@ -229,7 +229,8 @@ pub(crate) async fn restore_folder(
         .revert(
             &auth::principal(&request),
             &name,
-            (&query.prefix, &query.after),
+            &query.prefix,
+            &query.after,
             at,
             query.dry_run,
         )

@@ -1,5 +1,5 @@
-//! Chooses the name of a write. All attempts with one name take effect at most once, and get the
-//! same answer.
+//! Chooses the name of a write, which is its idempotency key. All attempts with one name take
+//! effect at most once, and get the same answer.
 //!
 //! 1. A name that the client chose is combined with its credentials, so that clients cannot take
 //!    each other's names.
@@ -32,16 +32,17 @@ use crate::Error;
 use crate::auth::Principal;
 
 /// How long an undecided request is remembered. Clients give up their retries sooner.
-const MEMORY: Duration = Duration::from_mins(10);
+const REMEMBER_FOR: Duration = Duration::from_mins(10);
 /// How long the repeat of an undecided request waits for a majority. Rust's `object_store` makes
 /// its ten retries within a few seconds if each fails at once.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often it tries meanwhile.
-const RETRY: Duration = Duration::from_millis(250);
-/// Most undecided requests that are remembered. Beyond that, the oldest is forgotten.
+/// The pause between two attempts of such a repeat.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The maximum number of undecided requests that are remembered. Beyond that, the oldest is
+/// forgotten.
 const MAX_UNDECIDED: usize = 4096;
 
-/// The requests without a client's name whose answer was "undecided".
+/// The requests that their clients did not name, and whose answer was "undecided".
 #[derive(Clone, Default)]
 pub(super) struct UndecidedRequests(Arc<Mutex<VecDeque<Undecided>>>);
 
@@ -55,7 +56,8 @@ struct Undecided {
 }
 
 impl UndecidedRequests {
-    /// Whether a write of the blob may be the repeat of an undecided request.
+    /// Returns whether an undecided request for the blob is remembered, so that a new write may be
+    /// its repeat.
     pub(super) fn has_blob(&self, blob: BlobId) -> bool {
         self.0
             .lock()
@@ -63,18 +65,19 @@ impl UndecidedRequests {
             .any(|request| request.blob == blob && request.until > Instant::now())
     }
 
-    /// Removes and returns the oldest equal request, so that only one request at a time has its
-    /// name.
+    /// Removes and returns the oldest request with that blob and fingerprint. Removing it ensures
+    /// that only one new request at a time reuses its name.
     fn take(&self, blob: BlobId, fingerprint: blake3::Hash) -> Option<Undecided> {
         let mut requests = self.0.lock();
         let now = Instant::now();
         requests.retain(|request| request.until > now);
-        let at = requests
+        let index = requests
             .iter()
             .position(|request| request.blob == blob && request.fingerprint == fingerprint)?;
-        requests.remove(at)
+        requests.remove(index)
     }
 
+    /// Adds a request, and forgets the oldest one if the queue is full.
     fn remember(&self, request: Undecided) {
         let mut requests = self.0.lock();
         if requests.len() == MAX_UNDECIDED {
@@ -85,8 +88,9 @@ impl UndecidedRequests {
 }
 
 impl Blobs {
-    /// Submits a write, whose name is the client's own if it has one. See
-    /// [`gossip_cdn_runtime::driver::Handle::write`] for `generation`.
+    /// Submits a write to the core, under a name that makes retries safe. `write.name` is the name
+    /// that the client has chosen, if any. See [`gossip_cdn_runtime::driver::Handle::write`] for
+    /// `generation`.
     pub(crate) fn write<'a>(
         &'a self,
         author: &'a Principal,
@@ -96,6 +100,7 @@ impl Blobs {
         Box::pin(self.write_unboxed(author, write, generation))
     }
 
+    /// Chooses the name of a write, and submits the write under that name.
     async fn write_unboxed(
         &self,
         author: &Principal,
@@ -103,40 +108,37 @@ impl Blobs {
         generation: Option<Generation>,
     ) -> Result<Written, Error> {
         self.check_accepted().await?;
-        write.name = write
-            .name
-            .map(|name| format!("client {} {name}", credentials_of(author)));
+        // With the credentials in the name, clients cannot take each other's names.
+        if let Some(name) = &mut write.name {
+            *name = format!("client {} {name}", credentials_of(author));
+        }
+
+        // The completion of a multipart upload is named after the upload.
         if let Change::Put(payload) = &write.change
             && let Some(upload) = payload.upload()
         {
-            match self
-                .driver
-                .write(
-                    Write {
-                        name: Some(format!("upload {upload}")),
-                        ..write.clone()
-                    },
-                    generation,
-                )
-                .await
-            {
+            let completion = with_name(&write, format!("upload {upload}"));
+            match self.driver.write(completion, generation).await {
+                // This may be the answer to an earlier request, so try again under another name.
                 Err(WriteError::Rejected(_)) => {}
-                result => return result.map_err(|error| self.error_of(error)),
+                result => return result.map_err(|error| self.write_error(error)),
             }
         }
-        match write
-            .blob
-            .filter(|_| write.name.is_none() && write.condition.needs_order())
+
+        if let Some(blob) = write.blob
+            && write.name.is_none()
+            && write.condition.needs_order()
         {
-            Some(blob) => Box::pin(self.write_unnamed(author, blob, write, generation)).await,
-            None => self
-                .driver
-                .write(write, generation)
-                .await
-                .map_err(|error| self.error_of(error)),
+            return Box::pin(self.write_unnamed(author, blob, write, generation)).await;
         }
+        let result = self.driver.write(write, generation).await;
+        result.map_err(|error| self.write_error(error))
     }
 
+    /// Submits a conditional write that its client has not named.
+    ///
+    /// If an equal request was undecided, this one is probably its retry, and reuses its name.
+    /// Otherwise the write gets a random name, which is remembered if the answer is undecided.
     async fn write_unnamed(
         &self,
         author: &Principal,
@@ -145,76 +147,79 @@ impl Blobs {
         generation: Option<Generation>,
     ) -> Result<Written, Error> {
         let fingerprint = fingerprint(author, &write);
-        let named = |name: &str| Write {
-            name: Some(name.to_owned()),
-            ..write.clone()
-        };
-        if let Some(earlier) = self.undecided.take(blob, fingerprint) {
-            match self.repeat(named(&earlier.name), generation).await {
+        if let Some(mut earlier) = self.undecided.take(blob, fingerprint) {
+            let retry = with_name(&write, earlier.name.clone());
+            match self.repeat(retry, generation).await {
                 Ok(Some(written)) => return Ok(written),
-                Ok(None) => {}
+                Ok(None) => {} // The old answer may be outdated, so use a new name.
                 Err(error) => {
-                    let until = if error == WriteError::Undecided {
-                        Instant::now() + MEMORY
-                    } else {
-                        earlier.until
-                    };
-                    self.undecided.remember(Undecided { until, ..earlier });
-                    return Err(self.error_of(error));
+                    // The earlier request is still open, so keep its name for the next retry.
+                    if error == WriteError::Undecided {
+                        earlier.until = Instant::now() + REMEMBER_FOR;
+                    }
+                    self.undecided.remember(earlier);
+                    return Err(self.write_error(error));
                 }
             }
         }
-        let name = format!(
-            "random {}",
-            Uuid::from_bytes(clock::random_bytes().map_err(Error::internal)?)
-        );
-        let result = self.driver.write(named(&name), generation).await;
+
+        let random = clock::random_bytes().map_err(Error::internal)?;
+        let name = format!("random {}", Uuid::from_bytes(random));
+        let first_attempt = with_name(&write, name.clone());
+        let result = self.driver.write(first_attempt, generation).await;
         if result == Err(WriteError::Undecided) {
             self.undecided.remember(Undecided {
                 blob,
                 fingerprint,
                 name,
-                until: Instant::now() + MEMORY,
+                until: Instant::now() + REMEMBER_FOR,
             });
         }
-        result.map_err(|error| self.error_of(error))
+        result.map_err(|error| self.write_error(error))
     }
 
-    /// Submits a write under the name of an earlier request. Returns `None` if the answer may be
-    /// outdated.
+    /// Submits a write under the name of an earlier request, and waits a while for a majority.
+    ///
+    /// Returns `None` if the answer may be that of the earlier request, and outdated: it is a
+    /// rejection, or names a version that has been replaced since.
     async fn repeat(
         &self,
         write: Write,
         generation: Option<Generation>,
     ) -> Result<Option<Written>, WriteError> {
-        let until = Instant::now() + REPEAT_TIMEOUT;
-        let result = loop {
+        let deadline = Instant::now() + REPEAT_TIMEOUT;
+        let written = loop {
             match self.driver.write(write.clone(), generation).await {
-                Err(WriteError::Unavailable(Unavailable::NoMajority)) if Instant::now() < until => {
-                    tokio::time::sleep(RETRY).await
+                Ok(written) => break written,
+                Err(WriteError::Unavailable(Unavailable::NoMajority))
+                    if Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
-                result => break result,
+                Err(WriteError::Rejected(_)) => return Ok(None),
+                Err(error) => return Err(error),
             }
         };
-        match result {
-            Ok(written) if written.is_repeat => {
-                self.driver
-                    .barrier(Barrier::Read)
-                    .await
-                    .map_err(WriteError::Unavailable)?;
-                let record = self
-                    .store
-                    .blob(written.blob)
-                    .map_err(WriteError::Store)?
-                    .unwrap_or_default();
-                Ok((record.winner().map(Version::id) == Some(written.version)).then_some(written))
-            }
-            Err(WriteError::Rejected(_)) => Ok(None),
-            result => result.map(Some),
+        if !written.is_repeat {
+            return Ok(Some(written));
         }
+
+        self.driver
+            .barrier(Barrier::Read)
+            .await
+            .map_err(WriteError::Unavailable)?;
+        let record = self
+            .store
+            .blob(written.blob)
+            .map_err(WriteError::Store)?
+            .unwrap_or_default();
+        let is_still_current = record.winner().map(Version::id) == Some(written.version);
+        Ok(is_still_current.then_some(written))
     }
 
-    fn error_of(&self, error: WriteError) -> Error {
+    /// Converts the core's error for a write. A failure of the store is reported as a full disk if
+    /// the disk has no room.
+    fn write_error(&self, error: WriteError) -> Error {
         // The disk may have become full since the upload began.
         let is_full =
             matches!(error, WriteError::Store(_)) && matches!(self.store.room_for(0), Ok(false));
@@ -226,7 +231,7 @@ impl Blobs {
     }
 }
 
-/// Names the author's credentials in the same way at every node.
+/// Returns a name for the author's credentials that is the same at every node.
 fn credentials_of(author: &Principal) -> String {
     match author {
         Principal::Issued(key) => key.id.to_string(),
@@ -239,16 +244,19 @@ fn credentials_of(author: &Principal) -> String {
     }
 }
 
+/// Hashes the credentials, the change and the condition of a write, to recognize its retry.
 fn fingerprint(author: &Principal, write: &Write) -> blake3::Hash {
-    blake3::hash(
-        format!(
-            "{} {} {:?}",
-            credentials_of(author),
-            write.change,
-            write.condition
-        )
-        .as_bytes(),
-    )
+    let credentials = credentials_of(author);
+    let text = format!("{credentials} {} {:?}", write.change, write.condition);
+    blake3::hash(text.as_bytes())
+}
+
+/// Returns a copy of `write` with another name.
+fn with_name(write: &Write, name: String) -> Write {
+    Write {
+        name: Some(name),
+        ..write.clone()
+    }
 }
 
 #[cfg(test)]
@@ -257,7 +265,7 @@ mod tests {
 
     fn request(blob: usize, fingerprint: &str) -> Undecided {
         let blob = BlobId(Uuid::from_u128(blob as u128));
-        let until = Instant::now() + MEMORY;
+        let until = Instant::now() + REMEMBER_FOR;
         Undecided {
             blob,
             fingerprint: blake3::hash(fingerprint.as_bytes()),
@@ -278,9 +286,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_name_goes_to_one_equal_request_within_ten_minutes() {
         let requests = UndecidedRequests::default();
-        [1, 2]
-            .into_iter()
-            .for_each(|blob| requests.remember(request(blob, "a")));
+        for blob in [1, 2] {
+            requests.remember(request(blob, "a"));
+        }
         assert_eq!(
             [request(1, "b"), request(3, "a")].map(|other| take(&requests, other)),
             [None, None]
@@ -290,7 +298,7 @@ mod tests {
             [Some(request(1, "a")), None]
         );
         assert!(requests.has_blob(request(2, "a").blob));
-        tokio::time::advance(MEMORY).await;
+        tokio::time::advance(REMEMBER_FOR).await;
         assert!(!requests.has_blob(request(2, "a").blob));
         assert_eq!(take(&requests, request(2, "a")), None);
     }
@@ -298,7 +306,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_oldest_request_is_forgotten_at_the_bound() {
         let requests = UndecidedRequests::default();
-        (0..=MAX_UNDECIDED).for_each(|blob| requests.remember(request(blob, "a")));
+        for blob in 0..=MAX_UNDECIDED {
+            requests.remember(request(blob, "a"));
+        }
         assert_eq!(
             [0, 1].map(|blob| take(&requests, request(blob, "a")).is_some()),
             [false, true]

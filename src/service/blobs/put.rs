@@ -37,9 +37,9 @@ use crate::buckets::Bucket;
 use crate::quota::{Reservation, limited_key};
 use crate::read::Found;
 
-/// The core is asked for a place before more bytes than this are received. A guess: a smaller
-/// upload costs little if its write is refused.
-const UNASKED_MAX: u64 = 1 << 20;
+/// Above this size, the core is asked whether the network has room before an upload is received. A
+/// guess: a smaller upload costs little if its write is refused.
+const MAX_UNCHECKED_SIZE: u64 = 1 << 20;
 
 /// How an upload is cut into blocks, and which digests it gets.
 #[derive(Debug, Clone, Copy)]
@@ -52,11 +52,11 @@ pub enum Shape {
     Part(Option<u64>),
 }
 
-/// A payload whose bytes are kept, but which is not published.
+/// An upload whose bytes have all been received, but which is not published yet.
 pub struct Arrived {
-    /// Its bytes.
+    /// The received bytes.
     pub kept: Kept,
-    /// Media type.
+    /// The media type.
     pub media_type: String,
     /// Whether it is a blob or an object, with the fields of that kind.
     pub kind: PayloadKind,
@@ -64,8 +64,8 @@ pub struct Arrived {
     pub author: Principal,
 }
 
-/// The write of a payload that has passed the checks of quotas. It holds the bytes and their space
-/// until it is dropped.
+/// The write of a payload that fits into its bucket's quota. It keeps the bytes, and their reserved
+/// space, until it is dropped.
 pub(crate) struct ReservedWrite {
     pub(crate) write: Write,
     pub(crate) kept: Kept,
@@ -73,7 +73,7 @@ pub(crate) struct ReservedWrite {
 }
 
 impl Arrived {
-    /// The payload of an object. Its key is its name.
+    /// Describes the received upload of an object.
     pub fn of_object(kept: Kept, media_type: String, object: Object, author: Principal) -> Self {
         Self {
             kept,
@@ -94,54 +94,69 @@ impl Blobs {
         }
     }
 
-    /// Admits an upload of `bytes` bytes, as far as its length is known. The caller holds the
-    /// permit until they are here.
+    /// Admits an upload if this node and the network have room for it, and the client is below its
+    /// limit of concurrent uploads. `bytes` is the announced length, or 0 if there is none. The
+    /// caller holds the permit until all bytes have arrived.
     pub async fn admit(&self, client: Client, bytes: u64) -> Result<Permit, Error> {
         self.check_accepted().await?;
+
         // The blocks of a large upload only pass through a node that does not keep everything.
-        let is_spread =
+        let only_passes_through =
             bytes > BLOCK_SIZE && !self.driver.look(|node, _| node.keeps_everything()).await?;
-        self.blocks
-            .await_room(if is_spread { BLOCK_SIZE } else { bytes })
-            .await?;
-        if bytes > UNASKED_MAX {
+        let local_bytes = if only_passes_through {
+            BLOCK_SIZE
+        } else {
+            bytes
+        };
+        self.blocks.await_room(local_bytes).await?;
+        if bytes > MAX_UNCHECKED_SIZE {
             self.check_place(bytes).await?;
         }
+
         self.counts.admitted.inc();
         self.uploads.take(client, 1).ok_or(Error::TooManyUploads)
     }
 
-    /// Refuses an upload of that size if its write would be refused: this node is being drained, or
-    /// too few have room.
+    /// Fails if the core would refuse a write of `size` bytes, because this node is being drained
+    /// or too few nodes have room.
     pub async fn check_place(&self, size: u64) -> Result<(), Error> {
-        let lack = self
+        let refusal = self
             .driver
             .look(move |node, _| node.lack_of_place(size))
             .await
             .map_err(|_| Error::Stopped)?;
-        lack.map_or(Ok(()), |why| Err(WriteError::NoPlace(why).into()))
+        match refusal {
+            Some(why) => Err(WriteError::NoPlace(why).into()),
+            None => Ok(()),
+        }
     }
 
-    /// Describes the write of `blob`, or of a new blob, for the blocks that it will take over.
-    /// `bucket` is its bucket.
+    /// Returns what an upload must know about the write that will publish it: its blob, whether the
+    /// log will order it, and how many copies to wait for.
+    ///
+    /// `blob` is `None` for a new blob, and `bucket` is the blob's bucket if the caller knows it.
     pub fn target(
         &self,
         blob: Option<BlobId>,
         bucket: Option<&str>,
         options: &WriteOptions,
     ) -> Result<Target, Error> {
-        let resource = blob.map(|blob| bucket.map_or(Resource::Blob(blob), Resource::Bucket));
-        let is_ordered =
-            resource.map_or(Ok(false), |resource| self.barriers.is_strong(resource))?;
+        let is_ordered = match blob {
+            Some(blob) => {
+                let resource = bucket.map_or(Resource::Blob(blob), Resource::Bucket);
+                self.barriers.is_strong(resource)? || options.condition.needs_order()
+            }
+            None => false,
+        };
         Ok(Target {
             blob,
-            is_ordered: is_ordered || blob.is_some() && options.condition.needs_order(),
+            is_ordered,
             copies: options.copies,
         })
     }
 
-    /// Receives all bytes of an upload, without publishing them. `object` is what they will belong
-    /// to.
+    /// Receives all bytes of an upload and cuts them into blocks, without publishing them. `object`
+    /// is the object that they will belong to, if any.
     pub async fn receive<E: From<Error>>(
         &self,
         target: Target,
@@ -149,18 +164,19 @@ impl Blobs {
         shape: Shape,
         mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<Kept, E> {
-        let cutting = if let Shape::Part(length) = shape {
-            Cutting::Part(length)
-        } else {
-            Cutting::File
+        let cutting = match shape {
+            Shape::Part(length) => Cutting::Part(length),
+            Shape::DigestedFile | Shape::File => Cutting::File,
         };
-        let may_compress = || object.map_or(Ok(true), |object| self.may_compress(object));
-        let mut receiver = self.blocks.receiver(
-            target,
-            cutting,
-            matches!(shape, Shape::DigestedFile),
-            &may_compress,
-        );
+        let needs_digests = matches!(shape, Shape::DigestedFile);
+        let may_compress = || match object {
+            Some(object) => self.may_compress(object),
+            None => Ok(true),
+        };
+        let mut receiver = self
+            .blocks
+            .receiver(target, cutting, needs_digests, &may_compress);
+
         let mut size = 0_u64;
         while let Some(chunk) = receiver
             .wait_for(chunks.next())
@@ -175,55 +191,65 @@ impl Blobs {
         Ok(receiver.finish().await.map_err(Error::from)?)
     }
 
-    /// The files of sites stay plain, because they are read far more often than others.
+    /// Returns whether the blocks of an object may be compressed. A bucket can turn that off, and
+    /// the files of sites are never compressed, because they are read far more often than others.
     fn may_compress(&self, object: &Object) -> Result<bool, StoreError> {
         let bucket = Bucket::read(&self.store, self.store.identity().owner(), &object.bucket)?;
-        Ok(!object.is_of_release()
-            && bucket.is_none_or(|Bucket { config, .. }| {
-                !config.is_uncompressed && config.site.is_none()
-            }))
+        if object.is_of_release() {
+            return Ok(false);
+        }
+        match bucket {
+            Some(bucket) => Ok(!bucket.config.is_uncompressed && bucket.config.site.is_none()),
+            None => Ok(true),
+        }
     }
 
-    /// Keeps the bytes of an existing file for a copy. Blocks that are not here are fetched, one
-    /// after the other.
+    /// Secures the bytes of an existing file, so that a copy of the file can be written to
+    /// `target`. Blocks that are not here are fetched, one after the other.
     pub async fn keep(&self, source: &Payload, target: Target) -> Result<Kept, Error> {
         let mut kept = self.blocks.keep(&source.extent(), target).await?;
         kept.sha256 = source.sha256;
         Ok(kept)
     }
 
-    /// Lets a copy take over blocks of `source` where they are. Returns `None` unless the present
-    /// log has written the source into a strong bucket and will order the copy, and the blocks
-    /// would survive the loss of a disk.
+    /// Lets a copy of `source` refer to `blocks` of it where they are stored, without moving any
+    /// bytes.
+    ///
+    /// Returns `None` if that is not safe. It is safe if the current log has written the source
+    /// into a strong bucket and will order the copy too, and if the blocks would survive the loss
+    /// of a disk.
     pub async fn take_over(
         &self,
         source: &Found,
         blocks: Extent,
         target: Target,
     ) -> Result<Option<Kept>, Error> {
-        let is_ordered = target.is_ordered
-            && self.barriers.is_strong(Resource::Blob(source.blob))?
-            && self.driver.look(|node, _| node.log_writer_id()).await?
-                == Some(source.version.writer);
-        if !is_ordered {
+        let are_both_ordered =
+            target.is_ordered && self.barriers.is_strong(Resource::Blob(source.blob))?;
+        if !are_both_ordered {
             return Ok(None);
         }
-        let counts = self
-            .blocks
-            .count(&[(source.blob, blocks.clone())], Counting::UntilSecondCopy)
-            .await?;
-        let is_safe = !counts.files.iter().any(|file| file.lacks_second_copy());
+        let current_log = self.driver.look(|node, _| node.log_writer_id()).await?;
+        if current_log != Some(source.version.writer) {
+            return Ok(None);
+        }
+
+        let files = [(source.blob, blocks.clone())];
+        let counts = self.blocks.count(&files, Counting::UntilSecondCopy).await?;
+        if counts.files.iter().any(|file| file.lacks_second_copy()) {
+            return Ok(None);
+        }
+
         let mut kept = Kept::by_records(blocks, vec![source.blob]);
-        kept.sha256 = source
-            .payload
-            .sha256
-            .filter(|_| kept.extent == source.payload.extent());
-        Ok(is_safe.then_some(kept))
+        let is_whole_source = kept.extent == source.payload.extent();
+        if is_whole_source {
+            kept.sha256 = source.payload.sha256;
+        }
+        Ok(Some(kept))
     }
 
-    /// Publishes the payloads of one author under `blob`, or each under a new id. The writes run
-    /// together, so that they share commits. Objects are published by
-    /// [`crate::buckets::Buckets::put`].
+    /// Publishes the uploads of one author under `blob`, or each under a new id, even if the client
+    /// disconnects. Objects are published by [`crate::buckets::Buckets::put`] instead.
     pub async fn publish(
         &self,
         blob: Option<BlobId>,
@@ -231,44 +257,52 @@ impl Blobs {
         options: WriteOptions,
     ) -> Result<Vec<Written>, Error> {
         let blobs = self.clone();
-        let publishing = async move {
-            let author = arrived
-                .first()
-                .map(|arrived| arrived.author.clone())
-                .unwrap_or_default();
-            let mut reserved = Vec::with_capacity(arrived.len());
-            for arrived in arrived {
-                reserved.push(blobs.reserve(blob, arrived, &options).await?);
-            }
-            blobs.charge(&author, &reserved).await?;
-            let writes = reserved.iter().map(|reserved| {
-                blobs.write(&author, reserved.write.clone(), reserved.kept.generation())
-            });
-            let results = join_all(writes).await;
-            for written in results.iter().flatten() {
-                blobs.on_published(written).await;
-            }
-            let most_copies = Vec::from_iter(
-                reserved
-                    .into_iter()
-                    .map(|reserved| reserved.kept.most_copies),
-            );
-            let written = results.into_iter().collect::<Result<Vec<_>, Error>>()?;
-            try_join_all(
-                written
-                    .into_iter()
-                    .zip(most_copies)
-                    .map(|(written, most)| blobs.await_second_copy(written, most, &options)),
-            )
-            .await
-        };
-        self.tasks
-            .spawn(publishing)
-            .await
-            .map_err(|_| Error::Stopped)?
+        let task = self
+            .tasks
+            .spawn(async move { blobs.publish_all(blob, arrived, &options).await });
+        task.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Describes the write of a payload, and reserves its space in its bucket.
+    /// Checks the quotas for all uploads, writes their versions, and waits for their second copies.
+    async fn publish_all(
+        &self,
+        blob: Option<BlobId>,
+        uploads: Vec<Arrived>,
+        options: &WriteOptions,
+    ) -> Result<Vec<Written>, Error> {
+        let author = uploads
+            .first()
+            .map(|upload| upload.author.clone())
+            .unwrap_or_default();
+        let mut reserved_writes = Vec::with_capacity(uploads.len());
+        for upload in uploads {
+            reserved_writes.push(self.reserve(blob, upload, options).await?);
+        }
+        self.charge(&author, &reserved_writes).await?;
+
+        // The writes run concurrently, so that they share commits.
+        let writes = reserved_writes.iter().map(|reserved| {
+            self.write(&author, reserved.write.clone(), reserved.kept.generation())
+        });
+        let results = join_all(writes).await;
+        for written in results.iter().flatten() {
+            self.on_published(written).await;
+        }
+
+        // Release the bytes and their reserved space before waiting for other nodes.
+        let max_copies: Vec<usize> = reserved_writes
+            .into_iter()
+            .map(|reserved| reserved.kept.most_copies)
+            .collect();
+        let mut waits = Vec::with_capacity(results.len());
+        for (result, max_copies) in results.into_iter().zip(max_copies) {
+            waits.push(self.await_second_copy(result?, max_copies, options));
+        }
+        try_join_all(waits).await
+    }
+
+    /// Builds the write that will publish an upload under `blob`, or under a new id, and reserves
+    /// its space in its bucket's quota.
     pub(crate) async fn reserve(
         &self,
         blob: Option<BlobId>,
@@ -282,7 +316,7 @@ impl Blobs {
             author,
         } = arrived;
         let payload = kept.describe(media_type, kind);
-        let _space = match blob {
+        let space = match blob {
             Some(blob) => {
                 self.quotas
                     .reserve_version(blob, &payload, payload.upload())
@@ -290,32 +324,39 @@ impl Blobs {
             }
             None => None,
         };
+
         let is_create_only = blob.is_some() && !may_replace(&author, &payload);
-        if is_create_only && payload.object().is_none() && blob.is_some_and(BlobId::is_of_key) {
+        let is_blob_at_object_guid =
+            payload.object().is_none() && blob.is_some_and(BlobId::is_of_key);
+        if is_create_only && is_blob_at_object_guid {
             // An upload to a GUID is never an object, so a right in the bucket does not cover it.
             return Err(Denial::Lacks(Right::Write).into());
         }
+
         let mut write = Write {
             sources: kept.sources(),
             ..options.write(blob, Change::Put(payload))
         };
-        if let (None, Some(new)) = (blob, kept.target()) {
-            // No other node can write a new GUID, so this one judges the condition alone.
-            std::mem::take(&mut write.condition).check(&Record::default(), &Content::Tombstone)?;
-            write.blob = Some(new);
+        if blob.is_none()
+            && let Some(new_blob) = kept.target()
+        {
+            // The upload's parts have already chosen the new GUID. No other node can write it, so
+            // this node checks the condition itself, against an empty record.
+            let condition = std::mem::take(&mut write.condition);
+            condition.check(&Record::default(), &Content::Tombstone)?;
+            write.blob = Some(new_blob);
         }
-        write
-            .condition
-            .0
-            .extend(is_create_only.then_some(Precondition::AbsentOrSame));
+        if is_create_only {
+            write.condition.0.push(Precondition::AbsentOrSame);
+        }
         Ok(ReservedWrite {
             write,
             kept,
-            _space,
+            _space: space,
         })
     }
 
-    /// Charges the author's key for these writes, or for none of them.
+    /// Charges all these writes to the quota of the author's key. If that fails, none is charged.
     pub(crate) async fn charge(
         &self,
         author: &Principal,
@@ -327,16 +368,14 @@ impl Blobs {
                 continue;
             };
             if limited_key(author).is_some() {
-                // A charge is never refunded.
-                Box::pin(self.check_preconditions(write, &Content::Payload(payload.clone())))
-                    .await?;
+                // A charge is never refunded, so first refuse a write that is sure to fail.
+                let content = Content::Payload(payload.clone());
+                Box::pin(self.check_preconditions(write, &content)).await?;
             }
             // The key has already paid for a multipart upload, part by part.
-            cost += if payload.upload().is_none() {
-                version_cost(payload)
-            } else {
-                0
-            };
+            if payload.upload().is_none() {
+                cost += version_cost(payload);
+            }
         }
         self.quotas.charge(author, cost).await
     }
@@ -347,68 +386,84 @@ impl Blobs {
         blob: Option<BlobId>,
         options: &WriteOptions,
     ) -> Result<(), Error> {
-        // A client's preconditions do not depend on the new content.
-        Box::pin(
-            self.check_preconditions(&options.write(blob, Change::Delete), &Content::Tombstone),
-        )
-        .await
+        // A client's preconditions do not depend on the new content, so a delete can stand in for
+        // the upload.
+        let write = options.write(blob, Change::Delete);
+        Box::pin(self.check_preconditions(&write, &Content::Tombstone)).await
     }
 
     /// Fails if the preconditions of a write do not hold for the latest record. A request that may
-    /// be a repeat passes, because the winner may be its own earlier attempt.
+    /// be a retry always passes, because the current version may be its own earlier attempt.
     async fn check_preconditions(&self, write: &Write, content: &Content) -> Result<(), Error> {
-        let check = || {
-            let record = write
-                .blob
-                .map(|blob| self.store.blob(blob))
-                .transpose()?
-                .flatten()
-                .unwrap_or_default();
-            Ok::<_, Error>(write.condition.check(&record, content))
-        };
         let is_completion = content.payload().and_then(Payload::upload).is_some();
-        let may_be_repeat = write.name.is_some()
+        let may_be_retry = write.name.is_some()
             || is_completion
             || write.blob.is_some_and(|blob| self.undecided.has_blob(blob));
-        if write.condition.0.is_empty() || may_be_repeat || check()?.is_ok() {
+        if write.condition.0.is_empty() || may_be_retry {
             return Ok(());
         }
-        // This node may have been away, so its record counts only after a barrier.
+        let holds_locally = write
+            .condition
+            .check(&self.record_before(write)?, content)
+            .is_ok();
+        if holds_locally {
+            return Ok(());
+        }
+
+        // The local record may be outdated, so an ordered write is refused only after a barrier.
         if let Some(blob) = write.blob
             && (write.condition.needs_order() || self.barriers.is_strong(Resource::Blob(blob))?)
         {
             self.driver.barrier(Barrier::Read).await?;
         }
-        Ok(check()??)
+        write
+            .condition
+            .check(&self.record_before(write)?, content)?;
+        Ok(())
     }
 
-    /// Finishes an upload that has succeeded. Call it while the bytes are still held.
+    /// Reads the local record that `write` would change. It is empty for a new or unknown blob.
+    fn record_before(&self, write: &Write) -> Result<Record, StoreError> {
+        match write.blob {
+            Some(blob) => Ok(self.store.blob(blob)?.unwrap_or_default()),
+            None => Ok(Record::default()),
+        }
+    }
+
+    /// Does the bookkeeping for an upload whose version has been written: counts it, and remembers
+    /// its blocks if they have only one copy. The caller must still hold its [`Kept`] bytes.
     pub(crate) async fn on_published(&self, written: &Written) {
         let Some(payload) = &written.payload else {
             return;
         };
-        // A repeat makes no record that would save its bytes, and the node of the first attempt may
-        // be gone.
+
+        // A retry writes no new record, so nothing else would save its bytes here. They may be
+        // needed, because the node of the first attempt may be gone.
         if written.is_repeat
             && let Some(block) = payload.only_block()
             && let Err(error) = self.store.save_ahead(block.hash).await
         {
             tracing::debug!(%error, "cannot save the bytes of a repeated upload");
         }
+
         if written.copies <= 1 {
-            payload
-                .blocks()
-                .for_each(|block| self.recent.push(block.hash));
+            for block in payload.blocks() {
+                self.recent.push(block.hash);
+            }
         }
         self.counts.uploads.inc();
         self.counts.uploaded_bytes.inc_by(payload.size);
     }
 }
 
-/// Whether the author may replace a version by this payload, and not only create one.
-fn may_replace(author: &Principal, new: &Payload) -> bool {
-    author.issued_key().is_none_or(|key| match new.object() {
+/// Returns whether the author may replace an existing version with `payload`, and not only create a
+/// new blob. Only an issued key can lack that right.
+fn may_replace(author: &Principal, payload: &Payload) -> bool {
+    let Some(key) = author.issued_key() else {
+        return true;
+    };
+    match payload.object() {
         Some(object) => key.scope.allows(Right::Put, &object.bucket, &object.key),
         None => key.scope.allows_everywhere(Right::Put),
-    })
+    }
 }

@@ -10,29 +10,27 @@ use super::Blobs;
 use crate::{Error, Service};
 
 impl Blobs {
-    /// The payload of a blob's winner; `None` if the blob is unknown here or deleted. This waits
-    /// for nothing.
+    /// Returns the payload of a blob's current version in the local store; `None` if the blob is
+    /// unknown here or deleted. Does not wait for other nodes.
     pub fn current_payload(&self, blob: BlobId) -> Result<Option<Payload>, StoreError> {
-        Ok(self
-            .store
-            .blob(blob)?
-            .and_then(|record| record.winner()?.content.payload().cloned()))
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        Ok(winning_payload(&record).cloned())
     }
 
-    /// The record of a blob, if this node has one. This waits for nothing.
+    /// Returns the record of a blob, if this node has one. Does not wait for other nodes.
     pub fn local_record(&self, blob: BlobId) -> Result<Option<Record>, StoreError> {
         self.store.blob(blob)
     }
 
-    /// Whether this node can serve a payload without fetching it from another node.
+    /// Returns whether this node can serve a payload without fetching blocks from another node.
     pub fn is_stored_here(&self, payload: &Payload) -> Result<bool, StoreError> {
         self.blocks.has_all(payload.blocks())
     }
 }
 
 impl Service {
-    /// A page of blobs. The objects of other owners are left out, so a page may be short although
-    /// more follow.
+    /// Returns a page of blobs. The objects of other owners are left out, so a page may be short
+    /// although more follow.
     pub fn list_blobs(&self, query: &ListQuery) -> Result<ListPage, Error> {
         let mut page = self.store.list(query)?;
         page.entries
@@ -40,32 +38,31 @@ impl Service {
         Ok(page)
     }
 
-    /// Asks the other nodes for their copies. Returns a count for each entry whose winner has a
-    /// payload, in their order.
+    /// Asks the other nodes how many copies the blobs of a page have. Returns the counts in the
+    /// order of the page, but skips entries without content, such as deleted blobs.
     pub async fn count_copies(&self, page: &ListPage) -> Result<Vec<usize>, Error> {
-        let file_of = |(blob, record): &(BlobId, Record)| {
-            Some((*blob, record.winner()?.content.payload()?.extent()))
-        };
-        let counts = self
-            .blobs
-            .blocks
-            .count(
-                &Vec::from_iter(page.entries.iter().filter_map(file_of)),
-                Counting::All,
-            )
-            .await?;
+        let mut files = Vec::new();
+        for (blob, record) in &page.entries {
+            if let Some(payload) = winning_payload(record) {
+                files.push((*blob, payload.extent()));
+            }
+        }
+        let counts = self.blobs.blocks.count(&files, Counting::All).await?;
         Ok(counts.files.iter().map(|file| file.copies).collect())
     }
 
-    /// Asks which nodes store the payload of a blob's winner. Fails with [`Error::UnknownBlob`] if
-    /// there is none.
+    /// Asks the members which of them store the content of a blob's current version. Fails with
+    /// [`Error::UnknownBlob`] if the blob has no content.
     pub async fn holders(&self, blob: BlobId) -> Result<HoldersResponse, Error> {
-        let found = self.driver.holders(blob).await?.ok_or(Error::UnknownBlob)?;
-        let copies = self.replication_factor().await?;
+        let answer = self.driver.holders(blob).await?.ok_or(Error::UnknownBlob)?;
+        let wanted_copies = match self.replication_factor().await? {
+            Some(copies) => copies.min(answer.members),
+            None => answer.members, // Every node keeps a copy.
+        };
         Ok(HoldersResponse {
             id: blob.to_string(),
-            version: found.version.to_string(),
-            holders: found
+            version: answer.version.to_string(),
+            holders: answer
                 .holders
                 .into_iter()
                 .map(|holder| Holder {
@@ -73,9 +70,13 @@ impl Service {
                     address: holder.address,
                 })
                 .collect(),
-            asked: found.asked,
-            members: found.members,
-            wanted: found.members.min(copies.unwrap_or(usize::MAX)),
+            asked: answer.asked,
+            members: answer.members,
+            wanted: wanted_copies,
         })
     }
+}
+
+fn winning_payload(record: &Record) -> Option<&Payload> {
+    record.winner()?.content.payload()
 }

@@ -8,15 +8,16 @@ use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::wire::MAX_COUNTED;
 use parking_lot::Mutex;
 
-/// Most uploads that are remembered. A guess: more than a node accepts while the copies of one are
-/// on their way.
+/// The maximum number of blocks that are remembered. A guess: more than a node accepts while the
+/// copies of one upload are on their way.
 const MAX_RECENT: usize = 16_384;
 
-/// The payloads of the latest uploads that were acknowledged with one copy, oldest first.
+/// The blocks of the latest uploads that were acknowledged with one copy, oldest first.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecentUploads(Arc<Mutex<VecDeque<ContentHash>>>);
 
 impl RecentUploads {
+    /// Adds the hash of a block, and forgets the oldest one if the queue is full.
     pub(crate) fn push(&self, hash: ContentHash) {
         let mut hashes = self.0.lock();
         if hashes.len() == MAX_RECENT {
@@ -25,7 +26,8 @@ impl RecentUploads {
         hashes.push_back(hash);
     }
 
-    /// Removes and returns the latest ones, as many as one count can have.
+    /// Removes and returns the latest hashes, newest first, up to the most whose copies one call
+    /// can count.
     pub(crate) fn take(&self) -> Vec<ContentHash> {
         let mut hashes = self.0.lock();
         std::iter::from_fn(|| hashes.pop_back())

@@ -10,22 +10,22 @@ use gossip_cdn_protocol::model::condition::{Cause, Change, Condition, Preconditi
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::Ack;
-use gossip_cdn_protocol::{BlobId, Payload, Reachability, VersionId};
+use gossip_cdn_protocol::{BlobId, Payload, Reachability, Stamp, VersionId};
 use gossip_cdn_store::version_cost;
 
 use super::{Blobs, Copies};
 use crate::Error;
 use crate::auth::Principal;
 
-/// How often to try to restore a version whose bytes are on their way.
+/// How many times a restore fetches the bytes of its version before it gives up.
 const RESTORE_TRIES: usize = 5;
-/// How often an edit is submitted while other edits overtake it.
-const EDIT_TRIES: usize = 16;
-/// How long to wait between two tries.
+/// The pause between fetching these bytes and trying the restore again.
 const RESTORE_PAUSE: Duration = Duration::from_millis(20);
+/// How many times an edit is submitted if other edits keep coming first.
+const EDIT_TRIES: usize = 16;
 /// How long a write waits for the admission of a node that has just started with an invitation.
 const ADMISSION_WAIT: Duration = Duration::from_secs(5);
-/// How often it checks meanwhile.
+/// How often a write checks for that admission.
 const ADMISSION_POLL: Duration = Duration::from_millis(20);
 
 /// What a client asks of a write, besides the change itself.
@@ -33,9 +33,9 @@ const ADMISSION_POLL: Duration = Duration::from_millis(20);
 pub struct WriteOptions {
     /// The client's preconditions.
     pub condition: Condition,
-    /// The client's name for the request. All its attempts with the same bytes get one answer, at
-    /// any node, and write at most once. The name has no effect on a write without a condition
-    /// outside strong buckets.
+    /// The client's name for the request (its idempotency key). All its attempts with the same
+    /// bytes get one answer, at any node, and write at most once. The name has no effect on a write
+    /// without a condition outside strong buckets.
     pub name: Option<String>,
     /// The copies to wait for. Without a number, an upload waits for a second copy if a live node
     /// would keep one.
@@ -48,19 +48,18 @@ pub struct WriteOptions {
 }
 
 impl WriteOptions {
+    /// Builds the write that applies `change` with these options to `blob`, or to a new blob.
     pub(crate) fn write(&self, blob: Option<BlobId>, change: Change) -> Write {
-        let Copies { wanted, timeout } = self.copies.unwrap_or(Copies {
+        let copies = self.copies.unwrap_or(Copies {
             wanted: 1,
             timeout: Duration::ZERO,
         });
-        let condition = self.condition.clone();
-        let name = self.name.clone();
         Write {
-            condition,
-            name,
+            condition: self.condition.clone(),
+            name: self.name.clone(),
             cause: self.cause,
-            copies: wanted,
-            timeout,
+            copies: copies.wanted,
+            timeout: copies.timeout,
             ..Write::new(blob, change)
         }
     }
@@ -73,24 +72,28 @@ impl Blobs {
         Box::pin(self.check_accepted_unboxed())
     }
 
+    /// Polls the core for up to [`ADMISSION_WAIT`], until it knows whether the network accepts this
+    /// node and can call it.
     async fn check_accepted_unboxed(&self) -> Result<(), Error> {
-        let mut refusal = Error::NotAdmitted;
-        for _ in 0..ADMISSION_WAIT.as_millis() / ADMISSION_POLL.as_millis() {
-            refusal = match (
-                self.driver.acceptance().await?,
-                self.driver.doubtful_reachability().await?,
-            ) {
+        let polls = ADMISSION_WAIT.as_millis() / ADMISSION_POLL.as_millis();
+        let mut error_on_timeout = Error::NotAdmitted;
+        for _ in 0..polls {
+            let acceptance = self.driver.acceptance().await?;
+            let reachability = self.driver.doubtful_reachability().await?;
+            match (acceptance, reachability) {
                 (Acceptance::Refused, _) => return Err(Error::Refused),
-                (Acceptance::Pending, _) => Error::NotAdmitted,
+                (Acceptance::Pending, _) => error_on_timeout = Error::NotAdmitted,
                 (Acceptance::Accepted, Some(Reachability::Unreachable)) => {
                     return Err(Error::Unreachable);
                 }
-                (Acceptance::Accepted, Some(Reachability::Checking)) => Error::Unreachable,
+                (Acceptance::Accepted, Some(Reachability::Checking)) => {
+                    error_on_timeout = Error::Unreachable;
+                }
                 (Acceptance::Accepted, _) => return Ok(()),
-            };
+            }
             tokio::time::sleep(ADMISSION_POLL).await;
         }
-        Err(refusal)
+        Err(error_on_timeout)
     }
 
     /// Waits until the live members serve this node's record of the blob, also in lists, but for a
@@ -113,25 +116,22 @@ impl Blobs {
         self.driver.replicate(Ack::of(blob, version)).await
     }
 
-    /// Waits for the second copy of an upload that has none yet, unless the client has chosen its
-    /// own wait. Its parts have got `most` copies.
+    /// Waits for the second copy of an upload that has only one, unless the client has chosen its
+    /// own number of copies. Returns `written` with the final count.
+    ///
+    /// That count is at most `max_copies`, the number of copies that the upload's parts have got.
     pub(crate) async fn await_second_copy(
         &self,
-        written: Written,
-        most: usize,
+        mut written: Written,
+        max_copies: usize,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        let copies = if written.copies > 1 || options.copies.is_some() {
-            written.copies
-        } else {
-            self.replicate(written.blob, written.version)
-                .await
-                .ok_or(Error::Unreplicated)?
-        };
-        Ok(Written {
-            copies: copies.min(most),
-            ..written
-        })
+        if written.copies <= 1 && options.copies.is_none() {
+            let copies = self.replicate(written.blob, written.version).await;
+            written.copies = copies.ok_or(Error::Unreplicated)?;
+        }
+        written.copies = written.copies.min(max_copies);
+        Ok(written)
     }
 
     /// Writes a tombstone over a blob outside buckets. Objects are deleted by
@@ -146,7 +146,8 @@ impl Blobs {
             .await
     }
 
-    /// Writes the bytes, type and name of a live version again, over all others.
+    /// Makes one of the concurrent versions of a blob the only one, by writing its bytes, type and
+    /// name as a new version.
     pub async fn restore(
         &self,
         author: Principal,
@@ -154,72 +155,80 @@ impl Blobs {
         version: VersionId,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        self.rewrite(
-            author,
-            (blob, version),
-            options.write(Some(blob), Change::Restore(version)),
-        )
-        .await
+        let write = options.write(Some(blob), Change::Restore(version));
+        self.rewrite(author, blob, version, write).await
     }
 
-    /// Submits a write that names the bytes of a live version again. Fetches them first if they are
-    /// not here.
+    /// Submits a write whose new version reuses the bytes of the live version `version`. Fetches
+    /// these bytes first if they are not here. Finishes even if the client disconnects.
     pub(crate) async fn rewrite(
         &self,
         author: Principal,
-        (blob, version): (BlobId, VersionId),
+        blob: BlobId,
+        version: VersionId,
         write: Write,
     ) -> Result<Written, Error> {
         let blobs = self.clone();
-        // The bytes may be cache. The pin keeps them until the new version does, even if the client
-        // goes away.
-        let restoring = async move {
-            let store = blobs.store.clone();
-            let record = blobs.store.blob(blob)?.unwrap_or_default();
-            let payload = record
-                .version(version)
-                .and_then(|version| version.content.payload());
-            let _space = match payload {
-                Some(payload) => blobs.quotas.reserve_version(blob, payload, None).await?,
-                None => None,
-            };
-            // A restore adds a record, but no content.
+        let task = self.tasks.spawn(async move {
             blobs
-                .quotas
-                .charge(
-                    &author,
-                    payload.map_or(0, |payload| version_cost(payload) - payload.size),
-                )
-                .await?;
-            if let Some(payload) = payload.filter(|payload| payload.only_block().is_none()) {
-                return Box::pin(blobs.rewrite_blocks(&author, (blob, payload), write)).await;
-            }
-            let hash = payload
-                .and_then(Payload::only_block)
-                .map(|block| block.hash);
-            let _pin = tokio::task::spawn_blocking(move || hash.map(|hash| store.pin(hash)))
+                .charge_and_rewrite(&author, blob, version, write)
                 .await
-                .map_err(|_| Error::Stopped)?;
-            for _ in 0..RESTORE_TRIES {
-                match blobs.write(&author, write.clone(), None).await {
-                    Err(Error::NoHolder) => blobs.fetch(blob, version).await?,
-                    done => return done,
-                }
-            }
-            blobs.write(&author, write, None).await
-        };
-        self.tasks
-            .spawn(restoring)
-            .await
-            .map_err(|_| Error::Stopped)?
+        });
+        task.await.map_err(|_| Error::Stopped)?
     }
 
-    /// The same for a version of several blocks, which parts keep until the write has taken them
-    /// over.
+    /// Checks the quotas for [`Self::rewrite`], and then submits its write.
+    async fn charge_and_rewrite(
+        &self,
+        author: &Principal,
+        blob: BlobId,
+        version: VersionId,
+        write: Write,
+    ) -> Result<Written, Error> {
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        let payload = record
+            .version(version)
+            .and_then(|version| version.content.payload());
+
+        let _space = match payload {
+            Some(payload) => self.quotas.reserve_version(blob, payload, None).await?,
+            None => None,
+        };
+        // The write adds a record, but no content.
+        let cost = payload.map_or(0, |payload| version_cost(payload) - payload.size);
+        self.quotas.charge(author, cost).await?;
+
+        if let Some(payload) = payload
+            && payload.only_block().is_none()
+        {
+            return Box::pin(self.rewrite_blocks(author, blob, payload, write)).await;
+        }
+
+        // The only block may be just a cached copy, so protect it from eviction until the new
+        // version refers to it.
+        let hash = payload
+            .and_then(Payload::only_block)
+            .map(|block| block.hash);
+        let store = self.store.clone();
+        let _pin = tokio::task::spawn_blocking(move || hash.map(|hash| store.pin(hash)))
+            .await
+            .map_err(|_| Error::Stopped)?;
+        for _ in 0..RESTORE_TRIES {
+            match self.write(author, write.clone(), None).await {
+                Err(Error::NoHolder) => self.fetch(blob, version).await?,
+                result => return result,
+            }
+        }
+        self.write(author, write, None).await
+    }
+
+    /// Submits a write that reuses `payload`, which has several blocks. Temporary parts keep these
+    /// blocks until the write has taken them over.
     async fn rewrite_blocks(
         &self,
         author: &Principal,
-        (blob, payload): (BlobId, &Payload),
+        blob: BlobId,
+        payload: &Payload,
         mut write: Write,
     ) -> Result<Written, Error> {
         let copies = (write.copies > 1).then_some(Copies {
@@ -231,63 +240,68 @@ impl Blobs {
             copies,
             ..WriteOptions::default()
         };
-        let kept = self
-            .keep(payload, self.target(Some(blob), None, &options)?)
-            .await?;
+        let target = self.target(Some(blob), None, &options)?;
+        let kept = self.keep(payload, target).await?;
+
         write.sources = kept.sources();
-        let written = if matches!(write.change, Change::Edit(_)) {
-            self.edit_with(author, blob, &kept.extent, write).await?
+        let mut written = if matches!(write.change, Change::Edit(_)) {
+            self.edit_if_same_extent(author, blob, &kept.extent, write)
+                .await?
         } else {
             self.write(author, write, None).await?
         };
-        Ok(Written {
-            copies: written.copies.min(kept.most_copies),
-            ..written
-        })
+        written.copies = written.copies.min(kept.most_copies);
+        Ok(written)
     }
 
-    /// Submits an edit, which names the blocks of whichever version has won by then. They must be
+    /// Submits an edit, on the condition that the blob's current version still has the bytes of
+    /// `extent`. Fails with [`Error::SourceGone`] otherwise.
+    ///
+    /// An edit reuses the blocks of whichever version is current, but the caller has kept only
     /// those of `extent`.
-    async fn edit_with(
+    async fn edit_if_same_extent(
         &self,
         author: &Principal,
         blob: BlobId,
         extent: &Extent,
         write: Write,
     ) -> Result<Written, Error> {
-        let winner = || {
-            let record = self.store.blob(blob)?.unwrap_or_default();
-            let winner = record.winner().filter(|winner| {
-                winner
-                    .content
-                    .payload()
-                    .is_some_and(|payload| payload.extent() == *extent)
-            });
-            winner.map(|winner| winner.stamp).ok_or(Error::SourceGone)
-        };
         for _ in 0..EDIT_TRIES {
-            let stamp = winner()?;
-            let mut write = write.clone();
-            write.condition.0.push(Precondition::Unchanged(stamp));
-            match self.write(author, write, None).await {
-                Err(Error::Precondition(_)) if winner()? != stamp => {}
-                done => return done,
+            let stamp = self.stamp_of_winner_with(blob, extent)?;
+            let mut attempt = write.clone();
+            attempt.condition.0.push(Precondition::Unchanged(stamp));
+            match self.write(author, attempt, None).await {
+                // Another edit came first, but has left the bytes unchanged.
+                Err(Error::Precondition(_))
+                    if self.stamp_of_winner_with(blob, extent)? != stamp => {}
+                result => return result,
             }
         }
         Err(Error::SourceGone)
     }
 
-    /// Fetches the bytes of a version to restore, if they are not here.
+    /// Returns the stamp of a blob's current version. Fails with [`Error::SourceGone`] unless that
+    /// version has the bytes of `extent`.
+    fn stamp_of_winner_with(&self, blob: BlobId, extent: &Extent) -> Result<Stamp, Error> {
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        if let Some(winner) = record.winner()
+            && let Some(payload) = winner.content.payload()
+            && payload.extent() == *extent
+        {
+            return Ok(winner.stamp);
+        }
+        Err(Error::SourceGone)
+    }
+
+    /// Fetches the only block of a version from another node, so that the version can be restored.
     async fn fetch(&self, blob: BlobId, version: VersionId) -> Result<(), Error> {
         let record = self.store.blob(blob)?.unwrap_or_default();
-        if let Some(block) = record
-            .version(version)
-            .and_then(|version| version.content.payload()?.only_block())
+        if let Some(version) = record.version(version)
+            && let Some(payload) = version.content.payload()
+            && let Some(block) = payload.only_block()
         {
-            let arrival = self
-                .driver
-                .want(Missing::new(block, self.store.key(blob)))
-                .await;
+            let missing = Missing::new(block, self.store.key(blob));
+            let arrival = self.driver.want(missing).await;
             arrival.await?;
         }
         // The bytes may be here while the record still waits for the disk, which takes about an

@@ -9,89 +9,135 @@ use gossip_cdn_schema::keys::has_plain_urls;
 use crate::Error;
 use crate::auth::Denial;
 
-/// Checks that the settings `before` of a bucket may become `after`. `may_be_strong` is false at a
-/// guest's node.
+/// Checks that the settings of the bucket `name` may change from `before` to `after`.
+/// `may_be_strong` is false at a guest's node, whose buckets are all eventual.
 pub(super) fn check_change(
     name: &str,
     before: &BucketConfig,
     after: &BucketConfig,
     may_be_strong: bool,
 ) -> Result<(), Error> {
-    let refuse = |why: &str| Err(Error::BucketState(why.to_owned()));
     EventRule::check_all(&after.events).map_err(|why| Error::Invalid("bad-settings", why))?;
-    let block = before.access_block();
-    let opens_urls = after
+    check_public_access(name, before, after)?;
+    if after.is_eventual || !may_be_strong {
+        check_fits_eventual_bucket(after)?;
+    }
+    check_releases(before, after)?;
+    check_object_lock(before, after)
+}
+
+/// Checks that a change opens the bucket to the public only as far as its name and its public
+/// access block allow.
+fn check_public_access(
+    name: &str,
+    before: &BucketConfig,
+    after: &BucketConfig,
+) -> Result<(), Error> {
+    let adds_public_prefix = after
         .public
         .iter()
-        .any(|prefix| !before.has_public_prefix(prefix))
-        || after.is_listable && !before.is_listable;
-    let has_new_policy = after.policy.is_some() && after.policy != before.policy;
-    if opens_urls || has_new_policy || after.allows_public_uploads && !before.allows_public_uploads
-    {
+        .any(|prefix| !before.has_public_prefix(prefix));
+    let adds_listing = after.is_listable && !before.is_listable;
+    let adds_policy = after.policy.is_some() && after.policy != before.policy;
+    let adds_public_uploads = after.allows_public_uploads && !before.allows_public_uploads;
+    let adds_releases = after.has_releases() && !before.has_releases();
+
+    if adds_public_prefix || adds_listing || adds_policy || adds_public_uploads {
         check_public_name(name)?;
     }
-    let opens = opens_urls || after.has_releases() && !before.has_releases();
-    let default_days = after
-        .lock
-        .and_then(|lock| lock.default_retention)
-        .map(|default| default.period.days());
-    let is_strong = may_be_strong && !after.is_eventual;
-    if block.block_acls && opens || block.block_policy && has_new_policy {
-        Err(Denial::PublicAccessBlocked.into())
-    } else if after.ignores_acls && after.allows_public_uploads {
-        refuse(
+
+    let access_block = before.access_block();
+    if access_block.block_acls && (adds_public_prefix || adds_listing || adds_releases) {
+        return Err(Denial::PublicAccessBlocked.into());
+    }
+    if access_block.block_policy && adds_policy {
+        return Err(Denial::PublicAccessBlocked.into());
+    }
+
+    if after.ignores_acls && after.allows_public_uploads {
+        return refuse(
             "A bucket that ignores ACLs cannot have public uploads. Set either --ignore-acls or \
              --public-uploads to false.",
-        )
-    } else if after.versioning.is_some() && !is_strong {
-        refuse(
+        );
+    }
+    Ok(())
+}
+
+/// Refuses the settings that only a strong bucket can have.
+fn check_fits_eventual_bucket(config: &BucketConfig) -> Result<(), Error> {
+    if config.versioning.is_some() {
+        return refuse(
             "Only a strong bucket can keep versions, and a bucket that has kept versions stays \
              strong.",
-        )
-    } else if !after.events.is_empty() && !is_strong {
-        refuse(
+        );
+    }
+    if !config.events.is_empty() {
+        return refuse(
             "Only a strong bucket can have events, because the writes of an eventual one have no \
              order.",
-        )
-    } else if after.is_importing() && !is_strong {
-        refuse(
+        );
+    }
+    if config.is_importing() {
+        return refuse(
             "An import needs a strong bucket, because it must not overwrite what clients write \
              meanwhile.",
-        )
-    } else if after.has_releases() && !is_strong {
-        refuse(
+        );
+    }
+    if config.has_releases() {
+        return refuse(
             "Only a strong bucket can be a site with releases. The site of an eventual one needs \
              files = \"bucket\".",
-        )
-    } else if after.has_releases() && (!after.public.is_empty() || after.policy.is_some()) {
-        refuse(
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a change neither exposes nor expires the releases of the bucket's site.
+fn check_releases(before: &BucketConfig, after: &BucketConfig) -> Result<(), Error> {
+    let may_be_public = !after.public.is_empty() || after.policy.is_some();
+    if after.has_releases() && may_be_public {
+        return refuse(
             "The bucket of a site with releases cannot be public or have a policy, because its \
              rules and passwords would not apply.",
-        )
-    } else if expires_releases(after) && !expires_releases(before) {
-        refuse(
+        );
+    }
+    if expires_releases(after) && !expires_releases(before) {
+        return refuse(
             "A lifecycle rule of this bucket would delete the live release of its site. Give the \
              rule a prefix outside -/, or use another bucket.",
-        )
-    } else if before.lock.is_some() && !after.keeps_versions() {
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a bucket with object lock keeps versions, and that its default retention is within
+/// its limit.
+fn check_object_lock(before: &BucketConfig, after: &BucketConfig) -> Result<(), Error> {
+    if before.lock.is_some() && !after.keeps_versions() {
         // The AWS provider 6.46 of OpenTofu looks for these words when it destroys a bucket.
-        refuse(
+        return refuse(
             "An Object Lock configuration is present on this bucket, so the versioning state \
              cannot be changed.",
-        )
-    } else if after.lock.is_some() && !after.keeps_versions() {
-        refuse("Object lock needs versioning to be enabled.")
-    } else if default_days
-        .zip(after.max_retention_days)
-        .is_some_and(|(default, longest)| default > u64::from(longest))
+        );
+    }
+    if after.lock.is_some() && !after.keeps_versions() {
+        return refuse("Object lock needs versioning to be enabled.");
+    }
+    if let Some(lock) = after.lock
+        && let Some(default) = lock.default_retention
+        && let Some(max_days) = after.max_retention_days
+        && default.period.days() > u64::from(max_days)
     {
-        refuse(
+        return refuse(
             "The default retention cannot be longer than the bucket's longest retention. Shorten \
              it, or raise --max-retention.",
-        )
-    } else {
-        Ok(())
+        );
     }
+    Ok(())
+}
+
+fn refuse(why: &str) -> Result<(), Error> {
+    Err(Error::BucketState(why.to_owned()))
 }
 
 /// Checks that the objects of a bucket with this name can have public URLs.
@@ -105,25 +151,29 @@ pub(crate) fn check_public_name(name: &str) -> Result<(), Error> {
     )))
 }
 
+/// Returns whether a lifecycle rule may delete the releases of the bucket's site.
 fn expires_releases(config: &BucketConfig) -> bool {
     config.has_releases() && config.lifecycle.may_delete_under(RELEASE_PREFIX)
 }
 
-/// The configuration of a bucket that has no settings in force, and with which it is created again.
-/// It keeps the quota of any version that is concurrent with its removal. Otherwise a client could
-/// reset a quota, by creating and removing the bucket at a node that has not heard of it.
+/// Returns the settings of a bucket whose record has none in force. A bucket that is created again
+/// starts with them too.
+///
+/// They are the defaults, but with the smallest quotas of any settings that are concurrent with the
+/// bucket's removal. Otherwise a client could reset a quota, by creating and removing the bucket at
+/// a node that has not heard of it.
 pub(super) fn initial_config(record: &Record) -> BucketConfig {
-    let concurrent = || {
+    let concurrent_settings = || {
         record
             .versions()
             .iter()
             .filter_map(|version| version.content.bucket())
     };
     BucketConfig {
-        max_bytes: concurrent()
+        max_bytes: concurrent_settings()
             .filter_map(|settings| settings.config.max_bytes)
             .min(),
-        max_objects: concurrent()
+        max_objects: concurrent_settings()
             .filter_map(|settings| settings.config.max_objects)
             .min(),
         ..BucketConfig::default()

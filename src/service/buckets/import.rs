@@ -1,5 +1,6 @@
-//! A node's part of an import: its state in the bucket's settings, and the list with which it
-//! compares the other server.
+//! What a node does for an import from another S3 server: it stores the import's state in the
+//! bucket's settings, and lists the versions that the import compares with those of the other
+//! server.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,12 @@ use crate::barriers::Freshness;
 use crate::multipart::NamedUpload;
 use crate::{Error, Service};
 
-/// The versions of a page. Each costs the read of a record.
-const PAGE: usize = 1000;
+/// The number of versions on a page. Each costs the read of a record.
+const PAGE_SIZE: usize = 1000;
 
 impl Service {
-    /// Stores the state of the import into a bucket. At its end, aborts the uploads that it has
-    /// left unfinished.
+    /// Stores the state of an import in the bucket's settings. When the import has ended, aborts
+    /// the multipart uploads that it has left unfinished.
     pub async fn set_import(&self, bucket: &str, state: &ImportState) -> Result<(), Error> {
         if !state.source.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Error::Invalid(
@@ -28,92 +29,99 @@ impl Service {
                 "The source of an import must be a URL.".to_owned(),
             ));
         }
-        let set = |config: &mut BucketConfig| {
-            let running = config.import.as_ref().filter(|import| import.is_running);
-            let had_events = running.map_or(!config.events.is_empty(), |import| import.had_events);
+
+        let store_state = |config: &mut BucketConfig| {
+            // `had_events` describes the bucket as it was when the import began.
+            let had_events = match &config.import {
+                Some(import) if import.is_running => import.had_events,
+                Some(_) | None => !config.events.is_empty(),
+            };
             config.import = Some(ImportState {
                 had_events,
                 ..state.clone()
             });
             Ok(())
         };
-        self.buckets.configure(bucket, set).await?;
-        if state.is_running {
-            return Ok(());
+        self.buckets.configure(bucket, store_state).await?;
+
+        if !state.is_running {
+            self.abort_imported_uploads(bucket).await?;
         }
-        for (upload, _) in self
+        Ok(())
+    }
+
+    /// Aborts the multipart uploads that an import has begun in a bucket.
+    async fn abort_imported_uploads(&self, bucket: &str) -> Result<(), Error> {
+        let uploads = self
             .multipart
             .list(&Principal::Admin, &Freshness::latest(), bucket, "")
-            .await?
-        {
+            .await?;
+        for (upload, _) in uploads {
             if upload.object.imported.is_some() {
-                self.multipart
-                    .abort(NamedUpload {
-                        author: &Principal::Admin,
-                        id: &upload.id.to_string(),
-                        bucket,
-                        key: &upload.object.key,
-                    })
-                    .await?;
+                let named_upload = NamedUpload {
+                    author: &Principal::Admin,
+                    id: &upload.id.to_string(),
+                    bucket,
+                    key: &upload.object.key,
+                };
+                self.multipart.abort(named_upload).await?;
             }
         }
         Ok(())
     }
 
-    /// A page of a bucket's versions with their tags and locks. It begins after that version of the
-    /// key `after`.
+    /// Lists a page of a bucket's versions with their tags and locks, for an import to compare. The
+    /// page begins after the version `version` of the key `after`.
     pub async fn compared_versions(
         &self,
         bucket: &str,
         after: &str,
         version: Option<ObjectVersionId>,
     ) -> Result<ComparedPage, Error> {
+        let query = KeyQuery {
+            after,
+            limit: PAGE_SIZE,
+            ..KeyQuery::default()
+        };
         let page = self
             .buckets
-            .versions(
-                &Freshness::latest(),
-                bucket,
-                KeyQuery {
-                    after,
-                    limit: PAGE,
-                    ..KeyQuery::default()
-                },
-                version,
-            )
+            .versions(&Freshness::latest(), bucket, query, version)
             .await?;
+
         let mut versions = Vec::new();
         for (listed, _) in page.versions {
-            versions.extend(
-                self.buckets
-                    .version(bucket, &listed.key, listed.id)?
-                    .map(|(_, version)| compared(listed, &version)),
-            );
+            if let Some((_, version)) = self.buckets.version(bucket, &listed.key, listed.id)? {
+                versions.push(describe_for_comparison(listed, &version));
+            }
         }
-        let next = page.next.and_then(|(key, id)| {
-            Some(BTreeMap::from([
+
+        // The query parameters of the next page.
+        let next = match page.next {
+            Some((key, Some(id))) => Some(BTreeMap::from([
                 ("after".to_owned(), key),
-                ("version".to_owned(), id?.to_string()),
-            ]))
-        });
+                ("version".to_owned(), id.to_string()),
+            ])),
+            Some((_, None)) | None => None,
+        };
         Ok(ComparedPage { versions, next })
     }
 }
 
-fn compared(
-    ListedObject { key, id, size, .. }: ListedObject,
-    version: &Version,
-) -> ComparedVersion {
+/// Returns the fields by which an import compares a version with that at the other server.
+fn describe_for_comparison(listed: ListedObject, version: &Version) -> ComparedVersion {
+    // An imported version is known by the id and the date that it has at the other server.
+    let local_identity = Imported {
+        id: listed.id,
+        date: version.date().time,
+    };
     ComparedVersion {
-        key,
-        identity: version.content.imported().unwrap_or(Imported {
-            id,
-            date: version.date().time,
-        }),
+        key: listed.key,
+        identity: version.content.imported().unwrap_or(local_identity),
         etag: version
             .content
             .payload()
             .map(|payload| payload.entity_tag()),
-        size,
+        size: listed.size,
         annotations: version.object().map(|object| Annotations {
             tags: object.tags.clone(),
             retention: object.retention,

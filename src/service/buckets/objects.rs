@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::version::PayloadKind;
-use gossip_cdn_protocol::{BlobId, NetworkTime, Version};
+use gossip_cdn_protocol::{BlobId, NetworkTime, Payload, Version, VersionId};
 use gossip_cdn_schema::site::Series;
 use gossip_cdn_store::Generation;
 
@@ -20,24 +20,24 @@ use crate::Error;
 use crate::auth::{Principal, Resource};
 use crate::blobs::{Arrived, WriteOptions};
 
-/// How often a write is tried while others keep removing its bucket.
+/// How many times a write is tried if other requests keep removing its bucket.
 const WRITE_TRIES: usize = 3;
 
 /// The bucket that a write needs.
 #[derive(Debug, Clone)]
 pub enum RequiredBucket {
-    /// One that exists.
+    /// A bucket that already exists.
     Existing,
-    /// Any. A missing one is created, at the cost of this principal.
+    /// Any bucket. If it is missing, it is created with the rights and the quota of this principal.
     CreatedBy(Principal),
-    /// The one in which a multipart upload began, and not a later one of the same name. The GUID is
-    /// that of the upload's record, if it is ordered. That must still be live, and the write
-    /// deletes it.
+    /// The incarnation of the bucket in which an upload began, and not a later bucket of the same
+    /// name. An ordered multipart upload also gives the GUID of its record. That record must still
+    /// be live, and the write deletes it.
     Incarnation(Incarnation, Option<BlobId>),
 }
 
 impl Buckets {
-    /// Publishes a payload under the key that it names, even if the client disconnects.
+    /// Publishes the upload of an object under its key, even if the client disconnects.
     pub fn put(
         &self,
         arrived: Arrived,
@@ -47,6 +47,8 @@ impl Buckets {
         Box::pin(self.put_unboxed(arrived, options, required))
     }
 
+    /// Checks the object's retention again, and then publishes it in a task that outlives the
+    /// request.
     async fn put_unboxed(
         &self,
         mut arrived: Arrived,
@@ -59,59 +61,71 @@ impl Buckets {
         self.enforce_default_retention(&arrived.author, object)?;
         let blob = self.id(&object.bucket, &object.key);
         let bucket = object.bucket.clone();
-        let author = arrived.author.clone();
+
         let buckets = self.clone();
-        let publishing = async move {
-            let blobs = &buckets.blobs;
-            buckets.require(&bucket, &required).await?;
-            let mut reserved = blobs.reserve(Some(blob), arrived, &options).await?;
-            if let RequiredBucket::Incarnation(incarnation, upload) = required {
-                reserved.write.sources.extend(upload);
-                reserved
-                    .write
-                    .condition
-                    .0
-                    .push(Precondition::Incarnation(incarnation));
-            }
-            blobs
-                .charge(&author, std::slice::from_ref(&reserved))
-                .await?;
-            let written = buckets
-                .write(
-                    &author,
-                    &bucket,
-                    &required,
-                    &reserved.write,
-                    reserved.kept.generation(),
-                )
-                .await?;
-            let written = buckets.locate_imported(written)?;
-            blobs.on_published(&written).await;
-            let most_copies = reserved.kept.most_copies;
-            drop(reserved);
-            join(
-                buckets.make_visible(&bucket, blob, &options),
-                blobs.await_second_copy(written, most_copies, &options),
-            )
-            .await
-            .1
-        };
-        self.blobs
-            .tasks
-            .spawn(publishing)
-            .await
-            .map_err(|_| Error::Stopped)?
+        let task = self.blobs.tasks.spawn(async move {
+            buckets
+                .publish(&bucket, blob, arrived, &options, &required)
+                .await
+        });
+        task.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Makes the result of an import's write name the record that has its bytes, so that their
-    /// copies are awaited. An earlier version is not in the record of its key.
+    /// Checks the quotas for an upload, writes its version as the blob `blob`, and waits for its
+    /// second copy.
+    async fn publish(
+        &self,
+        bucket: &str,
+        blob: BlobId,
+        arrived: Arrived,
+        options: &WriteOptions,
+        required: &RequiredBucket,
+    ) -> Result<Written, Error> {
+        let author = arrived.author.clone();
+        self.require(bucket, required).await?;
+        let mut reserved = self.blobs.reserve(Some(blob), arrived, options).await?;
+        if let RequiredBucket::Incarnation(incarnation, upload_record) = *required {
+            if let Some(upload_record) = upload_record {
+                reserved.write.sources.push(upload_record);
+            }
+            let same_bucket = Precondition::Incarnation(incarnation);
+            reserved.write.condition.0.push(same_bucket);
+        }
+        self.blobs
+            .charge(&author, std::slice::from_ref(&reserved))
+            .await?;
+
+        let generation = reserved.kept.generation();
+        let written = self
+            .write(&author, bucket, required, &reserved.write, generation)
+            .await?;
+        let written = self.locate_imported(written)?;
+        self.blobs.on_published(&written).await;
+
+        // Release the bytes and their reserved space before waiting for other nodes.
+        let max_copies = reserved.kept.most_copies;
+        drop(reserved);
+        let ((), result) = join(
+            self.make_visible(bucket, blob, options),
+            self.blobs.await_second_copy(written, max_copies, options),
+        )
+        .await;
+        result
+    }
+
+    /// Points the result of an import's write at the record that has the imported version, so that
+    /// the caller waits for the copies of the right bytes.
+    ///
+    /// An import may insert an earlier version, which gets a record of its own instead of that of
+    /// its key. Any other result is returned unchanged.
     fn locate_imported(&self, mut written: Written) -> Result<Written, Error> {
-        if let Some(object) = written
-            .payload
-            .as_ref()
-            .and_then(|payload| payload.object())
-            && let Some(imported) = object.imported
-            && let Some((blob, version)) = self.version(&object.bucket, &object.key, imported.id)?
+        let Some(object) = written.payload.as_ref().and_then(Payload::object) else {
+            return Ok(written);
+        };
+        let Some(imported) = object.imported else {
+            return Ok(written);
+        };
+        if let Some((blob, version)) = self.version(&object.bucket, &object.key, imported.id)?
             && blob != written.blob
         {
             written.blob = blob;
@@ -131,6 +145,8 @@ impl Buckets {
         Box::pin(self.delete_unboxed(author, bucket, blob, options))
     }
 
+    /// Writes a tombstone over an object, and makes the deletion visible at other nodes if the
+    /// client asks for that.
     async fn delete_unboxed(
         &self,
         author: &Principal,
@@ -146,25 +162,26 @@ impl Buckets {
         let result = self
             .write(author, bucket, &RequiredBucket::Existing, &write, None)
             .await;
-        if matches!(result, Ok(_) | Err(Error::Deleted(_))) {
+        let is_deleted = matches!(result, Ok(_) | Err(Error::Deleted(_)));
+        if is_deleted {
             self.make_visible(bucket, blob, options).await;
         }
         result
     }
 
-    /// Fails if deleting that record would take settings from a bucket, or passwords from its site.
+    /// Refuses to delete a record that is not an ordinary object: the settings of the bucket, or
+    /// the object that names the live release of its site.
     fn check_holds_no_settings(&self, bucket: &str, blob: BlobId) -> Result<(), Error> {
         if blob == self.id(bucket, "") {
             let why = "This GUID names the settings of a bucket, with its site and its locks. To \
                        remove the bucket, use `gossip-cdn bucket rm`.";
             return Err(Error::BucketState(why.to_owned()));
         }
-        let is_head = blob == self.id(bucket, &Series::Releases.head());
-        if is_head
-            && self
-                .bucket(bucket)?
-                .and_then(|bucket| bucket.config.site)
-                .is_some_and(|site| site.uses_releases())
+
+        let names_live_release = blob == self.id(bucket, &Series::Releases.head());
+        if names_live_release
+            && let Some(site) = self.bucket(bucket)?.and_then(|bucket| bucket.config.site)
+            && site.uses_releases()
         {
             return Err(Error::BucketState(format!(
                 "Deleting this object would end the site's live release, and lift its passwords. \
@@ -174,36 +191,40 @@ impl Buckets {
         Ok(())
     }
 
-    /// Waits for the winner of a key as an upload does, for a repeated request whose earlier
-    /// attempt wrote it. Returns on how many nodes it is known to be durable.
+    /// Waits until the current version of a key is visible and has a second copy, as an upload
+    /// does. This is for a retried request whose earlier attempt wrote that version. Returns on how
+    /// many nodes the version is known to be durable.
     pub(crate) async fn confirm(&self, bucket: &str, key: &str) -> Result<usize, Error> {
         let blob = self.id(bucket, key);
+        let winner = self.winner_id(blob)?;
         let options = WriteOptions {
             awaits_visibility: true,
             ..WriteOptions::default()
         };
-        let winner = self
-            .store
-            .blob(blob)?
-            .and_then(|record| record.winner().map(Version::id))
-            .ok_or(Error::UnknownBlob)?;
-        join(
+        let ((), copies) = join(
             self.make_visible(bucket, blob, &options),
             self.blobs.replicate(blob, winner),
         )
-        .await
-        .1
-        .ok_or(Error::NoSecondCopy)
+        .await;
+        copies.ok_or(Error::NoSecondCopy)
     }
 
-    /// Creates the bucket if it is unknown and the write may do that, or checks its incarnation.
+    /// Returns the id of a blob's current version in the local store. Fails if the blob is unknown.
+    pub(super) fn winner_id(&self, blob: BlobId) -> Result<VersionId, Error> {
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        record.winner().map(Version::id).ok_or(Error::UnknownBlob)
+    }
+
+    /// Prepares the bucket that a write needs: creates it if it is unknown and may be created, or
+    /// checks that it is still the required incarnation. The write itself checks that the bucket
+    /// exists.
     async fn require(&self, name: &str, required: &RequiredBucket) -> Result<(), Error> {
         match required {
             RequiredBucket::Existing => Ok(()),
             RequiredBucket::CreatedBy(creator) => self.make_if_unknown(creator, name).await,
-            RequiredBucket::Incarnation(wanted, _) => {
+            RequiredBucket::Incarnation(incarnation, _) => {
                 let bucket = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-                if bucket.incarnation == Some(*wanted) {
+                if bucket.incarnation == Some(*incarnation) {
                     Ok(())
                 } else {
                     Err(Error::UnknownUpload)
@@ -212,8 +233,8 @@ impl Buckets {
         }
     }
 
-    /// Submits a write. If the bucket turns out to have no settings, but exists or may be created,
-    /// writes them first.
+    /// Submits a write into a bucket. If the core finds no settings for the bucket, but the bucket
+    /// has objects or may be created, writes its default settings and tries again.
     pub(super) async fn write(
         &self,
         author: &Principal,
@@ -224,26 +245,22 @@ impl Buckets {
     ) -> Result<Written, Error> {
         self.require_time(bucket, &write.change)?;
         for attempt in 0..WRITE_TRIES {
-            // The log would repeat its rejection for the same name. Every node derives the same new
-            // names.
+            // Each attempt gets its own name, because the log would repeat its rejection for the
+            // same name. Every node derives the same names, so a client's retry is still
+            // recognized.
             let name = write.name.as_ref().map(|name| format!("{attempt} {name}"));
-            match self
-                .blobs
-                .write(
-                    author,
-                    Write {
-                        name,
-                        ..write.clone()
-                    },
-                    generation,
-                )
-                .await
-            {
+            let renamed_write = Write {
+                name,
+                ..write.clone()
+            };
+            let is_last_attempt = attempt + 1 == WRITE_TRIES;
+            match self.blobs.write(author, renamed_write, generation).await {
                 Err(Error::UnknownBucket) => {
-                    Box::pin(self.restore_settings(bucket, required)).await?
+                    Box::pin(self.restore_settings(bucket, required)).await?;
                 }
-                // An earlier attempt of the request may have had the same bytes from other sources.
-                Err(Error::SourceGone) if write.name.is_some() && attempt + 1 < WRITE_TRIES => {}
+                // This may be the answer to an earlier request of the same name, which had the same
+                // bytes from other sources.
+                Err(Error::SourceGone) if write.name.is_some() && !is_last_attempt => {}
                 result => return result,
             }
         }
@@ -260,43 +277,19 @@ impl Buckets {
         if time.may_begin_retention() || matches!(time, NetworkTime::Measuring(_)) {
             return Ok(());
         }
-        let has_default = self
-            .bucket(bucket)?
-            .and_then(|bucket| bucket.config.lock?.default_retention)
-            .is_some();
-        let begins_retention = match change {
-            Change::Put(payload) => {
-                has_default
-                    || payload
-                        .object()
-                        .is_some_and(|object| object.retention.is_some())
-            }
-            Change::Edit(edit) => match &edit.action {
-                Action::Revert(_) => has_default,
-                Action::Annotate { annotation, .. } => {
-                    matches!(annotation, Annotation::Retention(Some(_)))
-                }
-                Action::Mark
-                | Action::ImportMarker(_)
-                | Action::Destroy(_)
-                | Action::Resolve(_) => false,
-            },
-            Change::Configure(_)
-            | Change::Begin(_)
-            | Change::System(_)
-            | Change::Delete
-            | Change::Restore(_) => false,
-        };
-        let why = "No majority of the voters is known to agree on the time, so no retention can \
-                   begin. Run `gossip-cdn doctor`.";
-        if begins_retention {
-            Err(Error::Busy(5, why.to_owned()))
-        } else {
-            Ok(())
+
+        let lock = self.bucket(bucket)?.and_then(|bucket| bucket.config.lock);
+        let has_default_retention = lock.is_some_and(|lock| lock.default_retention.is_some());
+        if begins_retention(change, has_default_retention) {
+            let why = "No majority of the voters is known to agree on the time, so no retention \
+                       can begin. Run `gossip-cdn doctor`.";
+            return Err(Error::Busy(5, why.to_owned()));
         }
+        Ok(())
     }
 
-    /// Writes the default settings of a bucket that has none, if it exists or may be created.
+    /// Writes the default settings of a bucket that has none. Fails unless the bucket has objects
+    /// or may be created.
     pub(super) async fn restore_settings(
         &self,
         name: &str,
@@ -305,17 +298,46 @@ impl Buckets {
         self.blobs.barriers.pass().await?;
         self.require(name, required).await?;
         self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        self.write_first_settings(name, |_| ()).await.map(drop)
+        self.write_first_settings(name, |_| ()).await?;
+        Ok(())
     }
 
-    /// Waits for the live members if the client asks for that. Reads in a strong bucket see the
-    /// write anyway.
+    /// Waits until the live members serve a write in an eventual bucket, if the client asks for
+    /// that. Reads in a strong bucket see the write anyway.
     async fn make_visible(&self, bucket: &str, blob: BlobId, options: &WriteOptions) {
-        if options.awaits_visibility
-            && !self.blobs.driver.is_alone()
-            && self.blobs.barriers.is_strong(Resource::Bucket(bucket)) != Ok(true)
-        {
+        if !options.awaits_visibility || self.blobs.driver.is_alone() {
+            return;
+        }
+        let is_known_strong = self.blobs.barriers.is_strong(Resource::Bucket(bucket)) == Ok(true);
+        if !is_known_strong {
             self.blobs.make_visible(blob).await;
         }
+    }
+}
+
+/// Returns whether a change gives a version a retention: one that the client asks for, or the
+/// bucket's default.
+fn begins_retention(change: &Change, has_default_retention: bool) -> bool {
+    match change {
+        Change::Put(payload) => {
+            let has_own_retention = payload
+                .object()
+                .is_some_and(|object| object.retention.is_some());
+            has_own_retention || has_default_retention
+        }
+        Change::Edit(edit) => match &edit.action {
+            Action::Revert(_) => has_default_retention,
+            Action::Annotate { annotation, .. } => {
+                matches!(annotation, Annotation::Retention(Some(_)))
+            }
+            Action::Mark | Action::ImportMarker(_) | Action::Destroy(_) | Action::Resolve(_) => {
+                false
+            }
+        },
+        Change::Configure(_)
+        | Change::Begin(_)
+        | Change::System(_)
+        | Change::Delete
+        | Change::Restore(_) => false,
     }
 }

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
-use gossip_cdn_protocol::model::object::lock::{Clearance, LockMode, Retention};
+use gossip_cdn_protocol::model::object::lock::{Clearance, LockMode};
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, WallTime};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::request::{AUDIT, Sender};
@@ -24,8 +24,9 @@ use crate::blobs::WriteOptions;
 use crate::read::Found;
 use crate::{Error, Service};
 
-/// How many versions one step of a revert looks at, and how many keys it changes at once.
+/// How many versions one step of a revert looks at.
 const REVERT_PAGE: usize = 4000;
+/// How many keys a revert changes concurrently.
 const REVERTS_AT_ONCE: usize = 1000;
 
 /// What one step of [`Service::revert`] has done.
@@ -40,45 +41,61 @@ pub struct Reverted {
 }
 
 impl Buckets {
-    /// The version or delete marker of a key with that id, and the GUID of its record.
+    /// Returns the GUID of the record that has the version or delete marker `id` of a key, and that
+    /// version; `None` if the key has no such version.
     pub fn version(
         &self,
         bucket: &str,
         key: &str,
         id: ObjectVersionId,
     ) -> Result<Option<(BlobId, Version)>, StoreError> {
-        // A version moves from the first record to the second, so this order never misses it.
-        for blob in [
-            self.id(bucket, key),
-            BlobId::of_archived(self.owner, bucket, key, id),
-        ] {
+        let current = self.id(bucket, key);
+        let archived = BlobId::of_archived(self.owner, bucket, key, id);
+        // A replaced version moves from the first record to the second, so this order never misses
+        // it.
+        for blob in [current, archived] {
             let record = self.store.blob(blob)?.unwrap_or_default();
-            if let Some(version) = record
-                .winner()
-                .filter(|winner| winner.content.version_id() == Some(id))
+            if let Some(winner) = record.winner()
+                && winner.content.version_id() == Some(id)
             {
-                return Ok(Some((blob, version.clone())));
+                return Ok(Some((blob, winner.clone())));
             }
         }
         Ok(None)
     }
 
-    /// The id of the delete marker that hides a key which has no current version.
+    /// Returns the payload of the version `id` of a key; `None` if that version is unknown or a
+    /// delete marker.
+    fn payload_of_version(
+        &self,
+        bucket: &str,
+        key: &str,
+        id: ObjectVersionId,
+    ) -> Result<Option<Payload>, StoreError> {
+        let Some((_, version)) = self.version(bucket, key, id)? else {
+            return Ok(None);
+        };
+        Ok(version.content.payload().cloned())
+    }
+
+    /// Returns the id of the delete marker that hides a key without a current version; `None` if
+    /// the newest archived version of the key is not a delete marker.
     pub fn latest_marker(
         &self,
         bucket: &str,
         key: &str,
     ) -> Result<Option<ObjectVersionId>, StoreError> {
-        Ok(self
+        let newest = self
             .store
             .archived_objects(self.owner, bucket, Some(key), 1)?
-            .pop()
-            .filter(|latest| latest.is_marker)
+            .pop();
+        Ok(newest
+            .filter(|version| version.is_marker)
             .map(|marker| marker.id))
     }
 
-    /// A page of a bucket's versions, as fresh as the request needs. It begins after the version
-    /// `after` of the key `query.after`, or else after that key.
+    /// Lists a page of a bucket's versions, as fresh as the request needs. The page begins after
+    /// the version `after` of the key `query.after`, or after that whole key if `after` is `None`.
     pub async fn versions(
         &self,
         freshness: &Freshness,
@@ -87,61 +104,68 @@ impl Buckets {
         after: Option<ObjectVersionId>,
     ) -> Result<VersionPage, Error> {
         let read = || {
-            let before = match after {
-                Some(id) => Some(match (self.version(bucket, query.after, id)?, id) {
-                    (Some((_, version)), _) => version.written(),
-                    (None, ObjectVersionId::Stamp(stamp))
-                        if self
-                            .bucket(bucket)?
-                            .is_none_or(|bucket| bucket.config.import.is_none()) =>
-                    {
-                        stamp
-                    }
-                    // If it is gone, repeating some versions is better than skipping any.
-                    (None, _) => Stamp::END,
-                }),
+            let older_than = match after {
+                Some(id) => Some(self.position_in_list(bucket, query.after, id)?),
                 None => None,
             };
-            self.store.versions(self.owner, bucket, query, before)
+            self.store.versions(self.owner, bucket, query, older_than)
         };
+        let listing = Resource::Listing(self.owner, bucket, query.prefix);
         self.blobs
             .barriers
-            .list(
-                freshness,
-                Some(Resource::Listing(self.owner, bucket, query.prefix)),
-                read,
-            )
+            .list(freshness, Some(listing), read)
             .await
     }
 
-    /// All versions and delete markers of a key, the newest first.
+    /// Returns the stamp by which the version `id` of a key is sorted in a list, so that the next
+    /// page can continue with the older versions. The version may have been removed meanwhile.
+    fn position_in_list(
+        &self,
+        bucket: &str,
+        key: &str,
+        id: ObjectVersionId,
+    ) -> Result<Stamp, StoreError> {
+        if let Some((_, version)) = self.version(bucket, key, id)? {
+            return Ok(version.written());
+        }
+        // The id of a removed version still gives its stamp, unless it may come from an import.
+        if let ObjectVersionId::Stamp(stamp) = id {
+            let has_import = self
+                .bucket(bucket)?
+                .is_some_and(|bucket| bucket.config.import.is_some());
+            if !has_import {
+                return Ok(stamp);
+            }
+        }
+        // Begin again at the newest version of the key: repeating some is better than skipping any.
+        Ok(Stamp::END)
+    }
+
+    /// Lists all versions and delete markers of a key, the newest first.
     pub(crate) fn versions_of(
         &self,
         bucket: &str,
         key: &str,
     ) -> Result<Vec<ListedObject>, StoreError> {
-        let mut versions = self
-            .store
-            .objects(
-                self.owner,
-                bucket,
-                KeyQuery {
-                    prefix: key,
-                    limit: 1,
-                    ..KeyQuery::default()
-                },
-            )?
-            .objects;
+        // If the key has a current version, it is the first object with the key as its prefix.
+        let query = KeyQuery {
+            prefix: key,
+            limit: 1,
+            ..KeyQuery::default()
+        };
+        let mut versions = self.store.objects(self.owner, bucket, query)?.objects;
         versions.retain(|current| current.key == key);
-        versions.extend(
-            self.store
-                .archived_objects(self.owner, bucket, Some(key), usize::MAX)?,
-        );
+
+        let archived = self
+            .store
+            .archived_objects(self.owner, bucket, Some(key), usize::MAX)?;
+        versions.extend(archived);
+        // The current version may be among the archived ones too, if it has just been replaced.
         versions.dedup_by_key(|version| version.stamp);
         Ok(versions)
     }
 
-    /// Submits an edit, without checking any right.
+    /// Submits an edit of an object, without checking any right.
     pub(crate) async fn submit(
         &self,
         author: &Principal,
@@ -159,14 +183,12 @@ impl Buckets {
                 .write(author, &bucket, &RequiredBucket::Existing, &write, None)
                 .await;
         }
-        let winner = self
-            .store
-            .blob(blob)?
-            .and_then(|record| record.winner().map(Version::id))
-            .ok_or(Error::UnknownBlob)?;
+
+        // In an eventual bucket this node writes the edited version itself, so it needs the bytes.
+        let winner = self.winner_id(blob)?;
         let written = self
             .blobs
-            .rewrite(author.clone(), (blob, winner), write)
+            .rewrite(author.clone(), blob, winner, write)
             .await?;
         self.blobs.make_visible(blob).await;
         Ok(written)
@@ -174,7 +196,8 @@ impl Buckets {
 }
 
 impl Service {
-    /// Finds the version of a key with that id, to read it; `None` if it is a delete marker.
+    /// Finds the version `id` of a key, in order to read it. Returns `None` if it is a delete
+    /// marker.
     pub fn find_version(
         &self,
         bucket: &str,
@@ -190,88 +213,84 @@ impl Service {
                 return Ok(None);
             }
             match self.find(blob, Some(version.id())) {
-                // Its record has changed in between.
+                // The record has changed between the two reads, so look the version up again.
                 Err(Error::UnknownVersion) => {}
-                found => return found.map(Some),
+                result => return result.map(Some),
             }
         }
     }
 
-    /// The network's time, if it is known. Fails without a majority of the voters. The store is up
-    /// to date afterwards.
+    /// Returns the network's time, or `None` if it is unknown. First passes a barrier, so it fails
+    /// without a majority of the voters, and the store is up to date afterwards.
     pub async fn agreed_time(&self) -> Result<Option<WallTime>, Error> {
         self.driver.barrier(Barrier::Quorum).await?;
         Ok(self.driver.reached_time())
     }
 
-    /// Edits the versions of a key. The caller has checked the right to delete or to replace it,
-    /// and this checks the further rights that the action needs. `bypasses_governance` counts only
-    /// with the admin right.
+    /// Applies `action` to the versions of a key. The caller has checked the right to delete or to
+    /// replace the key, and this checks the further rights that the action needs.
+    /// `bypasses_governance` counts only with the admin right.
     pub fn edit<'a>(
         &'a self,
         author: &'a Principal,
-        (bucket, key): (&'a Bucket, &'a str),
-        (action, bypasses_governance): (Action, bool),
+        bucket: &'a Bucket,
+        key: &'a str,
+        action: Action,
+        bypasses_governance: bool,
         options: &'a WriteOptions,
     ) -> LocalBoxFuture<'a, Result<Written, Error>> {
-        Box::pin(self.edit_unboxed(
-            author,
-            (bucket, key),
-            (action, bypasses_governance),
-            options,
-        ))
+        Box::pin(self.edit_unboxed(author, bucket, key, action, bypasses_governance, options))
     }
 
+    /// Authorizes an edit, charges it to the author's quota, and submits it.
     async fn edit_unboxed(
         &self,
         author: &Principal,
-        (bucket, key): (&Bucket, &str),
-        (action, bypasses_governance): (Action, bool),
+        bucket: &Bucket,
+        key: &str,
+        action: Action,
+        bypasses_governance: bool,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
         self.authorize_edit(author, bucket, key, &action)?;
         if !matches!(action, Action::Destroy(_)) {
             self.blobs.quotas.charge(author, RECORD_OVERHEAD).await?;
         }
+
+        // The leader enforces locks, by the time and the permission to bypass them that the edit
+        // carries.
         let mut clearance = Clearance::default();
-        if matches!(action, Action::Destroy(_) | Action::Annotate { .. })
-            && bucket.config.lock.is_some()
-        {
-            let bypasses_governance = bypasses_governance
+        let changes_existing_version =
+            matches!(action, Action::Destroy(_) | Action::Annotate { .. });
+        if changes_existing_version && bucket.config.lock.is_some() {
+            clearance.bypasses_governance = bypasses_governance
                 && self.allows(author, Right::Admin, Resource::Bucket(&bucket.name));
-            clearance = Clearance {
-                now: self.agreed_time().await?.unwrap_or_default(),
-                bypasses_governance,
-            };
-            if bypasses_governance {
+            clearance.now = self.agreed_time().await?.unwrap_or_default();
+            if clearance.bypasses_governance {
                 self.audit_bypass(author, &bucket.name, key, &action, clearance.now)?;
             }
         }
-        self.buckets
-            .submit(
-                author,
-                Edit {
-                    bucket: bucket.name.clone(),
-                    key: key.to_owned(),
-                    action,
-                    clearance,
-                },
-                options,
-            )
-            .await
+
+        let edit = Edit {
+            bucket: bucket.name.clone(),
+            key: key.to_owned(),
+            action,
+            clearance,
+        };
+        self.buckets.submit(author, edit, options).await
     }
 
-    /// Writes to the audit log if the edit overrides a retention in governance mode. This comes
-    /// before the edit, which may take effect even if its request fails.
+    /// Writes to the audit log if an edit overrides a retention in governance mode. Call it before
+    /// the edit, which may take effect even if its request fails.
     fn audit_bypass(
         &self,
         author: &Principal,
         bucket: &str,
-        object: &str,
+        key: &str,
         action: &Action,
         now: WallTime,
     ) -> Result<(), Error> {
-        let (id, edit) = match action {
+        let (version_id, purpose) = match action {
             Action::Destroy(id) => (Some(*id), "remove the version"),
             Action::Annotate {
                 version,
@@ -283,96 +302,109 @@ impl Service {
             | Action::Revert(_)
             | Action::Resolve(_) => return Ok(()),
         };
-        let payload = match id {
-            Some(id) => self
-                .buckets
-                .version(bucket, object, id)?
-                .and_then(|(_, version)| version.content.payload().cloned()),
+        let payload = match version_id {
+            Some(id) => self.buckets.payload_of_version(bucket, key, id)?,
             None => self
                 .buckets
-                .object(bucket, object)?
+                .object(bucket, key)?
                 .map(|(_, payload)| payload),
         };
-        if let Some(locked) = payload.as_ref().and_then(Payload::object)
-            && let Some(Retention {
-                mode: LockMode::Governance,
-                until,
-            }) = locked.retention
-            && until > now
+
+        if let Some(object) = payload.as_ref().and_then(Payload::object)
+            && let Some(retention) = object.retention
+            && retention.mode == LockMode::Governance
+            && retention.until > now
         {
-            let (_, key) = self.identify(author, Sender::default().address);
-            let version = locked.version_id();
-            tracing::warn!(target: AUDIT, key, bucket, object, %version, until = rfc3339(until), "governance mode is bypassed to {edit}");
+            let (_, access_key) = self.identify(author, Sender::default().address);
+            tracing::warn!(
+                target: AUDIT,
+                key = access_key,
+                bucket,
+                object = key,
+                version = %object.version_id(),
+                until = rfc3339(retention.until),
+                "governance mode is bypassed to {purpose}"
+            );
         }
         Ok(())
     }
 
-    /// Gives the next keys under `prefix`, after the key `after`, the content that they had at the
-    /// time `at`. It only adds versions and delete markers, so it can be undone in the same way. No
+    /// Puts one page of the keys under `prefix` back to the content that they had at the time `at`.
+    /// The page begins after the key `after`. A dry run only counts the changes.
+    ///
+    /// A revert only adds versions and delete markers, so it can be undone in the same way. No
     /// bytes are copied.
     pub async fn revert(
         &self,
         author: &Principal,
         bucket: &str,
-        (prefix, after): (&str, &str),
+        prefix: &str,
+        after: &str,
         at: WallTime,
         is_dry_run: bool,
     ) -> Result<Reverted, Error> {
+        let folder = Resource::Listing(self.buckets.owner, bucket, prefix);
         for right in [Right::Read, Right::Write, Right::Delete] {
-            self.authorize_private(
-                author,
-                right,
-                Resource::Listing(self.buckets.owner, bucket, prefix),
-            )?;
+            self.authorize_private(author, right, folder)?;
         }
+
         let freshness = Freshness::latest();
+        let query = KeyQuery {
+            prefix,
+            delimiter: "",
+            after,
+            limit: REVERT_PAGE,
+        };
         let page = self
             .buckets
-            .versions(
-                &freshness,
-                bucket,
-                KeyQuery {
-                    prefix,
-                    delimiter: "",
-                    after,
-                    limit: REVERT_PAGE,
-                },
-                None,
-            )
+            .versions(&freshness, bucket, query, None)
             .await?;
         let bucket = self.versioned_bucket(&freshness, bucket).await?;
+
+        // Each key has exactly one latest version.
         let keys = page
             .versions
             .iter()
             .filter(|(_, is_latest)| *is_latest)
             .map(|(version, _)| version.key.as_str());
-        let revert = async |key| {
-            let action = self.revert_of(&bucket, key, at)?;
-            if let Some(action) = action.clone().filter(|_| !is_dry_run) {
-                self.edit(
-                    author,
-                    (&bucket, key),
-                    (action, false),
-                    &WriteOptions::default(),
-                )
-                .await?;
-            }
-            Ok::<_, Error>(action)
-        };
-        let reverts = stream::iter(keys)
-            .map(&revert)
-            .buffer_unordered(REVERTS_AT_ONCE);
-        let actions: Vec<Option<Action>> = reverts.try_collect().await?;
-        let deleted = actions
-            .iter()
-            .flatten()
-            .filter(|action| **action == Action::Mark)
-            .count() as u64;
-        Ok(Reverted {
-            restored: actions.iter().flatten().count() as u64 - deleted,
-            deleted,
+        let actions: Vec<Option<Action>> = stream::iter(keys)
+            .map(|key| self.revert_key(author, &bucket, key, at, is_dry_run))
+            .buffer_unordered(REVERTS_AT_ONCE)
+            .try_collect()
+            .await?;
+
+        let mut reverted = Reverted {
             next: page.next.map(|(key, _)| key),
-        })
+            ..Reverted::default()
+        };
+        for action in actions {
+            match action {
+                Some(Action::Mark) => reverted.deleted += 1,
+                Some(_) => reverted.restored += 1,
+                None => {}
+            }
+        }
+        Ok(reverted)
+    }
+
+    /// Puts one key back to its state at the time `at`, unless this is a dry run. Returns the
+    /// action that this takes; `None` if the key is unchanged.
+    async fn revert_key(
+        &self,
+        author: &Principal,
+        bucket: &Bucket,
+        key: &str,
+        at: WallTime,
+        is_dry_run: bool,
+    ) -> Result<Option<Action>, Error> {
+        let Some(action) = self.plan_revert(bucket, key, at)? else {
+            return Ok(None);
+        };
+        if !is_dry_run {
+            self.edit_with_defaults(author, bucket, key, action.clone())
+                .await?;
+        }
+        Ok(Some(action))
     }
 
     /// Makes an earlier version of a key the current one again, as a new version. No bytes are
@@ -384,70 +416,102 @@ impl Service {
         key: &str,
         id: ObjectVersionId,
     ) -> Result<(), Error> {
+        let object = Resource::Object(self.buckets.owner, bucket, key);
         for right in [Right::Read, Right::Write] {
-            self.authorize_private(
-                author,
-                right,
-                Resource::Object(self.buckets.owner, bucket, key),
-            )?;
+            self.authorize_private(author, right, object)?;
         }
+
         let freshness = Freshness::latest();
         self.barriers
             .before_read(&freshness, Resource::Bucket(bucket))
             .await?;
         let bucket = self.versioned_bucket(&freshness, bucket).await?;
         let versions = self.buckets.versions_of(&bucket.name, key)?;
-        let wanted = versions
+        let exists = versions
             .iter()
-            .find(|version| version.id == id && !version.is_marker)
-            .ok_or(Error::UnknownVersion)?;
-        self.edit(
-            author,
-            (&bucket, key),
-            (Action::Revert(wanted.id), false),
-            &WriteOptions::default(),
-        )
-        .await
-        .map(drop)
+            .any(|version| version.id == id && !version.is_marker);
+        if !exists {
+            return Err(Error::UnknownVersion);
+        }
+        self.edit_with_defaults(author, &bucket, key, Action::Revert(id))
+            .await
     }
 
+    /// Calls [`Self::edit`] without preconditions, and without bypassing any retention.
+    async fn edit_with_defaults(
+        &self,
+        author: &Principal,
+        bucket: &Bucket,
+        key: &str,
+        action: Action,
+    ) -> Result<(), Error> {
+        let bypasses_governance = false;
+        let options = WriteOptions::default();
+        self.edit(author, bucket, key, action, bypasses_governance, &options)
+            .await?;
+        Ok(())
+    }
+
+    /// Returns the bucket of that name. Fails unless it keeps versions.
     async fn versioned_bucket(&self, freshness: &Freshness, name: &str) -> Result<Bucket, Error> {
-        let why = "This bucket does not keep versions. `gossip-cdn bucket set BUCKET \
-                   --keep-versions 30d` keeps them from now on.";
-        let bucket = Some(self.buckets.find(freshness, name).await?)
-            .filter(|bucket| bucket.config.keeps_versions());
-        bucket.ok_or_else(|| Error::Conflict("no-versions", why.to_owned()))
+        let bucket = self.buckets.find(freshness, name).await?;
+        if !bucket.config.keeps_versions() {
+            let why = "This bucket does not keep versions. `gossip-cdn bucket set BUCKET \
+                       --keep-versions 30d` keeps them from now on.";
+            return Err(Error::Conflict("no-versions", why.to_owned()));
+        }
+        Ok(bucket)
     }
 
-    /// What takes a key back to that time; `None` if it is as it was.
-    fn revert_of(&self, bucket: &Bucket, key: &str, at: WallTime) -> Result<Option<Action>, Error> {
+    /// Returns the action that puts a key back to its state at the time `at`; `None` if the key is
+    /// already in that state.
+    fn plan_revert(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        at: WallTime,
+    ) -> Result<Option<Action>, Error> {
+        // A delete marker means that the key did not exist.
         let versions = self.buckets.versions_of(&bucket.name, key)?;
-        let then = versions
+        let past = versions
             .iter()
             .find(|version| version.date.time <= at)
             .filter(|version| !version.is_marker);
-        let action = match (then, versions.first().filter(|version| !version.is_marker)) {
-            (None, None) => return Ok(None),
-            (None, Some(_)) => Action::Mark,
-            (Some(then), Some(now))
-                if then.hash == now.hash
-                    && self.content(bucket, then)? == self.content(bucket, now)? =>
-            {
-                return Ok(None);
+        let current = versions.first().filter(|version| !version.is_marker);
+
+        match (past, current) {
+            (None, None) => Ok(None),
+            (None, Some(_)) => Ok(Some(Action::Mark)),
+            (Some(past), Some(current)) if self.have_same_content(bucket, past, current)? => {
+                Ok(None)
             }
-            (Some(then), _) => Action::Revert(then.id),
-        };
-        Ok(Some(action))
+            (Some(past), _) => Ok(Some(Action::Revert(past.id))),
+        }
     }
 
-    /// What a revert to that version would give its key.
-    fn content(&self, bucket: &Bucket, listed: &ListedObject) -> Result<Option<Payload>, Error> {
-        let version = self.buckets.version(&bucket.name, &listed.key, listed.id)?;
-        Ok(version.and_then(|(_, version)| Some(version.content.payload()?.as_new_version())))
+    /// Returns whether reverting to either of two versions would give their key the same bytes and
+    /// the same metadata.
+    fn have_same_content(
+        &self,
+        bucket: &Bucket,
+        one: &ListedObject,
+        other: &ListedObject,
+    ) -> Result<bool, Error> {
+        if one.hash != other.hash {
+            return Ok(false);
+        }
+        let as_new_version = |listed: &ListedObject| -> Result<Option<Payload>, StoreError> {
+            let payload = self
+                .buckets
+                .payload_of_version(&bucket.name, &listed.key, listed.id)?;
+            Ok(payload.as_ref().map(Payload::as_new_version))
+        };
+        Ok(as_new_version(one)? == as_new_version(other)?)
     }
 }
 
-/// The options of a write that must find the record with that stamp.
+/// Returns the options of a write that succeeds only if the blob's current version still has that
+/// stamp.
 pub(crate) fn if_unchanged(stamp: Stamp) -> WriteOptions {
     WriteOptions {
         condition: Condition(vec![Precondition::Unchanged(stamp)]),

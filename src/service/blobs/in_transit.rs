@@ -14,7 +14,8 @@ use tokio::time::{sleep, timeout};
 use super::Blobs;
 use crate::Error;
 
-/// How long to wait for a record to reach this node. A guess: a rumor's way between continents.
+/// How long to wait for a record to reach this node. A guess: the time that gossip takes between
+/// continents.
 const IN_TRANSIT: Duration = Duration::from_millis(200);
 /// How long to wait for the disk to store a record that has arrived. A guess: longer than a busy
 /// disk takes to flush.
@@ -23,8 +24,8 @@ const STORING: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 
 impl Blobs {
-    /// The record of a blob. If the blob is unknown here, waits a moment, because another node may
-    /// be sending it.
+    /// Returns the record of a blob. If the blob is unknown here, waits a moment, because another
+    /// node may be sending it.
     ///
     /// If the record has arrived but is not stored, fails with [`Error::Busy`] for a slow disk, and
     /// with [`Error::Store`] for a failed one.
@@ -38,40 +39,49 @@ impl Blobs {
         Ok(self.store.blob(blob)?)
     }
 
-    /// Returns when the store has a record of the blob that `is_awaited` accepts, or when none has
-    /// arrived in time.
+    /// Waits until the store has a record of the blob that `is_awaited` accepts. Also returns `Ok`
+    /// if no such record reaches this node within [`IN_TRANSIT`], so the caller must read the store
+    /// again.
     pub(crate) async fn await_news(
         &self,
         blob: BlobId,
         is_awaited: impl Fn(&Record) -> bool,
     ) -> Result<(), Error> {
-        if let Ok(stored) = timeout(IN_TRANSIT, self.until_stored(blob, &is_awaited)).await {
-            return stored;
+        if let Ok(result) = timeout(IN_TRANSIT, self.until_stored(blob, &is_awaited)).await {
+            return result;
         }
-        let storing = async {
-            let received = self
-                .driver
-                .look(move |node, _| node.records().record(node.records().key(blob)))
-                .await??;
-            if !is_awaited(&received) {
-                return Ok(());
-            }
-            match self.store.degraded() {
-                Some(degraded) => Err(StoreError(degraded.why).into()),
-                None => self.until_stored(blob, &is_awaited).await,
-            }
+
+        // The record may have arrived in time, and only be waiting for the disk.
+        let Ok(result) = timeout(STORING, self.until_stored_if_received(blob, &is_awaited)).await
+        else {
+            let why = "This node is late in storing the latest writes; try again later, or use \
+                       another node.";
+            return Err(Error::Busy(1, why.to_owned()));
         };
-        let is_late = || {
-            Error::Busy(
-                1,
-                "This node is late in storing the latest writes; try again later, or use another \
-                 node."
-                    .to_owned(),
-            )
-        };
-        timeout(STORING, storing).await.map_err(|_| is_late())?
+        result
     }
 
+    /// Asks the core whether it has received a record of the blob that `is_awaited` accepts. If so,
+    /// waits until the store has it too.
+    async fn until_stored_if_received(
+        &self,
+        blob: BlobId,
+        is_awaited: &impl Fn(&Record) -> bool,
+    ) -> Result<(), Error> {
+        let received = self
+            .driver
+            .look(move |node, _| node.records().record(node.records().key(blob)))
+            .await??;
+        if !is_awaited(&received) {
+            return Ok(());
+        }
+        match self.store.degraded() {
+            Some(degraded) => Err(StoreError(degraded.why).into()),
+            None => self.until_stored(blob, is_awaited).await,
+        }
+    }
+
+    /// Polls the store until `is_awaited` accepts its record of the blob.
     async fn until_stored(
         &self,
         blob: BlobId,
