@@ -278,6 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "one table of cases")]
     fn a_node_waits_for_a_source_that_answers_but_for_others_only_after_its_start() {
         let healthy = Indicators::default();
         for (indicators, is_ready) in [

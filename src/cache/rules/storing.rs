@@ -351,6 +351,7 @@ mod tests {
     use crate::rules::examples::{head, head_in, headers};
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "one table of cases")]
     fn only_what_is_meant_for_everybody_is_stored() {
         let many_groups = format!(
             "cache-control: max-age=9|cache-tag: {}",

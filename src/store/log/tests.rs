@@ -253,63 +253,8 @@ fn changes_after(model: &MemoryLog, step: &Step) -> Vec<LogChange> {
                 },
             )]
         }
-        Step::Decide {
-            messages,
-            epoch: changes,
-        } => {
-            let mut next = BTreeMap::new();
-            let mut entries = Vec::new();
-            for (sender, again, word) in messages {
-                let next = next
-                    .entry(*sender)
-                    .or_insert_with(|| next_ordered(model, *sender));
-                let sequence = if *again && *next > 1 {
-                    *next - 1
-                } else {
-                    *next
-                };
-                *next = (*next).max(sequence + 1);
-                entries.push(Entry::Message(message(
-                    id(*sender, Channel::Ordered, sequence),
-                    *word,
-                )));
-            }
-            let mut epoch = before.epoch.unwrap_or_else(epoch);
-            if *changes {
-                epoch.number += 1;
-                entries.push(Entry::Epoch(epoch.clone()));
-            }
-            vec![LogChange::Decide(
-                before.decided + 1,
-                Batch::of(entries),
-                epoch,
-            )]
-        }
-        Step::DecideAccepted => {
-            let Some(accepted) = before.accepted.get(&(before.decided + 1)) else {
-                return vec![];
-            };
-            let mut next = BTreeMap::new();
-            let without_gaps = accepted.batch.messages().all(|message| {
-                let sender = (1..=SENDERS)
-                    .find(|sender| node(*sender) == message.id.sender)
-                    .unwrap();
-                let next = next
-                    .entry(sender)
-                    .or_insert_with(|| next_ordered(model, sender));
-                let before = *next;
-                *next = before.max(message.id.sequence + 1);
-                message.id.sequence <= before
-            });
-            if !without_gaps {
-                return vec![];
-            }
-            vec![LogChange::Decide(
-                before.decided + 1,
-                accepted.batch.clone(),
-                before.epoch.unwrap_or_else(epoch),
-            )]
-        }
+        Step::Decide { messages, epoch } => decide(model, messages, *epoch),
+        Step::DecideAccepted => decide_accepted(model),
         Step::AcceptOutcomes(ahead, count) => {
             let accepted = Accepted {
                 ballot: Ballot {
@@ -343,31 +288,95 @@ fn changes_after(model: &MemoryLog, step: &Step) -> Vec<LogChange> {
                 message(id(*sender, Channel::Causal, last + 1), *word),
             )]
         }
-        Step::DeliverSlot => {
-            let mut index = before.index;
-            let mut number = before.number;
-            let mut last = before.ordered;
-            let Some((slot, batch)) = model.slots(before.slot + 1, 1).unwrap().pop() else {
-                return vec![];
-            };
-            let mut changes = Vec::new();
-            for message in batch.messages() {
-                let last = last.entry(message.id.sender).or_default();
-                if message.id.sequence > *last {
-                    (index, number, *last) = (index + 1, number + 1, message.id.sequence);
-                    changes.push(deliver(
-                        index,
-                        Some(Order { slot, number }),
-                        message.clone(),
-                    ));
-                }
-            }
-            changes.push(LogChange::Reach(slot));
-            changes
-        }
+        Step::DeliverSlot => deliver_slot(model),
         Step::Join(n) => vec![LogChange::Join(founding(*n))],
         Step::End(_) | Step::Settle | Step::Reopen | Step::Crash => vec![],
     }
+}
+
+/// Decides the next slot with these messages, and with a new epoch if `changes_epoch`.
+fn decide(model: &MemoryLog, messages: &[(u8, bool, u8)], changes_epoch: bool) -> Vec<LogChange> {
+    let before = model.remembered().unwrap();
+    let mut next = BTreeMap::new();
+    let mut entries = Vec::new();
+    for (sender, again, word) in messages {
+        let next = next
+            .entry(*sender)
+            .or_insert_with(|| next_ordered(model, *sender));
+        let sequence = if *again && *next > 1 {
+            *next - 1
+        } else {
+            *next
+        };
+        *next = (*next).max(sequence + 1);
+        entries.push(Entry::Message(message(
+            id(*sender, Channel::Ordered, sequence),
+            *word,
+        )));
+    }
+    let mut epoch = before.epoch.unwrap_or_else(epoch);
+    if changes_epoch {
+        epoch.number += 1;
+        entries.push(Entry::Epoch(epoch.clone()));
+    }
+    vec![LogChange::Decide(
+        before.decided + 1,
+        Batch::of(entries),
+        epoch,
+    )]
+}
+
+/// Decides the batch that is accepted for the next slot, unless it skips a message of a sender.
+fn decide_accepted(model: &MemoryLog) -> Vec<LogChange> {
+    let before = model.remembered().unwrap();
+    let Some(accepted) = before.accepted.get(&(before.decided + 1)) else {
+        return vec![];
+    };
+    let mut next = BTreeMap::new();
+    let without_gaps = accepted.batch.messages().all(|message| {
+        let sender = (1..=SENDERS)
+            .find(|sender| node(*sender) == message.id.sender)
+            .unwrap();
+        let next = next
+            .entry(sender)
+            .or_insert_with(|| next_ordered(model, sender));
+        let before = *next;
+        *next = before.max(message.id.sequence + 1);
+        message.id.sequence <= before
+    });
+    if !without_gaps {
+        return vec![];
+    }
+    vec![LogChange::Decide(
+        before.decided + 1,
+        accepted.batch.clone(),
+        before.epoch.unwrap_or_else(epoch),
+    )]
+}
+
+/// Delivers the new messages of the next decided slot, if there is such a slot.
+fn deliver_slot(model: &MemoryLog) -> Vec<LogChange> {
+    let before = model.remembered().unwrap();
+    let mut index = before.index;
+    let mut number = before.number;
+    let mut last = before.ordered;
+    let Some((slot, batch)) = model.slots(before.slot + 1, 1).unwrap().pop() else {
+        return vec![];
+    };
+    let mut changes = Vec::new();
+    for message in batch.messages() {
+        let last = last.entry(message.id.sender).or_default();
+        if message.id.sequence > *last {
+            (index, number, *last) = (index + 1, number + 1, message.id.sequence);
+            changes.push(deliver(
+                index,
+                Some(Order { slot, number }),
+                message.clone(),
+            ));
+        }
+    }
+    changes.push(LogChange::Reach(slot));
+    changes
 }
 
 /// Compares everything that can be read with the model.

@@ -47,6 +47,50 @@ fn created(count: usize, request: impl Fn(usize) -> Answer + Sync) -> usize {
     })
 }
 
+/// Asserts that the full bucket `app` refuses an upload without waiting for its whole body.
+fn assert_refused_before_the_body_ends(node: &Node, key: &str) {
+    // Neither request ever ends its body, so only an early refusal can answer it.
+    let head = format!(
+        "PUT /app/aa HTTP/1.1\r\nHost: {}\r\nAuthorization: Bearer {key}\r\n",
+        node.server.authority()
+    );
+    for rest in [
+        "Content-Length: 1000000\r\n\r\n".to_owned(),
+        format!(
+            "Transfer-Encoding: chunked\r\n\r\n100\r\n{}\r\n",
+            "x".repeat(256)
+        ),
+    ] {
+        let answer = send_raw(node.server.authority(), format!("{head}{rest}").as_bytes());
+        assert!(
+            answer.starts_with("HTTP/1.1 403") && answer.contains("bucket's quota"),
+            "{answer}"
+        );
+    }
+}
+
+/// Asserts that a key without the admin right cannot get rid of a quota by removing its bucket or
+/// by creating it again.
+fn assert_only_an_admin_removes_a_quota(node: &Node) {
+    limit(node, "empty", "max_objects=3");
+    let remover = node.issue(&["read,write,delete"]);
+    assert!(
+        node.ask(&remover, "DELETE", "/-/buckets/empty")
+            .problem(403)
+            .contains("admin right")
+    );
+    assert_eq!(
+        node.ask(&remover, "PUT", "/-/buckets/empty").json()["usage"]["max_objects"],
+        3
+    );
+    assert_eq!(
+        created(12, |n| put(node, &remover, &format!("/empty/{n}"), 0)),
+        3
+    );
+    limit(node, "other", "max_objects=none");
+    assert_eq!(node.ask(&remover, "DELETE", "/-/buckets/other").status, 204);
+}
+
 #[test]
 fn a_bucket_holds_exactly_its_quota_at_one_node() {
     let mut node = Node::locked();
@@ -86,24 +130,7 @@ fn a_bucket_holds_exactly_its_quota_at_one_node() {
     );
     with_header.problem(403);
 
-    // Neither request ever ends its body, so only an early refusal can answer it.
-    let head = format!(
-        "PUT /app/aa HTTP/1.1\r\nHost: {}\r\nAuthorization: Bearer {key}\r\n",
-        node.server.authority()
-    );
-    for rest in [
-        "Content-Length: 1000000\r\n\r\n".to_owned(),
-        format!(
-            "Transfer-Encoding: chunked\r\n\r\n100\r\n{}\r\n",
-            "x".repeat(256)
-        ),
-    ] {
-        let answer = send_raw(node.server.authority(), format!("{head}{rest}").as_bytes());
-        assert!(
-            answer.starts_with("HTTP/1.1 403") && answer.contains("bucket's quota"),
-            "{answer}"
-        );
-    }
+    assert_refused_before_the_body_ends(&node, &key);
 
     run(
         &node,
@@ -151,23 +178,7 @@ fn a_bucket_holds_exactly_its_quota_at_one_node() {
     limit(&node, "app", "public=true&listable=true");
     node.get("/-/buckets/app").problem(401);
 
-    limit(&node, "empty", "max_objects=3");
-    let remover = node.issue(&["read,write,delete"]);
-    assert!(
-        node.ask(&remover, "DELETE", "/-/buckets/empty")
-            .problem(403)
-            .contains("admin right")
-    );
-    assert_eq!(
-        node.ask(&remover, "PUT", "/-/buckets/empty").json()["usage"]["max_objects"],
-        3
-    );
-    assert_eq!(
-        created(12, |n| put(&node, &remover, &format!("/empty/{n}"), 0)),
-        3
-    );
-    limit(&node, "other", "max_objects=none");
-    assert_eq!(node.ask(&remover, "DELETE", "/-/buckets/other").status, 204);
+    assert_only_an_admin_removes_a_quota(&node);
 }
 
 #[test]

@@ -35,6 +35,22 @@ fn on_new_machine(setup: &str, flags: &[&str]) -> Server {
     )
 }
 
+/// Applies firewall rules in the network namespace of a server.
+fn nft(server: &Server, rules: &str) {
+    let mut command = Command::new("nsenter");
+    command.env(
+        "PATH",
+        format!("{}:/usr/sbin", std::env::var("PATH").unwrap()),
+    );
+    assert!(
+        command
+            .args(["--net", "--target", &server.pid().to_string(), "nft", rules])
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
 #[test]
 fn a_node_that_joins_another_machine_is_reachable_without_listen_and_refuses_loopback() {
     let folder = tempfile::tempdir().unwrap();
@@ -211,31 +227,20 @@ fn a_node_whose_links_drop_large_packets_is_unready_until_they_work_again() {
         ask(&third, "ready", far).0 && ask(&third, "members", far).1.matches("alive").count() == 3
     });
 
-    let nft = |rules: &str| {
-        let mut command = Command::new("nsenter");
-        command.env(
-            "PATH",
-            format!("{}:/usr/sbin", std::env::var("PATH").unwrap()),
-        );
-        assert!(
-            command
-                .args(["--net", "--target", &third.pid().to_string(), "nft", rules])
-                .status()
-                .unwrap()
-                .success()
-        );
-    };
     let drop_large = |hook: &str, side: &str| {
         format!(
             "add chain inet hole {hook} {{ type filter hook {hook} priority 0; }}; add rule inet \
              hole {hook} {side} far meta length > 1420 drop"
         )
     };
-    nft(&format!(
-        "add table inet hole; {}; {}",
-        drop_large("input", "iifname"),
-        drop_large("output", "oifname")
-    ));
+    nft(
+        &third,
+        &format!(
+            "add table inet hole; {}; {}",
+            drop_large("input", "iifname"),
+            drop_large("output", "oifname")
+        ),
+    );
     std::fs::write(folder.path().join("file"), noise(100_000, 1)).unwrap();
     beside(
         &founder,
@@ -261,6 +266,6 @@ fn a_node_whose_links_drop_large_packets_is_unready_until_they_work_again() {
     });
     assert!(ask(&founder, "ready", one).0 && ask(&founder, "ready", two).0);
 
-    nft("delete table inet hole");
+    nft(&third, "delete table inet hole");
     eventually("it is ready again", || ask(&third, "ready", far).0);
 }

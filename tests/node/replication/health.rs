@@ -203,13 +203,38 @@ fn a_node_that_misses_writes_does_not_take_overwritten_files_for_lost_ones() {
     assert!(run(at(behind), &["doctor"]).lines()[0].starts_with("unknown"));
 }
 
+/// Stops the first node, so that only the second one stores new versions of `/app/key` and `link`,
+/// and the new key `/app/first`. Then removes the second node, and returns its id.
+fn write_at_one_node_and_lose_it(network: &mut Network, link: &str) -> String {
+    let new = |n: u64| noise(100_000, 2 * n + 11);
+    run(
+        at(&network.nodes[1]),
+        &["bucket", "consistency", "app", "eventual"],
+    )
+    .expect(0);
+    network.nodes[0].server.terminate();
+    for (path, n) in [
+        ("/app/key", 0),
+        (&format!("{link}?public=false"), 1),
+        ("/app/first", 2),
+    ] {
+        eventually("the only node with space takes the upload", || {
+            network.nodes[1].put(path, &new(n)).status < 300
+        });
+    }
+    eventually("the third node has the records", || {
+        network.nodes[2].root() == network.nodes[1].root()
+    });
+    network.nodes[1].server.terminate();
+    network.nodes.remove(1).id().to_owned()
+}
+
 #[test]
 fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
     // The third node has no space, so it only passes records on.
     let mut network = Network::placed(2, &[SPACE, SPACE, 0]);
     eventually("all vote", || network.nodes[0].voters().len() == 3);
     let old = |n: u64| noise(100_000, 2 * n + 1);
-    let new = |n: u64| noise(100_000, 2 * n + 11);
     let link = format!("/blobs/{GUID}");
     let headers = [("content-type", "text/old"), ("x-amz-meta-age", "old")];
     assert_eq!(
@@ -242,26 +267,7 @@ fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
             .contains("not known to be lost")
     );
 
-    run(
-        at(&network.nodes[1]),
-        &["bucket", "consistency", "app", "eventual"],
-    )
-    .expect(0);
-    network.nodes[0].server.terminate();
-    for (path, n) in [
-        ("/app/key", 0),
-        (&format!("{link}?public=false"), 1),
-        ("/app/first", 2),
-    ] {
-        eventually("the only node with space takes the upload", || {
-            network.nodes[1].put(path, &new(n)).status < 300
-        });
-    }
-    eventually("the third node has the records", || {
-        network.nodes[2].root() == network.nodes[1].root()
-    });
-    network.nodes[1].server.terminate();
-    let gone = network.nodes.remove(1).id().to_owned();
+    let gone = write_at_one_node_and_lose_it(&mut network, &link);
     network.nodes[0].restart();
     network.add(&["--space", &SPACE.to_string()]);
     let holder = &network.nodes[0];

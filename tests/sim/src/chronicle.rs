@@ -345,6 +345,18 @@ impl Chronicle {
         if next.is_some_and(|slot| slot <= message.frontier.slot) {
             return fail(&format!("before all of slot {}", message.frontier.slot));
         }
+        self.check_name(host, founding, id, message)
+    }
+
+    /// Checks that an id names one body in a log, and that a body has one id.
+    fn check_name(
+        &mut self,
+        host: usize,
+        founding: Founding,
+        id: MessageId,
+        message: &Message,
+    ) -> Result<(), String> {
+        let fail = |what: &str| Err(format!("n{host} delivers {id} {what}"));
         let body = message.body.bytes().to_vec();
         if *self
             .names

@@ -204,48 +204,7 @@ impl Platter {
                     .iter()
                     .filter_map(|change| self.change_pin(*change))
                     .collect();
-                // A commit is atomic, so one of its records may take over the bytes that an earlier
-                // one releases.
-                self.committing = persist
-                    .records
-                    .iter()
-                    .flat_map(|change| change.record.blocks())
-                    .map(|block| block.hash)
-                    .collect();
-                for change in &persist.records {
-                    let before = self.record(change.key);
-                    for hash in retention::newly_kept(&before, &change.record) {
-                        self.cache.remove(&hash);
-                    }
-                    let unknown = change
-                        .record
-                        .versions()
-                        .iter()
-                        .filter(|version| !before.versions().contains(version));
-                    fresh.extend(unknown.map(|version| (change.key.blob, version.id())));
-                    let had: Vec<ContentHash> = hashes(before.versions())
-                        .filter(|hash| self.has_row(*hash))
-                        .collect();
-                    self.put_record(change);
-                    if persist.dropped_at.is_some() {
-                        self.forget_dropped(change.key);
-                    }
-                    let record = self.record(change.key);
-                    let is_gone =
-                        |block: Block| had.contains(&block.hash) && !self.has_row(block.hash);
-                    let gone = before
-                        .versions()
-                        .iter()
-                        .filter(|version| version.content.blocks().any(is_gone));
-                    dropped.extend(gone.map(|version| Dropped {
-                        key: change.key,
-                        version: version.id(),
-                        held: self.arrived(&record, version),
-                    }));
-                }
-                std::mem::take(&mut self.committing)
-                    .into_iter()
-                    .for_each(|hash| self.settle(hash));
+                self.commit_records(persist, &mut fresh, &mut dropped);
                 self.follow_floors(persist);
                 handed_off = self.change_keeping(persist);
                 for member in &persist.members {
@@ -274,6 +233,57 @@ impl Platter {
             dropped,
             handed_off,
             fresh,
+        }
+    }
+
+    /// Stores the records of a persist. Adds the versions that are new here to `fresh`, and those whose
+    /// bytes are deleted to `dropped`.
+    fn commit_records(
+        &mut self,
+        persist: &Persist,
+        fresh: &mut Vec<(BlobId, VersionId)>,
+        dropped: &mut Vec<Dropped>,
+    ) {
+        // A commit is atomic, so one of its records may take over the bytes that an earlier
+        // one releases.
+        self.committing = persist
+            .records
+            .iter()
+            .flat_map(|change| change.record.blocks())
+            .map(|block| block.hash)
+            .collect();
+        for change in &persist.records {
+            let before = self.record(change.key);
+            for hash in retention::newly_kept(&before, &change.record) {
+                self.cache.remove(&hash);
+            }
+            let unknown = change
+                .record
+                .versions()
+                .iter()
+                .filter(|version| !before.versions().contains(version));
+            fresh.extend(unknown.map(|version| (change.key.blob, version.id())));
+            let had: Vec<ContentHash> = hashes(before.versions())
+                .filter(|hash| self.has_row(*hash))
+                .collect();
+            self.put_record(change);
+            if persist.dropped_at.is_some() {
+                self.forget_dropped(change.key);
+            }
+            let record = self.record(change.key);
+            let is_gone = |block: Block| had.contains(&block.hash) && !self.has_row(block.hash);
+            let gone = before
+                .versions()
+                .iter()
+                .filter(|version| version.content.blocks().any(is_gone));
+            dropped.extend(gone.map(|version| Dropped {
+                key: change.key,
+                version: version.id(),
+                held: self.arrived(&record, version),
+            }));
+        }
+        for hash in std::mem::take(&mut self.committing) {
+            self.settle(hash);
         }
     }
 

@@ -494,27 +494,7 @@ impl World {
             }),
             _ => {
                 let requester = if self.rng.random() { writer } else { adversary };
-                let seen = vec![RecordEntry {
-                    id: blob,
-                    versions: vec![version.clone()].into(),
-                }];
-                let request = WriteRequest {
-                    cause: None,
-                    edit: None,
-                    sources: vec![],
-                    id,
-                    requester,
-                    period,
-                    content: version.content,
-                    condition: Condition::default(),
-                    bucket: None,
-                    seen,
-                };
-                Request::Submit(Submission {
-                    log,
-                    requests: vec![request],
-                    slot: None,
-                })
+                submission(log, period, id, requester, version)
             }
         })
     }
@@ -610,6 +590,37 @@ impl World {
             ask,
         })))
     }
+}
+
+/// A request to order a write of the content of `version`, whose requester has seen that version.
+fn submission(
+    log: Uuid,
+    period: u64,
+    id: RequestId,
+    requester: NodeId,
+    version: Version,
+) -> Request {
+    let seen = vec![RecordEntry {
+        id: id.blob,
+        versions: vec![version.clone()].into(),
+    }];
+    let request = WriteRequest {
+        cause: None,
+        edit: None,
+        sources: vec![],
+        id,
+        requester,
+        period,
+        content: version.content,
+        condition: Condition::default(),
+        bucket: None,
+        seen,
+    };
+    Request::Submit(Submission {
+        log,
+        requests: vec![request],
+        slot: None,
+    })
 }
 
 fn rumor(id: BlobId, versions: Vec<Version>) -> Request {

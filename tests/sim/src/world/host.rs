@@ -303,6 +303,38 @@ impl Host {
 }
 
 impl World {
+    /// The configuration with which the core of a host starts.
+    fn config_of(&self, number: usize) -> Config {
+        let host = &self.hosts[number];
+        let address = host.address.clone();
+        let bootstraps = self.bootstraps.clone();
+        let found = self.founders.contains(&number);
+        let voters = self.max_voters;
+        let invitation = host
+            .invitation
+            .as_ref()
+            .or(self.invitation.as_ref())
+            .cloned()
+            .filter(|_| !self.uninvited.contains(&number));
+        let node_credentials = invitation.map(|invitation| host.credentials(invitation));
+        let placement = self.placed.config(number);
+        Config {
+            placement,
+            cluster: CLUSTER.into(),
+            address,
+            bootstraps,
+            heartbeats: false,
+            standalone: self.is_standalone,
+            found,
+            voters,
+            votes: host.votes,
+            retention: self.retention,
+            is_joining: false,
+            old_ids: vec![],
+            credentials: node_credentials,
+        }
+    }
+
     pub(super) fn start_process(&mut self, number: usize) {
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
@@ -326,33 +358,8 @@ impl World {
         let host = &mut self.hosts[number];
         host.generation += 1;
         host.born = now;
-        let address = host.address.clone();
-        let bootstraps = self.bootstraps.clone();
-        let found = self.founders.contains(&number);
-        let voters = self.max_voters;
-        let invitation = host
-            .invitation
-            .as_ref()
-            .or(self.invitation.as_ref())
-            .cloned()
-            .filter(|_| !self.uninvited.contains(&number));
-        let node_credentials = invitation.map(|invitation| host.credentials(invitation));
-        let placement = self.placed.config(number);
-        let config = Config {
-            placement,
-            cluster: CLUSTER.into(),
-            address,
-            bootstraps,
-            heartbeats: false,
-            standalone: self.is_standalone,
-            found,
-            voters,
-            votes: host.votes,
-            retention: self.retention,
-            is_joining: false,
-            old_ids: vec![],
-            credentials: node_credentials,
-        };
+        let config = self.config_of(number);
+        let host = &mut self.hosts[number];
         let identity = Identity {
             key: host.key.public(),
             incarnation,

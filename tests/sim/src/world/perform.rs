@@ -155,73 +155,11 @@ impl World {
         number: usize,
         wish: ClientRequest,
     ) -> Option<ClientCall> {
-        let core = self.hosts.get(number)?.core.as_ref()?;
-        let before = wish
-            .write
-            .blob
-            .map(|blob| core.records().record(core.records().key(blob)));
-        let before = before.and_then(Result::ok).unwrap_or_default();
-        let live = before.winner().and_then(|winner| value_of(&winner.content));
-        let content = match &wish.write.change {
-            Change::Put(payload) => Some(Content::Payload(payload.clone())),
-            Change::Configure(settings) => Some(Content::Bucket(Arc::clone(settings))),
-            Change::System(record) => Some(Content::System(Arc::clone(record))),
-            Change::Begin(upload) => Some(Content::Upload(Arc::clone(upload))),
-            Change::Delete | Change::Edit(_) => Some(Content::Tombstone),
-            Change::Restore(version) => before
-                .version(*version)
-                .map(|version| version.content.clone()),
-        };
-        // A node that judges a write alone must find its condition true, and its bucket eventual.
-        let is_plain = |blob: BlobId| {
-            if blob.is_hidden() {
-                blob.is_of_plain_upload()
-            } else {
-                Bucket::of(blob).is_none()
-            }
-        };
-        let is_local = wish
-            .write
-            .blob
-            .is_none_or(|blob| is_plain(blob) && !wish.write.condition.needs_order())
-            && wish
-                .write
-                .sources
-                .iter()
-                .all(|source| source.is_of_plain_upload());
-        let writing = Writing {
-            allowed: is_local && checker::holds(&wish.write.condition, live),
-            before,
-            content,
-        };
+        let writing = self.expected_writing(number, &wish)?;
         let call = self.client_call();
         self.tried += 1;
         if self.transcript.is_on() {
-            let blob = wish
-                .write
-                .blob
-                .map_or_else(|| "a new blob".into(), transcript::blob);
-            let what = match &wish.write.change {
-                Change::Put(payload) => format!(
-                    "put {} ({} bytes)",
-                    transcript::hash(payload.hash),
-                    payload.size
-                ),
-                Change::Configure(settings) => format!("make bucket {}", settings.name),
-                Change::Begin(_) | Change::System(_) | Change::Delete | Change::Edit(_) => {
-                    wish.write.change.to_string()
-                }
-                Change::Restore(version) => {
-                    format!("restore {}", self.transcript.version_id(*version))
-                }
-            };
-            self.note(
-                Some(number),
-                format_args!(
-                    "client c{} asks: {what} as {blob}, copies {}",
-                    call.0, wish.write.copies
-                ),
-            );
+            self.note_write(number, call, &wish);
         }
         let mut pinned = None;
         if let Some(bytes) = wish.bytes {
@@ -266,6 +204,79 @@ impl World {
         }
         self.perform_all(number, out, Some(&writing));
         Some(call)
+    }
+
+    /// Returns what the checker needs to judge the records that a host persists for this request, or
+    /// `None` if the host does not run.
+    fn expected_writing(&self, number: usize, wish: &ClientRequest) -> Option<Writing> {
+        let core = self.hosts.get(number)?.core.as_ref()?;
+        let before = wish
+            .write
+            .blob
+            .map(|blob| core.records().record(core.records().key(blob)));
+        let before = before.and_then(Result::ok).unwrap_or_default();
+        let live = before.winner().and_then(|winner| value_of(&winner.content));
+        let content = match &wish.write.change {
+            Change::Put(payload) => Some(Content::Payload(payload.clone())),
+            Change::Configure(settings) => Some(Content::Bucket(Arc::clone(settings))),
+            Change::System(record) => Some(Content::System(Arc::clone(record))),
+            Change::Begin(upload) => Some(Content::Upload(Arc::clone(upload))),
+            Change::Delete | Change::Edit(_) => Some(Content::Tombstone),
+            Change::Restore(version) => before
+                .version(*version)
+                .map(|version| version.content.clone()),
+        };
+        // A node that judges a write alone must find its condition true, and its bucket eventual.
+        let is_plain = |blob: BlobId| {
+            if blob.is_hidden() {
+                blob.is_of_plain_upload()
+            } else {
+                Bucket::of(blob).is_none()
+            }
+        };
+        let is_local = wish
+            .write
+            .blob
+            .is_none_or(|blob| is_plain(blob) && !wish.write.condition.needs_order())
+            && wish
+                .write
+                .sources
+                .iter()
+                .all(|source| source.is_of_plain_upload());
+        Some(Writing {
+            allowed: is_local && checker::holds(&wish.write.condition, live),
+            before,
+            content,
+        })
+    }
+
+    /// Writes a client's request into the transcript.
+    fn note_write(&mut self, number: usize, call: ClientCall, wish: &ClientRequest) {
+        let blob = wish
+            .write
+            .blob
+            .map_or_else(|| "a new blob".into(), transcript::blob);
+        let what = match &wish.write.change {
+            Change::Put(payload) => format!(
+                "put {} ({} bytes)",
+                transcript::hash(payload.hash),
+                payload.size
+            ),
+            Change::Configure(settings) => format!("make bucket {}", settings.name),
+            Change::Begin(_) | Change::System(_) | Change::Delete | Change::Edit(_) => {
+                wish.write.change.to_string()
+            }
+            Change::Restore(version) => {
+                format!("restore {}", self.transcript.version_id(*version))
+            }
+        };
+        self.note(
+            Some(number),
+            format_args!(
+                "client c{} asks: {what} as {blob}, copies {}",
+                call.0, wish.write.copies
+            ),
+        );
     }
 
     fn on_reply(&mut self, number: usize, call: ClientCall, reply: Reply) {
@@ -653,48 +664,8 @@ impl World {
             return;
         }
         let arrival = to.and_then(|to| {
-            if target.id.is_some_and(|id| {
-                id != self.hosts[to].id || self.hosts[to].core.is_none() && self.hosts[to].moves
-            }) {
-                self.tally.acted(FaultKind::NewAddress);
-            }
-            let parcel = Parcel {
-                from: number,
-                to,
-                half: Half::Request,
-                bytes,
-            };
-            if self.network.duplicates(&mut self.rng, &mut self.tally)
-                && let Some(at) =
-                    self.network
-                        .carry(parcel, self.now, &mut self.rng, &mut self.tally)
-            {
-                self.at(
-                    at,
-                    Event::Request {
-                        to,
-                        back: None,
-                        request: request.clone(),
-                        bytes,
-                    },
-                );
-            }
-            if self.plan.has(FaultKind::LateCall) && !self.healing && self.rng.random_ratio(1, 12) {
-                self.tally.acted(FaultKind::LateCall);
-                let at = self.now + self.rng.random_range(SECOND / 2..10 * SECOND);
-                self.at(
-                    at,
-                    Event::Request {
-                        to,
-                        back: None,
-                        request: request.clone(),
-                        bytes,
-                    },
-                );
-            }
-            self.network
-                .carry(parcel, self.now, &mut self.rng, &mut self.tally)
-                .map(|at| (to, at))
+            let at = self.carry_request(number, to, target, &request, bytes)?;
+            Some((to, at))
         });
         let timeout = if arrival.is_some() {
             micros(kind.timeout())
@@ -718,6 +689,59 @@ impl World {
             None if to.is_none() => self.acted(FaultKind::NewAddress),
             None => {}
         }
+    }
+
+    /// Puts a request on the network, and schedules the duplicates that faults make of it. Returns when
+    /// the request itself arrives, or `None` if it is lost.
+    fn carry_request(
+        &mut self,
+        number: usize,
+        to: usize,
+        target: &Target,
+        request: &Envelope<Request>,
+        bytes: u64,
+    ) -> Option<u64> {
+        if target.id.is_some_and(|id| {
+            id != self.hosts[to].id || self.hosts[to].core.is_none() && self.hosts[to].moves
+        }) {
+            self.tally.acted(FaultKind::NewAddress);
+        }
+        let parcel = Parcel {
+            from: number,
+            to,
+            half: Half::Request,
+            bytes,
+        };
+        if self.network.duplicates(&mut self.rng, &mut self.tally)
+            && let Some(at) = self
+                .network
+                .carry(parcel, self.now, &mut self.rng, &mut self.tally)
+        {
+            self.at(
+                at,
+                Event::Request {
+                    to,
+                    back: None,
+                    request: request.clone(),
+                    bytes,
+                },
+            );
+        }
+        if self.plan.has(FaultKind::LateCall) && !self.healing && self.rng.random_ratio(1, 12) {
+            self.tally.acted(FaultKind::LateCall);
+            let at = self.now + self.rng.random_range(SECOND / 2..10 * SECOND);
+            self.at(
+                at,
+                Event::Request {
+                    to,
+                    back: None,
+                    request: request.clone(),
+                    bytes,
+                },
+            );
+        }
+        self.network
+            .carry(parcel, self.now, &mut self.rng, &mut self.tally)
     }
 
     pub(super) fn deliver(

@@ -19,16 +19,7 @@ impl World {
     pub(super) fn fetch(&mut self, number: usize, fetch: Fetch) {
         let to = self.addresses.get(&fetch.from.address).copied();
         if self.transcript.is_on() {
-            let wants: Vec<String> = fetch
-                .wants
-                .iter()
-                .map(|missing| transcript::hash(missing.hash))
-                .collect();
-            let whom = to.map_or_else(|| "nowhere".into(), |to| format!("n{to}"));
-            self.note(
-                Some(number),
-                format_args!("-> {whom}  fetch [{}]", wants.join(" ")),
-            );
+            self.note_fetch(number, to, &fetch);
         }
         let host = &mut self.hosts[number];
         let is_for_pins = host
@@ -119,6 +110,20 @@ impl World {
                 },
             );
         }
+    }
+
+    /// Writes a fetch from the host `to` into the transcript.
+    fn note_fetch(&mut self, number: usize, to: Option<usize>, fetch: &Fetch) {
+        let wants: Vec<String> = fetch
+            .wants
+            .iter()
+            .map(|missing| transcript::hash(missing.hash))
+            .collect();
+        let whom = to.map_or_else(|| "nowhere".into(), |to| format!("n{to}"));
+        self.note(
+            Some(number),
+            format_args!("-> {whom}  fetch [{}]", wants.join(" ")),
+        );
     }
 
     /// Adds the small blocks to a call for their pins, as a node's runtime does. A block is its
