@@ -47,12 +47,12 @@ impl Middleman {
                 let Ok(node) = TcpStream::connect(&upstream) else {
                     continue;
                 };
-                let requests = (client.try_clone().unwrap(), node.try_clone().unwrap());
-                let answers = (node, client);
+                let from_client = client.try_clone().unwrap();
+                let to_node = node.try_clone().unwrap();
                 let asking = Arc::clone(&state);
                 let answering = Arc::clone(&state);
-                std::thread::spawn(move || record(requests, &asking));
-                std::thread::spawn(move || pass(answers, hold, &answering));
+                std::thread::spawn(move || record(from_client, to_node, &asking));
+                std::thread::spawn(move || pass(node, client, hold, &answering));
             }
         });
         Self { url, shared }
@@ -81,7 +81,7 @@ impl Middleman {
     }
 }
 
-fn record((mut client, mut node): (TcpStream, TcpStream), shared: &(Mutex<State>, Condvar)) {
+fn record(mut client: TcpStream, mut node: TcpStream, shared: &(Mutex<State>, Condvar)) {
     let mut piece = vec![0; 64 << 10];
     while let Ok(length @ 1..) = client.read(&mut piece) {
         shared
@@ -98,11 +98,7 @@ fn record((mut client, mut node): (TcpStream, TcpStream), shared: &(Mutex<State>
     drop(node.shutdown(Shutdown::Write));
 }
 
-fn pass(
-    (mut node, mut client): (TcpStream, TcpStream),
-    hold: Hold,
-    shared: &(Mutex<State>, Condvar),
-) {
+fn pass(mut node: TcpStream, mut client: TcpStream, hold: Hold, shared: &(Mutex<State>, Condvar)) {
     let mut piece = vec![0; 64 << 10];
     let mut passed = 0;
     while let Ok(length @ 1..) = node.read(&mut piece) {

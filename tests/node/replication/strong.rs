@@ -96,8 +96,14 @@ fn writing(path: &str) -> impl Fn(&Node) {
     move |node| succeed(node, "PUT", path, b"first")
 }
 
-/// Uploads one part. Returns the target and the body of the request that completes the upload.
-fn upload_part(node: &Node, path: &str, bytes: &[u8]) -> (String, String) {
+/// The request that completes a multipart upload.
+struct Completion {
+    target: String,
+    body: String,
+}
+
+/// Begins a multipart upload, and uploads its only part.
+fn upload_part(node: &Node, path: &str, bytes: &[u8]) -> Completion {
     let created = ask(node, "POST", &format!("{path}?uploads"), &[S3], b"").text();
     let target = format!(
         "{path}?uploadId={}",
@@ -112,19 +118,19 @@ fn upload_part(node: &Node, path: &str, bytes: &[u8]) -> (String, String) {
         "<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>",
         part.header("etag")
     );
-    (
+    Completion {
         target,
-        format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"),
-    )
+        body: format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"),
+    }
 }
 
-fn complete(node: &Node, (target, parts): &(String, String), headers: &[(&str, &str)]) -> Answer {
+fn complete(node: &Node, completion: &Completion, headers: &[(&str, &str)]) -> Answer {
     ask(
         node,
         "POST",
-        target,
+        &completion.target,
         &[&[S3], headers].concat(),
-        parts.as_bytes(),
+        completion.body.as_bytes(),
     )
 }
 

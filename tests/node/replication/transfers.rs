@@ -43,14 +43,19 @@ impl Road {
                 let Some(Ok(node)) = node.get().map(TcpStream::connect) else {
                     continue;
                 };
-                let asking = (client.try_clone().unwrap(), node.try_clone().unwrap());
-                let answering = (node, client);
+                let from_client = client.try_clone().unwrap();
+                let to_node = node.try_clone().unwrap();
                 let rate = Arc::clone(&rate);
                 let passed = Arc::clone(&passed);
                 std::thread::spawn(move || {
-                    carry(asking, &AtomicU64::new(u64::MAX), &AtomicU64::new(0))
+                    carry(
+                        from_client,
+                        to_node,
+                        &AtomicU64::new(u64::MAX),
+                        &AtomicU64::new(0),
+                    )
                 });
-                std::thread::spawn(move || carry(answering, &rate, &passed));
+                std::thread::spawn(move || carry(node, client, &rate, &passed));
             }
         });
         road
@@ -72,7 +77,7 @@ impl Road {
     }
 }
 
-fn carry((mut from, mut to): (TcpStream, TcpStream), rate: &AtomicU64, passed: &AtomicU64) {
+fn carry(mut from: TcpStream, mut to: TcpStream, rate: &AtomicU64, passed: &AtomicU64) {
     let mut piece = vec![0; 64 << 10];
     while let Ok(length @ 1..) = from.read(&mut piece) {
         let length_64 = length as u64;

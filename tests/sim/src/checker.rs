@@ -422,13 +422,14 @@ impl Checker {
         });
     }
 
-    /// A write is acknowledged. `here` is the node's disk with the durable record of the blob,
-    /// `others` the same of the other nodes.
+    /// A write is acknowledged. `record` is the durable record of the blob on the node's `disk`.
+    /// `others` has the number, the disk and the record of each other node.
     pub(crate) fn on_acknowledged<'a>(
         &mut self,
         host: usize,
         written: &Written,
-        here: (&'a Disk, Record),
+        disk: &'a Disk,
+        record: Record,
         mut others: Vec<(usize, &'a Disk, Record)>,
     ) {
         let blob = written.blob;
@@ -441,17 +442,16 @@ impl Checker {
         // damaged record.
         let is_damaged = || {
             written.is_repeat
-                && here
-                    .0
+                && disk
                     .log()
                     .remembered()
                     .is_ok_and(|remembered| remembered.lacks.is_some())
         };
-        let held = self.holds(blob, &here.1, id) || is_damaged();
+        let held = self.holds(blob, &record, id) || is_damaged();
         self.require(held, || {
             format!("n{host} acknowledged {id} of {blob}, which is not durable there")
         });
-        others.push((host, here.0, here.1));
+        others.push((host, disk, record));
         // A version that was covered since then was durable, or the covering one could not be
         // there.
         let has = |(number, disk, record): &&(usize, &Disk, Record)| {

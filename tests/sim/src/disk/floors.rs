@@ -10,10 +10,9 @@ use super::{Platter, hashes};
 impl Platter {
     /// Keeps the floors of a persist, and ends the waits for archived records that will never come.
     pub(super) fn follow_floors(&mut self, persist: &Persist) {
-        persist
-            .floors
-            .iter()
-            .for_each(|floors| self.floors.clone_from(floors));
+        if let Some(floors) = &persist.floors {
+            self.floors.clone_from(floors);
+        }
         if !persist
             .log
             .iter()

@@ -26,10 +26,9 @@ impl Platter {
 
     /// Applies what a persist says about placement.
     pub(super) fn change_keeping(&mut self, persist: &Persist) -> Vec<HandedOff> {
-        persist
-            .layout
-            .iter()
-            .for_each(|layout| self.layout.clone_from(layout));
+        if let Some(layout) = &persist.layout {
+            self.layout.clone_from(layout);
+        }
         let mut handed_off = Vec::new();
         for &(hash, change) in &persist.keeping {
             match change {

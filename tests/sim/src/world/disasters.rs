@@ -151,7 +151,9 @@ impl World {
         let is_first = self.tally.count(FaultKind::DamagedRecord) == 0;
         if is_first && self.voters(number) > 1 && !std::mem::replace(&mut self.voter_lost, true) {
             let blob = STRONG[0].keys.choose(&mut self.rng).copied();
-            blob.into_iter().for_each(|blob| self.damage(number, blob));
+            if let Some(blob) = blob {
+                self.damage(number, blob);
+            }
             self.start_later(number);
         }
     }

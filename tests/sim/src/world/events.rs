@@ -184,9 +184,9 @@ impl World {
         self.now = at;
         self.checker.set_now(at);
         self.handled += 1;
-        self.unless_held(event)
-            .into_iter()
-            .for_each(|event| self.come_about(event));
+        if let Some(event) = self.unless_held(event) {
+            self.come_about(event);
+        }
     }
 
     pub(super) fn at(&mut self, at: u64, event: Event) -> (u64, u64) {
@@ -196,10 +196,11 @@ impl World {
         key
     }
 
-    pub(super) fn lives(&self, (host, generation): Generation) -> bool {
+    pub(super) fn lives(&self, generation: Generation) -> bool {
+        let (number, starts) = generation;
         self.hosts
-            .get(host)
-            .is_some_and(|host| host.generation == generation && host.core.is_some())
+            .get(number)
+            .is_some_and(|host| host.generation == starts && host.core.is_some())
     }
 
     /// Lets an event happen now, or when the process that handles it is free.

@@ -139,12 +139,9 @@ impl Forger {
             },
             _ => {
                 let mut promoted = self.credentials.clone();
-                promoted
-                    .node
-                    .admission
-                    .charter
-                    .iter_mut()
-                    .for_each(|charter| charter.guest.id = OwnerId::FOUNDER);
+                if let Some(charter) = &mut promoted.node.admission.charter {
+                    charter.guest.id = OwnerId::FOUNDER;
+                }
                 promoted.sign_claim(Member {
                     incarnation: later,
                     ..self.adversary.clone()
@@ -230,16 +227,16 @@ impl World {
             6 | 7 if !self.healing && self.settings.strong => self.forge_ordered(victim),
             _ => self.forge_log(victim),
         };
-        request
-            .into_iter()
-            .for_each(|request| self.send_as_adversary(victim, request));
+        if let Some(request) = request {
+            self.send_as_adversary(victim, request);
+        }
     }
 
     /// The adversary gives a host so many concurrent versions of one wild blob.
     pub fn fork_at(&mut self, victim: usize, count: usize) {
-        self.forge_wild(victim, count)
-            .into_iter()
-            .for_each(|request| self.send_as_adversary(victim, request));
+        if let Some(request) = self.forge_wild(victim, count) {
+            self.send_as_adversary(victim, request);
+        }
     }
 
     /// The adversary sends a request, after its claim if the host does not know it.

@@ -25,12 +25,10 @@ impl World {
 
     /// They arrive now, in their order.
     pub fn release(&mut self, host: usize, kind: Kind) {
-        self.held
-            .events
-            .remove(&(host, kind))
-            .into_iter()
-            .flatten()
-            .for_each(|event| _ = self.at(self.now, event));
+        let events = self.held.events.remove(&(host, kind)).unwrap_or_default();
+        for event in events {
+            self.at(self.now, event);
+        }
     }
 
     /// From now on, neither rumors nor reconciliations bring records to the host.

@@ -94,21 +94,18 @@ impl World {
                     .flat_map(|newest| newest.blocks.keys())
                     .for_each(|hash| self.checker.endanger(*hash));
             } else if let LogChange::Accept(slot, accepted) = change {
-                accepted
-                    .batch
-                    .outcomes()
-                    .into_iter()
-                    .for_each(|outcomes| self.checker.on_proposed(*slot, outcomes));
+                if let Some(outcomes) = accepted.batch.outcomes() {
+                    self.checker.on_proposed(*slot, outcomes);
+                }
             } else if let LogChange::Decide(_, batch, epoch) = change
                 && let Some(outcomes) = batch.outcomes().filter(|_| epoch.is_only(host.id))
             {
                 self.checker.on_decided_alone(number, outcomes);
             }
         }
-        persist
-            .floors
-            .iter()
-            .for_each(|floors| self.checker.on_floors(number, floors));
+        if let Some(floors) = &persist.floors {
+            self.checker.on_floors(number, floors);
+        }
         match persist.dropped_at {
             Some(_) => self.coverage.dropped += persist.records.len() as u64,
             None => {

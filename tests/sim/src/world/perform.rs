@@ -206,8 +206,8 @@ impl World {
         Some(call)
     }
 
-    /// Returns what the checker needs to judge the records that a host persists for this request, or
-    /// `None` if the host does not run.
+    /// Returns what the checker needs to judge the records that a host persists for this request,
+    /// or `None` if the host does not run.
     fn expected_writing(&self, number: usize, wish: &ClientRequest) -> Option<Writing> {
         let core = self.hosts.get(number)?.core.as_ref()?;
         let before = wish
@@ -281,9 +281,9 @@ impl World {
 
     fn on_reply(&mut self, number: usize, call: ClientCall, reply: Reply) {
         if let Some(pinned) = self.hosts[number].clients.remove(&call) {
-            pinned
-                .into_iter()
-                .for_each(|hash| self.hosts[number].disk.unpin(hash));
+            if let Some(hash) = pinned {
+                self.hosts[number].disk.unpin(hash);
+            }
             self.sync(number);
         }
         if self.transcript.is_on() {
@@ -386,7 +386,8 @@ impl World {
                 copies,
                 ..written.clone()
             },
-            (&host.disk, record(host)),
+            &host.disk,
+            record(host),
             disks,
         );
     }
@@ -691,8 +692,8 @@ impl World {
         }
     }
 
-    /// Puts a request on the network, and schedules the duplicates that faults make of it. Returns when
-    /// the request itself arrives, or `None` if it is lost.
+    /// Puts a request on the network, and schedules the duplicates that faults make of it. Returns
+    /// when the request itself arrives, or `None` if it is lost.
     fn carry_request(
         &mut self,
         number: usize,

@@ -551,10 +551,11 @@ impl World {
             if let Some(core) = &host.core {
                 let mut counted = Summary::new(core.records().summary().sketch().hasher().clone());
                 let items = core.records().items(first_key(KeyHash(0)), usize::MAX);
-                items
-                    .iter()
-                    .flatten()
-                    .for_each(|(_, item)| counted.add(*item));
+                if let Ok(items) = &items {
+                    for (_, item) in items {
+                        counted.add(*item);
+                    }
+                }
                 let equal = items.is_ok() && counted == *core.records().summary();
                 self.checker.require(equal, || {
                     format!("the summary of n{} is not that of its records", host.number)
