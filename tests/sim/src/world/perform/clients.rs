@@ -1,0 +1,260 @@
+//! Passes the writes of clients to a host's core, and checks the replies.
+
+use std::sync::Arc;
+
+use gossip_cdn_protocol::calls::ClientCall;
+use gossip_cdn_protocol::io::{RecoverError, Reply, Written};
+use gossip_cdn_protocol::log::outcome::RequestId;
+use gossip_cdn_protocol::model::condition::Change;
+use gossip_cdn_protocol::{BlobId, Command, Content, Input};
+
+use crate::checker::{self, Writing};
+use crate::client::{Bucket, ClientRequest, value_of};
+use crate::transcript;
+use crate::world::World;
+use crate::world::host::Host;
+use crate::world::promises::Promise;
+
+impl World {
+    pub(in crate::world) fn ask_for_write(
+        &mut self,
+        number: usize,
+        wish: ClientRequest,
+    ) -> Option<ClientCall> {
+        let writing = self.expected_writing(number, &wish)?;
+        let call = self.client_call();
+        self.tried += 1;
+        if self.transcript.is_on() {
+            self.note_write(number, call, &wish);
+        }
+        let mut pinned = None;
+        if let Some(bytes) = wish.bytes {
+            let name = bytes.hash();
+            self.hosts[number].disk.pin(name);
+            self.hosts[number].disk.queue_block(name, bytes, None);
+            pinned = Some(name);
+            self.sync(number);
+        }
+        if let (None, true, Some(Content::Payload(restored))) =
+            (pinned, self.placed.is_on(), &writing.content)
+            && wish.write.sources.is_empty()
+        {
+            self.hosts[number].disk.pin(restored.hash);
+            pinned = Some(restored.hash);
+        }
+        self.hosts[number].clients.insert(call, pinned);
+        let condition = wish.write.condition.clone();
+        let sources = wish.write.sources.clone();
+        let disks = self.disks_promised(number);
+        let named = wish
+            .write
+            .blob
+            .and_then(|blob| RequestId::of(blob, &wish.write));
+        let out = self.handle(number, Input::Command(call, Command::Write(wish.write)));
+        if let Some((id, content)) = named
+            .or_else(|| self.hosts[number].core.as_ref()?.request_of(call))
+            .zip(writing.content.clone())
+        {
+            self.checker.on_attempt(
+                id,
+                checker::Request {
+                    host: number,
+                    content,
+                    condition,
+                    sources,
+                    began: self.now,
+                    disks,
+                },
+            );
+            self.promises.insert(call, Promise::Ordered(id));
+        }
+        self.perform_all(number, out, Some(&writing));
+        Some(call)
+    }
+
+    /// Returns what the checker needs to judge the records that a host persists for this request,
+    /// or `None` if the host does not run.
+    fn expected_writing(&self, number: usize, wish: &ClientRequest) -> Option<Writing> {
+        let core = self.hosts.get(number)?.core.as_ref()?;
+        let before = wish
+            .write
+            .blob
+            .map(|blob| core.records().record(core.records().key(blob)));
+        let before = before.and_then(Result::ok).unwrap_or_default();
+        let live = before.winner().and_then(|winner| value_of(&winner.content));
+        let content = match &wish.write.change {
+            Change::Put(payload) => Some(Content::Payload(payload.clone())),
+            Change::Configure(settings) => Some(Content::Bucket(Arc::clone(settings))),
+            Change::System(record) => Some(Content::System(Arc::clone(record))),
+            Change::Begin(upload) => Some(Content::Upload(Arc::clone(upload))),
+            Change::Delete | Change::Edit(_) => Some(Content::Tombstone),
+            Change::Restore(version) => before
+                .version(*version)
+                .map(|version| version.content.clone()),
+        };
+        // A node that judges a write alone must find its condition true, and its bucket eventual.
+        let is_plain = |blob: BlobId| {
+            if blob.is_hidden() {
+                blob.is_of_plain_upload()
+            } else {
+                Bucket::of(blob).is_none()
+            }
+        };
+        let is_local = wish
+            .write
+            .blob
+            .is_none_or(|blob| is_plain(blob) && !wish.write.condition.needs_order())
+            && wish
+                .write
+                .sources
+                .iter()
+                .all(|source| source.is_of_plain_upload());
+        Some(Writing {
+            allowed: is_local && checker::holds(&wish.write.condition, live),
+            before,
+            content,
+        })
+    }
+
+    /// Writes a client's request into the transcript.
+    fn note_write(&mut self, number: usize, call: ClientCall, wish: &ClientRequest) {
+        let blob = wish
+            .write
+            .blob
+            .map_or_else(|| "a new blob".into(), transcript::blob);
+        let what = match &wish.write.change {
+            Change::Put(payload) => format!(
+                "put {} ({} bytes)",
+                transcript::hash(payload.hash),
+                payload.size
+            ),
+            Change::Configure(settings) => format!("make bucket {}", settings.name),
+            Change::Begin(_) | Change::System(_) | Change::Delete | Change::Edit(_) => {
+                wish.write.change.to_string()
+            }
+            Change::Restore(version) => {
+                format!("restore {}", self.transcript.version_id(*version))
+            }
+        };
+        self.note(
+            Some(number),
+            format_args!(
+                "client c{} asks: {what} as {blob}, copies {}",
+                call.0, wish.write.copies
+            ),
+        );
+    }
+
+    pub(super) fn on_reply(&mut self, number: usize, call: ClientCall, reply: Reply) {
+        if let Some(pinned) = self.hosts[number].clients.remove(&call) {
+            if let Some(hash) = pinned {
+                self.hosts[number].disk.unpin(hash);
+            }
+            self.sync(number);
+        }
+        if self.transcript.is_on() {
+            let text = match &reply {
+                Reply::Write(Ok(written)) => {
+                    let blob = transcript::blob(written.blob);
+                    let version = self.transcript.version_id(written.version);
+                    format!("{blob} is {version}, on {} nodes", written.copies)
+                }
+                Reply::Write(Err(error)) => format!("not written: {error:?}"),
+                Reply::Want(result) => format!("wanted: {result:?}"),
+                Reply::Holders(holders) => format!(
+                    "{} holders",
+                    holders.as_ref().map_or(0, |holders| holders.holders.len())
+                ),
+                Reply::Count(counts) => format!("copies {counts:?}"),
+                Reply::Layout(result) => format!("layout {result:?}"),
+                Reply::Introduce(result) => format!("introduced: {}", result.is_ok()),
+                Reply::Say(result) => format!("said: {}", result.is_ok()),
+                Reply::AdoptLog(result) => format!("adopted: {}", result.is_ok()),
+                Reply::Forget(result) => format!("forgotten: {}", result.is_ok()),
+                Reply::Ledger(result) => format!("ledger {result:?}"),
+                Reply::Visible(everywhere) => format!("visible: {everywhere}"),
+                Reply::Replicated(copies) => format!("replicated: {}", copies.is_some()),
+                Reply::Barrier(result) => format!("barrier {result:?}"),
+                Reply::Recover(result) => format!(
+                    "recovered: {:?}",
+                    result.map(|founding| founding.timeline())
+                ),
+                Reply::ConfirmTime(result) => format!("time confirmed {result:?}"),
+                Reply::Concluded => "concluded".into(),
+                Reply::Left => "left".into(),
+            };
+            self.note(Some(number), format_args!("answers c{}: {text}", call.0));
+        }
+        self.check_promise(number, call, &reply);
+        if let Reply::Recover(result) = &reply {
+            self.hosts[number].recoveries -= 1;
+            self.open_recoveries = self.open_recoveries.saturating_sub(usize::from(
+                result.is_ok() || *result == Err(RecoverError::Busy),
+            ));
+            self.coverage.recoveries += u64::from(result.is_ok());
+        }
+        if let Reply::Say(Ok(said)) = &reply {
+            if let Some(broadcasts) = &mut self.broadcasts {
+                broadcasts.on_accepted(call, said.id);
+            }
+            let checked = self
+                .chronicle
+                .on_said(number, *said, &self.hosts[number].disk.log());
+            self.require_of_log(checked);
+        }
+        if let Reply::Write(Ok(written)) = &reply {
+            self.check_written(number, written);
+            self.client.learn(written.blob);
+        }
+        if matches!(reply, Reply::Left) {
+            self.hosts[number].leaving = true;
+        }
+        let first = self.replies.insert(call, reply).is_none();
+        self.checker.require(first, || {
+            format!("n{number} answers its client c{} twice", call.0)
+        });
+        self.wake_client(call);
+    }
+
+    fn check_written(&mut self, number: usize, written: &Written) {
+        // The second disk of an ordered write has its bytes, and gets the record later.
+        let is_pinned = written.version.writer.is_log() && written.copies <= 2;
+        if is_pinned {
+            self.on_promised(written);
+        }
+        // The word of the hostile guest counts for one copy.
+        let copies = if is_pinned {
+            0
+        } else {
+            written.copies - usize::from(self.forger.is_some())
+        };
+        let key = self.hosts[number]
+            .core
+            .as_ref()
+            .map(|core| core.records().key(written.blob));
+        let record = |host: &Host| key.map(|key| host.disk.record(key)).unwrap_or_default();
+        // The disks of others matter only if copies were requested.
+        let others = if written.copies > 1 && !is_pinned {
+            self.hosts.as_slice()
+        } else {
+            &[]
+        };
+        let others = others
+            .iter()
+            .filter(|host| host.number != number && !host.is_hostile());
+        let disks: Vec<_> = others
+            .map(|host| (host.number, &host.disk, record(host)))
+            .collect();
+        let host = &self.hosts[number];
+        self.checker.on_acknowledged(
+            number,
+            &Written {
+                copies,
+                ..written.clone()
+            },
+            &host.disk,
+            record(host),
+            disks,
+        );
+    }
+}
