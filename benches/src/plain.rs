@@ -43,8 +43,8 @@ pub(crate) fn get(authority: &str, path: &str, size: u64) -> Result<f64, Failed>
     Ok(rate(size, begin))
 }
 
-/// The same for a server that reads a file, writes it to the connection, and does nothing else. No
-/// server that copies can be faster.
+/// Returns the bytes a second of a download from a server that reads a file, writes it to the
+/// connection, and does nothing else. No server that copies can be faster.
 pub(crate) fn get_from_a_loop(file: &Path, size: u64) -> Result<f64, Failed> {
     /// Bytes that a node reads at once if they are in memory.
     const PIECE: usize = 128 << 10;

@@ -84,7 +84,7 @@ fn with_secret(n: u8, owner: &OwnerKey) -> Credentials {
     }
 }
 
-/// The same node with the key `n`.
+/// The node `old`, after it has replaced its key with the key `n`.
 fn rotated(old: &Credentials, n: u8) -> Credentials {
     let key = SecretKey::from([n; 32]);
     Credentials {

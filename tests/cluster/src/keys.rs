@@ -13,7 +13,7 @@ impl Node {
         Self::locked_with(&[])
     }
 
-    /// The same with more flags.
+    /// Starts a node like [`Self::locked`], with more flags.
     pub fn locked_with(flags: &[&str]) -> Self {
         Self::with_root_key(ROOT, &[&["--closed"], flags].concat())
     }
@@ -126,7 +126,7 @@ impl Node {
         )
     }
 
-    /// The same with these headers and this body.
+    /// Sends a request with these headers and this body, and with a key unless `key` is empty.
     pub fn ask_with(
         &self,
         key: &str,

@@ -272,19 +272,19 @@ impl Node {
         self.server = self.start.server(&self.data);
     }
 
-    /// The same with other flags.
+    /// Restarts the node with other flags.
     pub fn restart_with(&mut self, flags: &[&str]) {
         self.start.flags = owned(flags);
         self.restart();
     }
 
-    /// The same with other environment variables.
+    /// Restarts the node with other environment variables.
     pub fn restart_with_variables(&mut self, variables: Vec<(String, String)>) {
         self.start.variables = variables;
         self.restart();
     }
 
-    /// The same, and without its flags.
+    /// Restarts the node with other environment variables, and without its flags.
     pub fn restart_as_peer(&mut self, variables: Vec<(String, String)>) {
         self.start.flags.clear();
         self.restart_with_variables(variables);
@@ -330,7 +330,7 @@ impl Node {
         send("GET", &self.url(path), &[], None)
     }
 
-    /// The same with headers.
+    /// Sends a GET with headers.
     pub fn get_with(&self, path: &str, headers: &[(&str, &str)]) -> Answer {
         send("GET", &self.url(path), headers, None)
     }
@@ -345,7 +345,7 @@ impl Node {
         send("PUT", &self.url(path), &[], Some(body))
     }
 
-    /// The same with headers.
+    /// Sends a PUT with headers and a body.
     pub fn put_with(&self, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
         send("PUT", &self.url(path), headers, Some(body))
     }
@@ -478,12 +478,13 @@ impl Network {
         Self::begun(count, if count > 3 { &["--copies", "all"] } else { &[] })
     }
 
-    /// The same with the default number of copies.
+    /// Starts a network with the default number of copies, and waits until every node knows every
+    /// other.
     pub fn founded(count: usize) -> Self {
         Self::begun(count, &[])
     }
 
-    /// The same, and waits until every node votes.
+    /// Starts a network with the default number of copies, and waits until every node votes.
     pub fn voting(count: usize) -> Self {
         let network = Self::founded(count);
         eventually("all nodes vote", || {
@@ -647,7 +648,7 @@ pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8
         .unwrap_or_else(|fault| panic!("{method} {url}: {fault}"))
 }
 
-/// The same to a server that may be gone.
+/// Sends a request to a server that may be gone, and reads the whole answer.
 pub fn try_send(
     method: &str,
     url: &str,

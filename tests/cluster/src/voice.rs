@@ -44,7 +44,7 @@ impl Voice {
         self.towards(move || TcpStream::connect(&authority))
     }
 
-    /// The same for the node to which `connect` leads.
+    /// A base URL of plain HTTP for speaking with this key to the node to which `connect` leads.
     pub fn towards(
         &self,
         connect: impl Fn() -> io::Result<TcpStream> + Clone + Send + 'static,

@@ -27,7 +27,7 @@ enum Admits {
     Sharers,
     /// The readers of the target's folder.
     Listers,
-    /// The same, but only with a key.
+    /// The readers of the target's folder, but only with a key.
     ListersWithKey,
     /// Those who may add a new object next to the target.
     Creators,

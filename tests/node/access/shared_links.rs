@@ -19,7 +19,7 @@ pub(crate) fn share(node: &Node, key: &str, query: &str) -> String {
         .to_owned()
 }
 
-/// The same for the blob at that path.
+/// Creates a shared link for the blob at that path. Returns the link's path and query.
 pub(crate) fn share_blob(node: &Node, key: &str, blob: &str) -> String {
     share(node, key, &blob.replace("/blobs/", "blob="))
 }

@@ -11,7 +11,7 @@ pub fn certify(certificate: &Path, key: &Path) {
     certify_for(Duration::from_hours(48), certificate, key);
 }
 
-/// The same for a certificate with another lifetime.
+/// Writes a certificate for `localhost` with that lifetime, and its key, into these files.
 pub fn certify_for(lifetime: Duration, certificate: &Path, key: &Path) {
     let pair = rcgen::KeyPair::generate().unwrap();
     let mut parameters = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();

@@ -240,7 +240,7 @@ impl Origin {
         site_in_front_of(NAME, &self.url)
     }
 
-    /// The same with the preset for mirrors.
+    /// The file of the site `www` in front of this origin, with the preset for mirrors.
     pub fn mirror(&self) -> String {
         format!("preset = 'mirror'\n{}", self.site())
     }

@@ -60,7 +60,7 @@ fn locked_voters() -> [Node; 3] {
     nodes
 }
 
-/// The same with open nodes.
+/// Three open nodes that all vote, with the strong bucket `app`.
 fn open_voters() -> Network {
     let network = Network::voting(3);
     succeed(&network.nodes[0], "PUT", "/-/buckets/app", b"");

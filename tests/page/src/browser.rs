@@ -123,7 +123,7 @@ impl Browser {
         self.wait(self.client.execute(script, arguments))
     }
 
-    /// The same for a script that calls its last argument with the result.
+    /// Runs a script in the page, and waits until it calls its last argument with the result.
     pub fn js_later(&self, script: &str) -> Value {
         self.wait(self.client.execute_async(script, vec![]))
     }

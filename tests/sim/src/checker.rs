@@ -162,8 +162,8 @@ impl Checker {
         seen || self.covers_by_name(blob, upper, lower) || self.covers_twin(blob, upper, lower)
     }
 
-    /// The same for two versions of one record. If versions share a name, their vector clocks
-    /// decide.
+    /// Whether `upper` covers `lower`, which is a version of the same record. If versions share a
+    /// name, their vector clocks decide.
     fn covers_there(&self, blob: BlobId, upper: &Version, lower: &Version) -> bool {
         let shared = [upper, lower]
             .iter()

@@ -90,7 +90,7 @@ pub(crate) struct Chronicle {
     answered: BTreeMap<(Founding, MessageId), Order>,
     /// The last ordered message of each host whose client was told its place.
     waited: BTreeMap<usize, (Founding, u64)>,
-    /// The same for each body, when a client sent it.
+    /// For each body, its host's entry of `waited` at the time when a client sent it.
     behind: BTreeMap<Vec<u8>, (Founding, u64)>,
     /// The name of each body in each log, and the body of each name.
     delivered: BTreeMap<(Founding, Vec<u8>), MessageId>,

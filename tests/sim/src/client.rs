@@ -76,7 +76,7 @@ impl Bucket {
         self.make_with(BucketConfig::default())
     }
 
-    /// The same with these settings.
+    /// To make the bucket with these settings, unless it exists.
     pub fn make_with(&self, config: BucketConfig) -> ClientRequest {
         ClientRequest::make(self.name, config)
     }
@@ -93,7 +93,7 @@ impl Bucket {
         self.put_sized(key, seed, 1000)
     }
 
-    /// The same with so many bytes.
+    /// To store `size` bytes that differ for every `seed` under the key with that number.
     pub fn put_sized(&self, key: usize, seed: u64, size: u64) -> ClientRequest {
         ClientRequest::put(Some(self.keys[key]), seed, size).placed(self.name, KEYS[key])
     }
@@ -147,7 +147,7 @@ impl ClientRequest {
         Self::of(blob, Change::Put(payload), Some(bytes))
     }
 
-    /// The same under a key of the eventual bucket.
+    /// To store `size` bytes that differ for every `seed`, under a key of the eventual bucket.
     pub fn put_key(name: &str, seed: u64, size: u64) -> Self {
         Self::put(Some(key(name)), seed, size).placed(BUCKET, name)
     }

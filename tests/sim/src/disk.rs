@@ -236,8 +236,8 @@ impl Platter {
         }
     }
 
-    /// Stores the records of a persist. Adds the versions that are new here to `fresh`, and those whose
-    /// bytes are deleted to `dropped`.
+    /// Stores the records of a persist. Adds the versions that are new here to `fresh`, and those
+    /// whose bytes are deleted to `dropped`.
     fn commit_records(
         &mut self,
         persist: &Persist,
@@ -750,7 +750,7 @@ impl Disk {
         self.queue_copy(name, bytes, transfer, false);
     }
 
-    /// The same for a block that may become cache.
+    /// Queues the file and then the row of a block that arrived, and that may become cache.
     pub(crate) fn queue_copy(
         &mut self,
         name: ContentHash,

@@ -267,12 +267,12 @@ impl Plan {
         Self::draw_with(rng, 0.6)
     }
 
-    /// The same with every kind on.
+    /// Draws a plan in which every common kind of fault is on.
     pub(crate) fn draw_for_placement(rng: &mut ChaCha8Rng) -> Self {
         Self::draw_with(rng, 1.0)
     }
 
-    /// The same, if each kind is on with that probability.
+    /// Draws a plan in which each common kind of fault is on with that probability.
     fn draw_with(rng: &mut ChaCha8Rng, probability: f64) -> Self {
         let mut on: BTreeSet<FaultKind> = FaultKind::COMMON
             .into_iter()
@@ -318,8 +318,8 @@ impl Plan {
         }
     }
 
-    /// The same for a network with a hostile guest. It leaves out the faults after which only that
-    /// guest might have a copy, and those that are the work of a trusted node or an operator.
+    /// Draws a plan for a network with a hostile guest. It leaves out the faults after which only
+    /// that guest might have a copy, and those that are the work of a trusted node or an operator.
     pub(crate) fn draw_for_owners(rng: &mut ChaCha8Rng) -> Self {
         let left_out = [
             FaultKind::RestoredDisk,
@@ -333,8 +333,8 @@ impl Plan {
         plan
     }
 
-    /// The same for a short seed about a lock, which relies on disks that remember and on one log.
-    /// Some faults must be sure to act within seconds.
+    /// Draws a plan for a short seed about a lock, which relies on disks that remember and on one
+    /// log. Some faults must be sure to act within seconds.
     pub(crate) fn draw_for_locks(rng: &mut ChaCha8Rng) -> Self {
         let mut plan = Self::draw_for_owners(rng);
         while !(plan.has(FaultKind::Reorder) && plan.has(FaultKind::Duplicate)) {
@@ -346,9 +346,9 @@ impl Plan {
         plan
     }
 
-    /// The same for a short seed of strong buckets. Its faults are brief and its weather is mostly
-    /// mild, so that many slots are decided. A trusted node that lies could pass off an incomplete
-    /// catch-up, so none does.
+    /// Draws a plan for a short seed of strong buckets. Its faults are brief and its weather is
+    /// mostly mild, so that many slots are decided. A trusted node that lies could pass off an
+    /// incomplete catch-up, so none does.
     pub(crate) fn draw_for_strong(rng: &mut ChaCha8Rng, has_hostile_guest: bool) -> Self {
         let mut plan = if has_hostile_guest {
             Self::draw_for_owners(rng)

@@ -49,7 +49,8 @@ struct Arguments {
     /// drained.
     #[arg(long)]
     placement: bool,
-    /// The same, while operators set and change erasure codes, and one node computes wrong shards.
+    /// With --placement: operators also set and change erasure codes, and one node computes wrong
+    /// shards.
     #[arg(long, requires = "placement")]
     shards: bool,
     /// A scenario with clients and faults of its own.

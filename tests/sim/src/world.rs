@@ -188,7 +188,7 @@ pub struct World {
     transcript: Transcript,
     /// Replies that no client has looked at yet.
     replies: BTreeMap<ClientCall, Reply>,
-    /// The same for reads.
+    /// Results of reads that no client has looked at yet.
     found: BTreeMap<ClientCall, Found>,
     promises: BTreeMap<ClientCall, promises::Promise>,
     tried: u64,

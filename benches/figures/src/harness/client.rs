@@ -37,14 +37,14 @@ impl Client {
         Self::by(Arc::new(|authority| TcpStream::connect(authority)), url)
     }
 
-    /// The same, with this timeout for answers.
+    /// Connects to `http://host:port`, with this timeout for answers.
     pub(crate) fn patient(url: &str, patience: Duration) -> io::Result<Self> {
         let client = Self::new(url)?;
         client.stream.get_ref().set_read_timeout(Some(patience))?;
         Ok(client)
     }
 
-    /// The same, over a connection that `connect` makes.
+    /// Connects to `http://host:port` over a connection that `connect` makes.
     pub(crate) fn by(connect: Connect, url: &str) -> io::Result<Self> {
         let authority = url.strip_prefix("http://").unwrap_or(url).to_owned();
         let stream = BufReader::new(ready(connect(&authority)?)?);

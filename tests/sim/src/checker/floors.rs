@@ -21,7 +21,8 @@ use super::Checker;
 pub(super) struct GarbageCollection {
     /// The greatest floor that each log has chosen.
     chosen: BTreeMap<NodeId, Stamp>,
-    /// The same with the floors that an only voter has decided, and that a crash may still undo.
+    /// The greatest floor of each log, including the floors that an only voter has decided, and
+    /// that a crash may still undo.
     decided: BTreeMap<NodeId, Stamp>,
     /// The greatest stamp that a node doubts because it has given up its catch-up.
     doubted: Stamp,

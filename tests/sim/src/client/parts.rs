@@ -62,7 +62,7 @@ impl ClientRequest {
         self
     }
 
-    /// The same for the blocks that these requests store.
+    /// To store the blocks of these requests instead of its own bytes, by taking them over.
     pub fn joining(self, parts: &[Self]) -> Self {
         self.taking_over(
             parts.iter().flat_map(Self::blocks),

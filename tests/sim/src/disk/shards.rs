@@ -72,7 +72,7 @@ impl Platter {
             .map(|(shard, _)| shard)
     }
 
-    /// The same with a whole copy, unless that is cache.
+    /// The intact pieces of a block: its shards, and a whole copy unless that is cache.
     pub(crate) fn kept_pieces(&self, block: ContentHash) -> Vec<Piece> {
         self.keeps(block)
             .then_some(Piece::Whole)

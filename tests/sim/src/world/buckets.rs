@@ -45,7 +45,7 @@ impl World {
         self.read(host, vec![blob], bucket, Barrier::Read, 0)
     }
 
-    /// The same for all keys of a bucket, and then its settings. The host looks at its store
+    /// A client reads all keys of a bucket, and then its settings. The host looks at its store
     /// `delay` after the barrier.
     pub fn list(&mut self, host: usize, bucket: &Bucket, delay: Duration) -> Option<ClientCall> {
         self.read(

@@ -49,7 +49,8 @@ impl World {
         self.remove_record(number, blob, true);
     }
 
-    /// The same. Unless the loss `is_noticed`, the host still counts as complete, as after a bug.
+    /// Kills a host's process, and removes its record of that blob. Unless the loss `is_noticed`,
+    /// the host still counts as complete, as after a bug.
     pub(crate) fn remove_record(&mut self, number: usize, blob: BlobId, is_noticed: bool) {
         let Some(key) = self.hosts[number]
             .core

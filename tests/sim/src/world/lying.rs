@@ -75,7 +75,7 @@ impl World {
         self.acted(FaultKind::Liar);
     }
 
-    /// The same for an answer.
+    /// Turns an answer of a host into a lie, if the host lies to all or `attacks` the receiver.
     pub(super) fn lie_in_answer(&mut self, number: usize, attacks: bool, answer: &mut Answer) {
         if !(attacks || self.hosts[number].slanders) || self.rng.random() {
             return;

@@ -278,7 +278,8 @@ impl World {
         }
     }
 
-    /// The same for a list.
+    /// A client lists a bucket, and waits for the answer. `None` if the host does not run or does
+    /// not answer.
     pub fn list_and_wait(&mut self, host: usize, bucket: &Bucket) -> Option<Found> {
         let call = self.list(host, bucket, Duration::ZERO)?;
         self.wait_for(|world| world.found(call))

@@ -95,7 +95,7 @@ impl World {
         self.keep_versions_busy(Clients::default(), REQUESTS);
     }
 
-    /// The same with fewer requests, whose files have two blocks.
+    /// Runs a seed like [`Self::swarm_versions`], with fewer requests, whose files have two blocks.
     pub(super) fn swarm_versions_in_parts(&mut self) {
         self.keep_versions_busy(
             Clients {
