@@ -94,10 +94,10 @@ enum What {
         #[arg(long, default_value_t = 30)]
         seconds: u64,
     },
-    /// A large block reaches two newcomers although one of its three holders dies, and one
+    /// A large blob reaches two newcomers although one of its three holders dies, and one
     /// newcomer, which starts again. Needs root, and disk space for six times the size.
-    Payload {
-        /// The size of the block.
+    Block {
+        /// The size of the blob.
         #[arg(long, default_value_t = 1024)]
         mebibytes: u64,
     },

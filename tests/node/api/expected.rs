@@ -1,4 +1,4 @@
-//! Computes the expected header values for a block, independently of the node's code.
+//! Computes the expected header values for a blob, independently of the node's code.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

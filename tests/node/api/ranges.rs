@@ -1,10 +1,10 @@
-//! Tests range requests (RFC 9110 section 14), both for blocks stored in the database and for
+//! Tests range requests (RFC 9110 section 14), both for blobs stored in the database and for
 //! those stored in files.
 
 use crate::api::expected::{OTHER_TAG, etag, repr_digest};
 use gossip_cdn_cluster::{Answer, Node, noise, send};
 
-/// One block is kept in the database, the other in a file of several chunks.
+/// One blob is kept in the database, the other in a file of several chunks.
 const SIZES: [usize; 2] = [1000, 3_000_000];
 
 #[test]

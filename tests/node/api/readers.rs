@@ -1,4 +1,4 @@
-//! Tests stalled and slow downloads, and that memory use does not grow with the size of a block.
+//! Tests stalled and slow downloads, and that memory use does not grow with the size of a blob.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use gossip_cdn_cluster::{Node, eventually, is_open_at_the_server, noise};
 
-/// Size of a block that does not fit into the buffers between a node and a reader.
+/// Size of a blob that does not fit into the buffers between a node and a reader.
 const LARGE: usize = 64 << 20;
 
 fn ask(node: &Node, path: &str) -> TcpStream {

@@ -20,7 +20,7 @@ pub const BLOB: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
 #[derive(Clone, Default)]
 struct Manners {
     /// The body of an answer to `/gossip/block` and `/gossip/blocks`, sent as it is.
-    payload: Vec<u8>,
+    block: Vec<u8>,
     /// Declares more bytes than are sent, and closes.
     cuts_short: bool,
     /// The body sent instead of a digest.
@@ -94,7 +94,7 @@ impl FakePeer {
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
 
-    /// Tells a node about a blob with that block.
+    /// Tells a node about a blob with that payload.
     pub fn tell(&self, node: &Node, hash: ContentHash, size: usize) {
         let answer = self.post(
             node,
@@ -110,7 +110,7 @@ fn envelope(sender: NodeId, body: &Value) -> Value {
 }
 
 fn record(origin: NodeId, hash: ContentHash, size: usize) -> Value {
-    let content = json!({"block": {"hash": hash, "sha256": "00".repeat(32), "size": size, "media_type": "text/plain", "kind": {"blob": {}}}});
+    let content = json!({"payload": {"hash": hash, "sha256": "00".repeat(32), "size": size, "media_type": "text/plain", "kind": {"blob": {}}}});
     json!({"id": BLOB, "versions": [{"stamp": STAMP, "writer": origin, "content": content, "clock": {origin.to_string(): STAMP}}]})
 }
 
@@ -167,7 +167,7 @@ fn serve(
             "/gossip/partitions" => envelope(id, &json!({"partitions": [], "items": ""}))
                 .to_string()
                 .into_bytes(),
-            "/gossip/block" | "/gossip/blocks" => manners.payload,
+            "/gossip/block" | "/gossip/blocks" => manners.block,
             _ => envelope(id, &json!({})).to_string().into_bytes(),
         };
         let declared = answer.len() + if manners.cuts_short { 1000 } else { 0 };
@@ -205,7 +205,7 @@ fn wrong_bytes_are_never_served_and_are_counted() {
     let fake = FakePeer::start();
     let hash = ContentHash::of(b"what was promised");
     fake.behave(Manners {
-        payload: frame(b"something else 17"),
+        block: frame(b"something else 17"),
         ..Manners::default()
     });
     fake.meet(&node);
@@ -222,7 +222,7 @@ fn wrong_bytes_are_never_served_and_are_counted() {
     assert_eq!(node.status()["block_bytes"], 0);
 
     fake.behave(Manners {
-        payload: frame(b"what was promised"),
+        block: frame(b"what was promised"),
         ..Manners::default()
     });
     eventually("the right bytes are taken from the same peer", || {
@@ -238,7 +238,7 @@ fn wrong_bytes_of_a_large_block_are_found_and_another_holder_is_asked() {
     let bytes = noise(3 << 20, 5);
     let hash = ContentHash::of(&bytes);
     fake.behave(Manners {
-        payload: noise(1 << 20, 6),
+        block: noise(1 << 20, 6),
         ..Manners::default()
     });
     fake.meet(&node);
@@ -262,7 +262,7 @@ fn a_short_body_is_counted_and_nothing_of_it_is_served() {
         let fake = FakePeer::start();
         let hash = ContentHash::of(&noise(size, 9));
         fake.behave(Manners {
-            payload: frame(b"short")[..8].to_vec(),
+            block: frame(b"short")[..8].to_vec(),
             cuts_short: true,
             ..Manners::default()
         });

@@ -118,7 +118,7 @@ fn a_hot_key_is_read_without_errors_where_every_node_keeps_everything() {
 
 #[test]
 fn a_slow_download_outlives_an_overwrite_at_a_replica_and_at_a_node_that_passes_it_on() {
-    // The block is larger than the buffers between a node and its client.
+    // The file is larger than the buffers between a node and its client.
     let network = Network::placed(1, &[1 << 50, MIB]);
     let old = noise(24 << 20, 1);
     assert_eq!(network.nodes[0].put(KEY, &old).status, 201);

@@ -141,7 +141,7 @@ fn two_clients_never_hold_a_lock_at_once_though_each_release_is_sent_twice() {
 fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_can_be_repeated_after_a_restart()
  {
     let mut network = Network::voting(3);
-    let blocks = [noise(10, 1), noise(300_000, 2)];
+    let bodies = [noise(10, 1), noise(300_000, 2)];
     for kept in [7, 9] {
         assert_eq!(
             network.nodes[0]
@@ -156,10 +156,8 @@ fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_can_be_repe
         .for_each(|node| node.server.signal("STOP"));
     let node = &network.nodes[0];
     // An upload is never submitted without its second copy. A delete has no bytes, so it is.
-    clients(3, |number| match blocks.get(number) {
-        Some(block) => node
-            .put_with(&path(number), &[ONLY_NEW], block)
-            .problem(503),
+    clients(3, |number| match bodies.get(number) {
+        Some(body) => node.put_with(&path(number), &[ONLY_NEW], body).problem(503),
         None => send(
             "DELETE",
             &node.url(&path(7)),

@@ -16,7 +16,7 @@
 //!    durably.
 //! 6. No node accepts an incarnation number for a member unless that member has stored it.
 //! 7. A page of a snapshot omits no record.
-//! 8. A node deletes a version's block only when it has a covering version and that version's
+//! 8. A node deletes a version's blocks only when it has a covering version and that version's
 //!    last new block.
 //! 9. A node replaces its key only if another node shares the key or its disk has lost data. It
 //!    never writes with the old key again.

@@ -29,7 +29,7 @@ pub static STRONG: LazyLock<[Bucket; 2]> = LazyLock::new(|| ["strong", "brief"].
 /// The value of a bucket or an upload that exists, in the model of registers.
 pub(crate) const EXISTS: ContentHash = ContentHash([0xb0; 32]);
 
-/// The value that content gives its register: the hash of a block, [`EXISTS`], or none.
+/// The value that content gives its register: the hash of a payload, [`EXISTS`], or none.
 pub(crate) fn value_of(content: &Content) -> Option<ContentHash> {
     content
         .payload()
@@ -196,7 +196,7 @@ impl ClientRequest {
         self
     }
 
-    /// Only if the winner has that block, or none.
+    /// Only if the winner has that payload, or none.
     pub fn over(mut self, expected: Option<ContentHash>) -> Self {
         let precondition = expected.map_or(Precondition::Absent, |hash| {
             Precondition::HasTag(vec![Tag::Content(hash.tag())])
@@ -244,7 +244,7 @@ impl ClientRequest {
 #[derive(Debug, Default)]
 pub(crate) struct Client {
     blobs: BTreeSet<BlobId>,
-    /// Number of the last block.
+    /// Number of the last payload.
     next: u64,
 }
 
@@ -328,7 +328,7 @@ impl Client {
     }
 }
 
-/// The size of the clients' block with that number.
+/// The size of the clients' payload with that number.
 pub(crate) fn size_of(seed: u64) -> u64 {
     if seed.is_multiple_of(5) {
         1 << 20

@@ -6,7 +6,7 @@
 //! 2. Reads see only committed state. A block is present once its row is committed.
 //! 3. [`retention`] decides which blocks are kept, as in the real store. A row that is garbage is
 //!    removed in the same commit. Files without a row are removed at startup.
-//! 4. Each block of a file is a block of its own.
+//! 4. Each block of a file is stored on its own, under its hash.
 //!
 //! Block content is not stored. A small [`Bytes`] value represents it and determines its hash, so
 //! corruption can still be detected.
@@ -101,7 +101,7 @@ pub(crate) struct Committed {
 pub(crate) struct HandedOff {
     pub(crate) hash: ContentHash,
     pub(crate) piece: Piece,
-    /// The versions that named its block then.
+    /// The versions that named that block then.
     pub(crate) naming: Vec<(RecordKey, Version)>,
 }
 

@@ -1,4 +1,4 @@
-//! Kills the leader (the Paxos leader) at each step of a round. No accepted message may be
+//! Kills the Paxos leader at each step of a round. No accepted message may be
 //! lost or ordered twice, and no client may be blocked.
 
 use std::time::Duration;

@@ -36,13 +36,13 @@ fn write(world: &mut World, host: usize, wish: ClientRequest) {
     );
 }
 
-/// Stores the block with that number under a key.
+/// Stores the payload with that number under a key.
 #[track_caller]
 fn put(world: &mut World, host: usize, key: usize, number: u64) {
     write(world, host, STRONG[0].put(key, number));
 }
 
-/// Asserts that a host lists the blocks with these numbers, key by key.
+/// Asserts that a host lists the payloads with these numbers, key by key.
 #[track_caller]
 fn assert_lists(world: &mut World, host: usize, numbers: [Option<u64>; 3]) {
     let expected = numbers.map(|number| STRONG[0].put(0, number?).hash());

@@ -1,4 +1,4 @@
-//! Measures how two new nodes fetch a large block while one source node is killed and one new
+//! Measures how two new nodes fetch a large blob while one source node is killed and one new
 //! node restarts.
 
 use std::fs::File;
@@ -87,7 +87,7 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
         .collect::<Vec<_>>()
         .join(", ");
     report.note(
-        "sent by the three holders until one was killed, of the block",
+        "sent by the three holders until one was killed, of the blob",
         &shares,
     );
     report.note(
@@ -97,7 +97,7 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     for (number, place) in places.all()[HOLDERS..].iter().enumerate() {
         let factor = received(place)? as f64 / size as f64;
         let what = format!(
-            "received by newcomer {}, all HTTP, per byte of the block",
+            "received by newcomer {}, all HTTP, per byte of the blob",
             number + 1
         );
         report.row(&what, Amount::Factor(factor), Amount::Factor(1.05));
@@ -106,7 +106,7 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
         .as_u64()
         .unwrap_or_default();
     report.note(
-        "newcomer 2 was killed and started again: found on its disk, of the block",
+        "newcomer 2 was killed and started again: found on its disk, of the blob",
         &percent(resumed, size),
     );
     for client in &mut arriving {

@@ -35,31 +35,31 @@ const OWN: &str = "/proc/thread-self/ns/net";
 
 /// A network namespace, and the process that keeps it.
 struct Namespace {
-    replica: Child,
+    process: Child,
     file: File,
 }
 
 impl Drop for Namespace {
     fn drop(&mut self) {
         // It may have ended already.
-        drop(self.replica.kill());
-        drop(self.replica.wait());
+        drop(self.process.kill());
+        drop(self.process.wait());
     }
 }
 
 impl Namespace {
     fn new() -> Result<Self, Broken> {
         let own = std::fs::read_link(OWN)?;
-        let mut replica = Command::new("unshare")
+        let mut process = Command::new("unshare")
             .args(["--net", "--", "cat"])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()?;
-        let path = format!("/proc/{}/ns/net", replica.id());
+        let path = format!("/proc/{}/ns/net", process.id());
         // Until `unshare` has made the namespace, the path still leads to the one of this process.
         while std::fs::read_link(&path).is_ok_and(|found| found == own) {
             go_on()?;
-            if let Some(status) = replica.try_wait()? {
+            if let Some(status) = process.try_wait()? {
                 return Err(Broken::new(format!(
                     "unshare ended with {status}: namespaces need root"
                 )));
@@ -68,7 +68,7 @@ impl Namespace {
         }
         let namespace = Self {
             file: File::open(path)?,
-            replica,
+            process,
         };
         namespace.run("ip link set lo up")?;
         Ok(namespace)
@@ -173,7 +173,7 @@ impl Place {
         // is nothing to switch off.
         let quiet = || std::fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
         drop(namespace.inside(quiet)?);
-        let pid = namespace.replica.id();
+        let pid = namespace.process.id();
         hub.run(&format!(
             "ip link add node{number} type veth peer name gossip netns {pid}"
         ))?;
@@ -230,7 +230,7 @@ impl Place {
     /// included.
     pub(crate) fn traffic(&self) -> Result<Traffic, Broken> {
         let table =
-            std::fs::read_to_string(format!("/proc/{}/net/dev", self.namespace.replica.id()))?;
+            std::fs::read_to_string(format!("/proc/{}/net/dev", self.namespace.process.id()))?;
         let line = table
             .lines()
             .find_map(|line| line.trim().strip_prefix("gossip:"));

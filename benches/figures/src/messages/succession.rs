@@ -1,4 +1,4 @@
-//! Measures leader failover by repeatedly killing the leader (the Paxos leader) while clients
+//! Measures leader failover by repeatedly killing the Paxos leader while clients
 //! send messages.
 
 use std::sync::atomic::Ordering;

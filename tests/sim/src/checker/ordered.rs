@@ -13,7 +13,7 @@
 //! 5. An answer is an outcome of the request. After a 503, the attempt never takes effect.
 //! 6. A version is in no record before its slot is decided, unless a recovery has merged it from a
 //!    slot that its node has not applied.
-//! 7. **No key vanishes**: every block that is stored under an object's GUID carries that
+//! 7. **No key vanishes**: every payload that is stored under an object's GUID carries that
 //!    object's key.
 //!
 //! The model does not know a blob's value while a plain write or another log may have won there. It
@@ -108,7 +108,7 @@ impl Attempts {
     }
 }
 
-/// Whether the preconditions that simulated clients use hold for a blob with that block.
+/// Whether the preconditions that simulated clients use hold for a blob with that payload.
 pub(crate) fn holds(condition: &Condition, value: Option<ContentHash>) -> bool {
     condition.0.iter().all(|precondition| {
         let Precondition::HasTag(tags) = precondition else {
@@ -140,7 +140,7 @@ impl Checker {
             .map(|attempts| &attempts.request)
     }
 
-    /// The block of a blob, `age` versions before the last one that the log has decided.
+    /// The payload of a blob, `age` versions before the last one that the log has decided.
     pub(crate) fn value(&self, log_id: NodeId, blob: BlobId, age: usize) -> Option<ContentHash> {
         let (_, version) = self
             .orders

@@ -19,10 +19,10 @@ use super::{Event, SECOND, World, micros};
 use crate::checker::Visible;
 use crate::client::{Bucket, ClientRequest, KEYS, STRONG, value_of};
 
-/// The blocks of these clients have numbers above those of other clients.
-const FIRST_BLOCK: u64 = 1 << 40;
+/// The payloads of these clients have numbers above those of other clients.
+const FIRST_PAYLOAD: u64 = 1 << 40;
 
-/// The blocks that a read has found, in the order of its keys.
+/// The payloads that a read has found, in the order of its keys.
 pub type Found = Result<Vec<Option<ContentHash>>, Unavailable>;
 
 /// A read that is under way.
@@ -164,9 +164,9 @@ impl World {
         own.map(|host| host.number).choose(&mut self.rng)
     }
 
-    /// The number of a block that is unlike all others.
-    pub(super) fn fresh_block(&mut self) -> u64 {
-        FIRST_BLOCK + self.client_call().0
+    /// The number of a payload that is unlike all others.
+    pub(super) fn fresh_payload(&mut self) -> u64 {
+        FIRST_PAYLOAD + self.client_call().0
     }
 
     /// A client sends a random request to a random host.
@@ -184,7 +184,7 @@ impl World {
         };
         let log = self.log_writer_id(host);
         let age = usize::from(self.rng.random_ratio(1, 4));
-        let payload = self.fresh_block();
+        let payload = self.fresh_payload();
         let value = |blob, age| log.and_then(|log| self.checker.value(log, blob, age));
         let exists = value(bucket.settings, 0).is_some();
         let seen = value(bucket.keys[key], age);

@@ -90,7 +90,7 @@ impl World {
 
     /// Writes into the bucket with locks, or overwrites one of two blobs.
     fn write_dated(&mut self, host: usize) {
-        let payload = self.fresh_block();
+        let payload = self.fresh_payload();
         let request = match self.rng.random_range(0..KEYS.len() + 2) {
             key if key < KEYS.len() => STRONG[0].put(key, payload),
             number => {

@@ -22,8 +22,8 @@ const CLIENTS: usize = 3;
 const STEP: Duration = Duration::from_millis(50);
 /// How often the clients must take the lock after the healing.
 const TAKEN_AT_LAST: u64 = 2;
-/// The blocks of the lock have numbers above those of other clients.
-const FIRST_BLOCK: u64 = 1 << 32;
+/// The payloads of the lock have numbers above those of other clients.
+const FIRST_PAYLOAD: u64 = 1 << 32;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Phase {
@@ -37,7 +37,7 @@ enum Phase {
 #[derive(Debug, Clone, Copy, Default)]
 struct Contender {
     phase: Phase,
-    /// The number of its request, and of its block.
+    /// The number of its request, and of its payload.
     number: u64,
     /// The host and the call of its attempt.
     attempt: Option<(usize, ClientCall)>,
@@ -55,7 +55,7 @@ pub(super) struct Contenders {
 
 impl Contender {
     fn take(self) -> ClientRequest {
-        ClientRequest::put_key("lock", FIRST_BLOCK + self.number, 10)
+        ClientRequest::put_key("lock", FIRST_PAYLOAD + self.number, 10)
             .over(None)
             .named(&self.number.to_string())
     }

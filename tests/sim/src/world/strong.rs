@@ -247,7 +247,7 @@ impl World {
 
     fn serve_once(&mut self, host: usize) -> Result<(), String> {
         let bucket = &STRONG[0];
-        let payload = self.fresh_block();
+        let payload = self.fresh_payload();
         let listed = self.list_and_wait(host, bucket);
         let Some(Ok(found)) = &listed else {
             return Err(format!("a list ends with {listed:?}"));

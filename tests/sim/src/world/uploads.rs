@@ -145,7 +145,7 @@ impl World {
         let seed = if self.rng.random_ratio(1, 4) {
             u64::MAX - self.rng.random_range(0..3)
         } else {
-            self.fresh_block()
+            self.fresh_payload()
         };
         (
             seed,

@@ -350,7 +350,7 @@ impl World {
             return;
         };
         let key = self.rng.random_range(0..KEYS.len());
-        let payload = self.fresh_block();
+        let payload = self.fresh_payload();
         let newest = if self.rng.random() { 2 } else { usize::MAX };
         let known = clients
             .versions
@@ -454,7 +454,7 @@ impl World {
     ) {
         let upload = self.new_upload(host, true);
         let parts = [1, 2].map(|number| {
-            ClientRequest::put(None, self.fresh_block(), 1000).into_part(
+            ClientRequest::put(None, self.fresh_payload(), 1000).into_part(
                 upload,
                 number,
                 STRONG[0].keys[key],
