@@ -1,4 +1,5 @@
-//! Bytes that a write may name, because something keeps them until it has succeeded or failed.
+//! Protects the blocks of a new file from garbage collection until the write of its record has
+//! succeeded or failed.
 
 use std::sync::Arc;
 
@@ -16,25 +17,27 @@ use crate::{Blocks, Error, Target};
 
 /// The bytes of a file that has no record yet. Hold this until its write has ended.
 pub struct Kept {
-    /// Their hash, their size and their blocks.
+    /// The hash, the size and the blocks of the file.
     pub extent: Extent,
-    /// Their SHA-256, if it is known.
+    /// The SHA-256 of the file, if it is known.
     pub sha256: Option<Sha256Digest>,
     /// The write of these bytes cannot have more copies than this.
     pub most_copies: usize,
     guard: Guard,
 }
 
+/// What protects the blocks of a [`Kept`] from garbage collection.
 enum Guard {
-    /// They are one block at this node.
+    /// The file is one block, which is pinned at this node.
     Here(Stored),
-    /// Each block has a part, which goes with this value.
+    /// Each block has a part. The parts are removed when this value is dropped.
     Parts(Arc<Parts>),
-    /// These records have them.
+    /// These existing records name the blocks.
     Records(Vec<BlobId>),
 }
 
 impl Kept {
+    /// Describes a file of one block, which `stored` pins at this node.
     pub(crate) fn here(extent: Extent, stored: Stored) -> Self {
         Self {
             extent,
@@ -44,6 +47,8 @@ impl Kept {
         }
     }
 
+    /// Describes a file whose blocks were written as `parts`, each with at least `most_copies`
+    /// copies.
     pub(crate) fn in_parts(extent: Extent, parts: Arc<Parts>, most_copies: usize) -> Self {
         Self {
             extent,
@@ -53,7 +58,8 @@ impl Kept {
         }
     }
 
-    /// Bytes that those records have. The write fails with `SourceGone` if they no longer do.
+    /// Describes a file whose blocks are named by existing `records`. Its write fails with
+    /// `SourceGone` if those records no longer name them.
     pub fn by_records(extent: Extent, records: Vec<BlobId>) -> Self {
         Self {
             extent,
@@ -63,7 +69,7 @@ impl Kept {
         }
     }
 
-    /// The description of a file with these bytes.
+    /// Returns the payload for a version that has these bytes.
     pub fn describe(&self, media_type: String, kind: PayloadKind) -> Payload {
         Payload {
             sha256: self.sha256,
@@ -71,19 +77,23 @@ impl Kept {
         }
     }
 
-    /// The [`gossip_cdn_protocol::io::Write::sources`] of its write.
+    /// Returns the records from which the write takes the blocks over, for
+    /// [`gossip_cdn_protocol::io::Write::sources`].
     pub fn sources(&self) -> Vec<BlobId> {
         match &self.guard {
             Guard::Here(_) => Vec::new(),
+            // There is one part for each block, and their numbers begin at 1.
             Guard::Parts(parts) => (1..=u16::MAX)
-                .zip(self.extent.blocks())
-                .map(|(number, _)| parts.id.part(parts.owner, number))
+                .take(self.extent.blocks().count())
+                .map(|number| parts.id.part(parts.owner, number))
                 .collect(),
             Guard::Records(records) => records.clone(),
         }
     }
 
-    /// The generation of the store in which its write must happen, if it matters.
+    /// Returns the generation of the store that has the pinned block, or `None` if records protect
+    /// the blocks. The write must happen in that generation, because a reopened store may have lost
+    /// the block.
     pub fn generation(&self) -> Option<Generation> {
         if let Guard::Here(stored) = &self.guard {
             Some(stored.generation)
@@ -92,7 +102,8 @@ impl Kept {
         }
     }
 
-    /// The GUID that its write must have, if its parts name one.
+    /// Returns the GUID that the write must have because its parts name it, or `None` if there are
+    /// no parts.
     pub fn target(&self) -> Option<BlobId> {
         if let Guard::Parts(parts) = &self.guard {
             Some(parts.target)
@@ -103,9 +114,9 @@ impl Kept {
 }
 
 impl Blocks {
-    /// Keeps the bytes of an existing file for another write, whatever happens to that file. They
-    /// pass through this node block by block, like an upload, but blocks that are here are not
-    /// read.
+    /// Protects the blocks of an existing file for another write, even if that file is deleted
+    /// meanwhile. The blocks pass through this node one by one, like an upload, but those that are
+    /// already here are not read.
     pub fn keep<'a>(
         &'a self,
         extent: &'a Extent,
@@ -113,45 +124,50 @@ impl Blocks {
     ) -> BoxFuture<'a, Result<Kept, Error>> {
         Box::pin(async move {
             if let Some(segment) = extent.only_segment() {
-                return Ok(Kept::here(extent.clone(), self.fetch(segment.block).await?));
+                let stored = self.pin_or_fetch(segment.block).await?;
+                return Ok(Kept::here(extent.clone(), stored));
             }
             self.keep_in_parts(extent, target).await
         })
     }
 
-    /// The same, but even a single block gets a part. So the write has sources, and can name
-    /// further ones.
+    /// Protects the blocks of an existing file by writing a part for each, even if there is only
+    /// one block. Unlike with [`Self::keep`], the write then always has sources, so the caller can
+    /// add further ones.
     pub async fn keep_in_parts(&self, extent: &Extent, target: Target) -> Result<Kept, Error> {
         let mut parts = self.part_writer(target)?;
         for segment in extent.segments() {
-            parts.add(segment, self.fetch(segment.block).await?).await?;
+            let stored = self.pin_or_fetch(segment.block).await?;
+            parts.add(segment, stored).await?;
         }
-        Ok(Kept {
-            extent: extent.clone(),
-            ..parts.finish().await?
-        })
+        let mut kept = parts.finish().await?;
+        kept.extent = extent.clone();
+        Ok(kept)
     }
 
-    /// Pins a block, and fetches it if it is not here.
-    async fn fetch(&self, block: Block) -> Result<Stored, Error> {
+    /// Pins a block at this node. Fetches it from another node first if it is not here.
+    async fn pin_or_fetch(&self, block: Block) -> Result<Stored, Error> {
+        // This keeps a fetched block from being deleted before `reuse` has pinned it.
         let _pin = self.store.pin_for_reader(block.hash);
         if let Some(stored) = self.reuse(block).await? {
             return Ok(stored);
         }
+
         self.await_room(block.size).await?;
-        let key = self
-            .store
-            .claimants(block.hash, KeyHash(0), 1)?
-            .pop()
-            .ok_or(Error::NoHolder)?;
-        self.driver.want(Missing::new(block, key)).await.await?;
+        // A fetch needs the key of any one record that names the block.
+        let mut record_keys = self.store.claimants(block.hash, KeyHash(0), 1)?;
+        let key = record_keys.pop().ok_or(Error::NoHolder)?;
+        let arrival = self.driver.want(Missing::new(block, key)).await;
+        arrival.await?;
         self.reuse(block).await?.ok_or(Error::NoHolder)
     }
 
+    /// Pins a block as if it had just been uploaded. Returns `None` if it is not at this node.
     async fn reuse(&self, block: Block) -> Result<Option<Stored>, Error> {
         let store = self.store.clone();
-        Ok(spawn_blocking(move || store.reuse(block))
+        let stored = spawn_blocking(move || store.reuse(block))
             .await
-            .map_err(|_| Error::Stopped)??)
+            .map_err(|_| Error::Stopped)??;
+        Ok(stored)
     }
 }

@@ -2,18 +2,20 @@
 //! rights or quotas.
 //!
 //! ```text
-//!  client ──> Receiver ──> block ──> part (a hidden record, on two disks) ──┐
-//!                     └──> block ──> part ──────────────────────────────────┴──> one write takes the blocks over
-//!  client <── Reader <── this disk, the cache, or another node, chosen anew for each block
+//!  client ──> Receiver ──> block ──> part ──┐
+//!                     └──> block ──> part ──┴──> one write takes the blocks over
+//!  client <── Reader <── this disk, the cache, or another node, chosen again for each block
 //! ```
+//!
+//! A part is a hidden record that keeps one block on two disks.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `receiver` | cuts an upload into blocks while it arrives |
 //! | `compression` | the format of compressed blocks |
 //! | `parts` | writes blocks as parts, and removes those afterwards |
-//! | `kept` | bytes that a write may name, and how existing ones are kept for a copy |
-//! | `room` | waiting for room that other nodes or the remote tier are about to make |
+//! | `kept` | protects the blocks of a new file until its record is written |
+//! | `room` | waits for room that other nodes or the remote tier are about to make |
 //! | `copies` | counts the copies of files |
 //! | `read` | opens and streams files |
 //! | `suspects` | checks and rebuilds the pieces that have failed a read or a check |
@@ -71,12 +73,12 @@ pub struct Copies {
 /// What the parts of an upload must know of the write that will take them over.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
-    /// Its blob; `None` for a new one.
+    /// The blob to write; `None` for a new one.
     pub blob: Option<BlobId>,
-    /// Whether the log will order it.
+    /// Whether the log will order the write.
     pub is_ordered: bool,
-    /// The copies that its client waits for. Without a number, that is a second one if a live node
-    /// would keep it.
+    /// The copies that the client waits for. With `None`, it waits for a second copy if a live node
+    /// would keep one.
     pub copies: Option<Copies>,
 }
 
@@ -106,7 +108,8 @@ pub enum Error {
 }
 
 impl Blocks {
-    /// The blocks of a store, whose core is behind `driver`.
+    /// Creates the access to the blocks in `store`. `driver` reaches the protocol core of that
+    /// store.
     pub fn new(store: Store, driver: Handle, tasks: Tasks) -> Self {
         Self {
             store,

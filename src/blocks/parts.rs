@@ -3,8 +3,8 @@
 //!
 //! 1. A part is written like any small file, so it is on two disks before the write that takes it
 //!    over begins.
-//! 2. The parts go when the last [`Parts`] is dropped, however the request has ended. What a crash
-//!    or an undecided write leaves behind is found by a job of the service, which asks
+//! 2. The parts are removed when the last [`Parts`] is dropped, however the request has ended. What
+//!    a crash or an undecided write leaves behind is found by a job of the service, which asks
 //!    [`Blocks::is_running`].
 
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::wire::Ack;
 use gossip_cdn_protocol::{BlobId, Payload};
-use gossip_cdn_store::Stored;
+use gossip_cdn_store::{Generation, Stored};
 use tokio::sync::oneshot;
 
 use crate::{Blocks, Copies, Error, Kept, Target};
@@ -44,15 +44,16 @@ pub(crate) struct Parts {
 pub(crate) struct PartWriter {
     parts: Arc<Parts>,
     written: Vec<Segment>,
-    /// Each gives the number of its copies.
+    /// The writes of parts that are under way. Each returns the number of copies of its part.
     in_flight: VecDeque<oneshot::Receiver<Result<usize, Error>>>,
-    wanted: Option<Copies>,
-    /// The fewest copies that a part has got.
-    copies: usize,
+    /// The copies that the client waits for, if it has asked for a number.
+    wanted_copies: Option<Copies>,
+    /// The fewest copies that any finished part has.
+    fewest_copies: usize,
 }
 
 impl Blocks {
-    /// A new name for an upload that begins at this node.
+    /// Returns a new id for an upload that begins at this node.
     pub fn new_upload_id(&self, is_ordered: bool) -> Result<UploadId, Error> {
         Ok(UploadId::new(
             self.store.identity().id,
@@ -62,12 +63,15 @@ impl Blocks {
         ))
     }
 
+    /// Begins a new upload whose blocks are written as parts, and registers it as running.
     pub(crate) fn part_writer(&self, target: Target) -> Result<PartWriter, Error> {
         let id = self.new_upload_id(target.is_ordered)?;
         let owner = self.store.identity().owner();
-        let blob = target
-            .blob
-            .map_or_else(|| random().map(|random| BlobId::random(owner, random)), Ok)?;
+        let blob = match target.blob {
+            Some(blob) => blob,
+            None => BlobId::random(owner, random()?),
+        };
+
         self.running.lock().insert(id);
         let parts = Arc::new(Parts {
             blocks: self.clone(),
@@ -79,8 +83,8 @@ impl Blocks {
             parts,
             written: Vec::new(),
             in_flight: VecDeque::new(),
-            wanted: target.copies,
-            copies: usize::MAX,
+            wanted_copies: target.copies,
+            fewest_copies: usize::MAX,
         })
     }
 
@@ -89,82 +93,79 @@ impl Blocks {
         self.running.lock().contains(&upload)
     }
 
-    /// Removes the parts of an upload that this node's store has. While the node where a plain
-    /// upload began is a member, only it may do so, and only when no write that takes them over is
-    /// under way.
+    /// Removes those parts of an upload that this node's store has.
+    ///
+    /// The parts of a plain upload may be removed only by the node where it began, as long as that
+    /// node is a member. No write that takes them over may be under way.
     pub fn remove_parts(&self, upload: UploadId) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.remove_parts_unboxed(upload))
     }
 
+    /// Writes a tombstone for each part of `upload` in this node's store.
     async fn remove_parts_unboxed(&self, upload: UploadId) -> Result<(), Error> {
         let generation = self.store.generation();
+        let owner = self.store.identity().owner();
+
         let mut removals = Vec::new();
-        for (blob, part) in
-            self.store
-                .parts(self.store.identity().owner(), upload, 0, usize::MAX)?
-        {
-            let target = part
-                .content
-                .payload()
-                .and_then(Payload::part)
-                .map(|part| part.target)
-                .filter(|_| !upload.is_ordered());
-            let heir = target
-                .map(|target| self.heir_at(target))
-                .transpose()?
-                .flatten();
-            removals.push(Write {
-                heir,
-                ..Write::new(Some(blob), Change::Delete)
-            });
-        }
-        let remove = |write| async move {
-            match self.driver.write(write, Some(generation)).await {
-                Ok(_) | Err(WriteError::Rejected(Rejection::Deleted(_) | Rejection::Unknown)) => {
-                    Ok(())
-                }
-                Err(error) => Err(Error::Write(error)),
+        for (blob, version) in self.store.parts(owner, upload, 0, usize::MAX)? {
+            let mut removal = Write::new(Some(blob), Change::Delete);
+            if !upload.is_ordered()
+                && let Some(part) = version.content.payload().and_then(Payload::part)
+            {
+                // Other nodes must not delete the block before they have the record that has taken
+                // it over.
+                removal.heir = self.heir_at(part.target)?;
             }
-        };
+            removals.push(removal);
+        }
+
         stream::iter(removals)
-            .map(remove)
+            .map(|removal| self.remove_part(removal, generation))
             .buffer_unordered(REMOVED_AT_ONCE)
             .try_collect()
             .await
     }
 
-    /// The heir for a write that removes or replaces a plain part, if the part's target has a
-    /// record here.
-    pub fn heir_at(&self, blob: BlobId) -> Result<Option<Box<Heir>>, Error> {
-        Ok(self.store.blob(blob)?.map(|record| {
-            Box::new(Heir {
-                blob,
-                clock: record.join(),
-            })
-        }))
+    /// Performs the write that removes one part. It is no error if the part is already gone.
+    async fn remove_part(&self, removal: Write, generation: Generation) -> Result<(), Error> {
+        match self.driver.write(removal, Some(generation)).await {
+            Ok(_) | Err(WriteError::Rejected(Rejection::Deleted(_) | Rejection::Unknown)) => Ok(()),
+            Err(error) => Err(Error::Write(error)),
+        }
     }
 
-    /// Writes a part, and waits for its copies. Returns their number.
+    /// Returns the [`Heir`] for a write that removes or replaces a plain part whose target is
+    /// `blob`: the record that may have taken over the part's blocks. Returns `None` if this node
+    /// has no record of `blob`.
+    pub fn heir_at(&self, blob: BlobId) -> Result<Option<Box<Heir>>, Error> {
+        let Some(record) = self.store.blob(blob)? else {
+            return Ok(None);
+        };
+        let clock = record.join();
+        Ok(Some(Box::new(Heir { blob, clock })))
+    }
+
+    /// Writes a part, and waits for the `wanted_copies` or, by default, for a second copy. Returns
+    /// the number of copies that the part has.
     async fn write_part(
         &self,
-        write: Write,
+        mut write: Write,
         stored: Stored,
-        wanted: Option<Copies>,
+        wanted_copies: Option<Copies>,
     ) -> Result<usize, Error> {
-        let write = wanted
-            .into_iter()
-            .fold(write, |write, Copies { wanted, timeout }| Write {
-                copies: wanted,
-                timeout,
-                ..write
-            });
+        if let Some(copies) = wanted_copies {
+            write.copies = copies.wanted;
+            write.timeout = copies.timeout;
+        }
         let written = self
             .driver
             .write(write, Some(stored.generation))
             .await
             .map_err(Error::Write)?;
+        // From here on, the part's record protects the block.
         drop(stored);
-        if written.copies > 1 || wanted.is_some() {
+
+        if written.copies > 1 || wanted_copies.is_some() {
             return Ok(written.copies);
         }
         self.driver
@@ -184,64 +185,67 @@ impl PartWriter {
         self.written.len()
     }
 
-    /// Begins to write the next block. Waits while too many are under way.
+    /// Starts to write the next block as a part. Waits first if [`IN_FLIGHT`] parts are under way.
     pub(crate) async fn add(&mut self, segment: Segment, stored: Stored) -> Result<(), Error> {
-        let number = u16::try_from(self.count() + 1)
-            .ok()
-            .filter(|_| self.count() < MAX_BLOCKS)
-            .ok_or(Error::TooManyBlocks)?;
-        self.wait_until(IN_FLIGHT - 1).await?;
-        let parts = Arc::clone(&self.parts);
-        let kind = PayloadKind::Part(
-            UploadPart {
-                upload: parts.id,
-                number,
-                target: parts.target,
-                multipart: None,
-            }
-            .into(),
-        );
-        let write = Write::new(
-            Some(parts.id.part(parts.owner, number)),
-            Change::Put(Payload::new(Extent::join([segment])?, String::new(), kind)),
-        );
+        if self.count() >= MAX_BLOCKS {
+            return Err(Error::TooManyBlocks);
+        }
+        let number = u16::try_from(self.count() + 1).map_err(|_| Error::TooManyBlocks)?;
+        self.wait_until_in_flight(IN_FLIGHT - 1).await?;
+
+        let write = self.parts.write_of(number, segment)?;
         // The file has no more copies than any of its blocks, so waiting for more would only take
         // time.
-        let wanted = self.wanted.map(|copies| Copies {
-            wanted: copies.wanted.min(self.copies),
+        let wanted_copies = self.wanted_copies.map(|copies| Copies {
+            wanted: copies.wanted.min(self.fewest_copies),
             ..copies
         });
-        self.in_flight.push_back(
-            self.parts
-                .blocks
-                .tasks
-                .spawn(async move { parts.blocks.write_part(write, stored, wanted).await }),
-        );
+        let parts = Arc::clone(&self.parts);
+        let writing = async move { parts.blocks.write_part(write, stored, wanted_copies).await };
+        self.in_flight
+            .push_back(self.parts.blocks.tasks.spawn(writing));
         self.written.push(segment);
         Ok(())
     }
 
-    async fn wait_until(&mut self, in_flight: usize) -> Result<(), Error> {
-        while self.in_flight.len() > in_flight
+    /// Waits for the oldest writes of parts, until at most `limit` are still under way.
+    async fn wait_until_in_flight(&mut self, limit: usize) -> Result<(), Error> {
+        while self.in_flight.len() > limit
             && let Some(writing) = self.in_flight.pop_front()
         {
-            self.copies = self.copies.min(writing.await.map_err(|_| Error::Stopped)??);
+            let copies = writing.await.map_err(|_| Error::Stopped)??;
+            self.fewest_copies = self.fewest_copies.min(copies);
         }
         Ok(())
     }
 
-    /// Waits until all parts have their copies.
+    /// Waits until all parts have their copies, and returns the file that they make up.
     pub(crate) async fn finish(mut self) -> Result<Kept, Error> {
-        self.wait_until(0).await?;
-        Ok(Kept::in_parts(
-            Extent::join(self.written)?,
-            self.parts,
-            self.copies,
-        ))
+        self.wait_until_in_flight(0).await?;
+        let extent = Extent::join(self.written)?;
+        Ok(Kept::in_parts(extent, self.parts, self.fewest_copies))
+    }
+}
+
+impl Parts {
+    /// Returns the write that creates the part with that `number`, whose only block is `segment`.
+    fn write_of(&self, number: u16, segment: Segment) -> Result<Write, Error> {
+        let part = UploadPart {
+            upload: self.id,
+            number,
+            target: self.target,
+            multipart: None,
+        };
+        let extent = Extent::join([segment])?;
+        let payload = Payload::new(extent, String::new(), PayloadKind::Part(part.into()));
+        let blob = self.id.part(self.owner, number);
+        Ok(Write::new(Some(blob), Change::Put(payload)))
     }
 }
 
 impl Drop for Parts {
+    /// Removes the parts in a background task. If that fails, a job of the service removes them
+    /// later.
     fn drop(&mut self) {
         let blocks = self.blocks.clone();
         let upload = self.id;

@@ -10,7 +10,7 @@
 //! 4. Any member that has a copy, with a longer timeout. The block is stored on this node.
 //! 5. Any member that has a copy, as in 3. This is tried only if this node has no space or its
 //!    remote tier is failing.
-//! 6. The good parts of all pieces, including the suspect ones, at this node and at others.
+//! 6. The undamaged bytes of all pieces, including the suspect ones, at this node and at others.
 //!
 //! Wherever a peer has only a shard of the block, the shards of several nodes take its place.
 //!
@@ -18,7 +18,7 @@
 //! |---|---|
 //! | `open` | one block, from this node's store or on its way there |
 //! | `stream` | the chunks of one block |
-//! | `plain` | the same, decompressed |
+//! | `plain` | the decompressed chunks of one block |
 //! | `sequence` | the blocks of a file, one after the other |
 //! | `demand` | when ranges of a block justify fetching all of it |
 
@@ -43,10 +43,11 @@ use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{Block, Member, NodeId};
 use gossip_cdn_runtime::peers::{self, Peers, RemoteBlock, RemoteReader};
 use gossip_cdn_store::{BlockReader, ReadView};
+use tokio::time::timeout;
 
 pub use self::demand::ALWAYS_FETCHED;
 pub(crate) use self::demand::ReadDemand;
-use self::sequence::Sequence;
+use self::sequence::{ReadStart, Sequence};
 use self::stream::Source;
 use crate::{Blocks, Error};
 
@@ -69,9 +70,9 @@ struct Connections {
 /// A file to read.
 #[derive(Debug, Clone)]
 pub struct File {
-    /// Its blocks.
+    /// The blocks of the file.
     pub extent: Extent,
-    /// A record that names them.
+    /// The key of a record that names these blocks.
     pub key: RecordKey,
     /// The writer of its version, which may have blocks that their replicas lack yet.
     pub writer: NodeId,
@@ -81,14 +82,14 @@ pub struct File {
 pub struct Opened {
     /// The block with the first bytes that were asked for.
     source: Source,
-    /// The others, unless the file is one plain block.
+    /// The other blocks; `None` if the file is one plain block.
     sequence: Option<Box<Sequence>>,
     /// Whether the bytes were here before the request.
     pub is_hit: bool,
 }
 
 impl Reader {
-    /// A reader for a node of that cluster.
+    /// Creates a reader that calls the other nodes of `cluster` through `peers`.
     pub fn new(blocks: Blocks, peers: Peers, cluster: String) -> Self {
         Self(Rc::new(Connections {
             blocks,
@@ -101,8 +102,8 @@ impl Reader {
         &self.0.blocks
     }
 
-    /// Opens a file, to read `range` first. `view` is the store as of the commit that had its
-    /// record.
+    /// Opens a file in order to read `range` first. `view`, if given, is the snapshot of the store
+    /// in which the record of the file was found.
     pub fn open<'a>(
         &'a self,
         file: File,
@@ -112,26 +113,28 @@ impl Reader {
         Box::pin(self.open_unboxed(file, view, range))
     }
 
+    /// Opens the block of `file` in which `range` begins, and prepares to read the others.
     async fn open_unboxed(
         &self,
         file: File,
         view: Option<ReadView>,
         range: &Range<u64>,
     ) -> Result<Opened, Error> {
-        let (sequence, segment @ Segment { block, .. }, range) =
-            Sequence::begin(self, &file, range);
-        let here = view.map_or_else(
-            || self.blocks().store.block(block.hash),
-            |view| view.block(block.hash),
-        )?;
-        Opened::with(
-            self.open_block(&file, segment, here, &range).await?,
-            sequence,
-        )
+        let start = ReadStart::new(self, &file, range);
+        let hash = start.segment.block.hash;
+        // The view is dropped here, so that it is not held while the block is fetched.
+        let local_copy = match view {
+            Some(view) => view.block(hash)?,
+            None => self.blocks().store.block(hash)?,
+        };
+        let first_block = self
+            .open_block(&file, start.segment, local_copy, &start.range)
+            .await?;
+        first_block.followed_by(start.sequence)
     }
 
-    /// The same, but its first block is passed on from one of these nodes. They may have it
-    /// although no record names it.
+    /// Opens a file whose first block is streamed from one of `holders`, without being stored here.
+    /// The holders may still have that block although no record names it any more.
     pub fn open_at<'a>(
         &'a self,
         file: File,
@@ -139,135 +142,154 @@ impl Reader {
         range: &'a Range<u64>,
     ) -> LocalBoxFuture<'a, Result<Opened, Error>> {
         Box::pin(async move {
-            let (sequence, segment, range) = Sequence::begin(self, &file, range);
-            Opened::with(self.pass_on(segment, holders, &range).await?, sequence)
+            let start = ReadStart::new(self, &file, range);
+            let first_block = self
+                .open_remote(start.segment, holders, &start.range)
+                .await?;
+            first_block.followed_by(start.sequence)
         })
     }
 
+    /// Opens one block of `file` in order to read the plain bytes in `range`. If no node has an
+    /// intact copy, reads from the undamaged bytes of all pieces.
     async fn open_block(
         &self,
         file: &File,
         segment: Segment,
-        here: Option<BlockReader>,
+        local_copy: Option<BlockReader>,
         range: &Range<u64>,
     ) -> Result<Opened, Error> {
-        match self.open_intact(file, segment, here, range).await {
+        match self.open_intact(file, segment, local_copy, range).await {
             Err(Error::NoHolder) => {
-                let source =
-                    Box::pin(self.combine(segment.block, plain::first_needed(segment, range)))
-                        .await?;
-                Ok(Opened {
-                    source,
-                    sequence: None,
-                    is_hit: false,
-                })
+                let stored_range = plain::first_needed(segment, range);
+                let source = Box::pin(self.open_combined(segment.block, stored_range)).await?;
+                Ok(Opened::miss(source))
             }
-            opened => opened,
+            result => result,
         }
     }
 
-    /// Opens a block of which no intact copy was found. Tries all of `range` first, because a
-    /// response that has begun can no longer report that a part is beyond repair.
-    async fn combine(&self, block: Block, mut range: Range<u64>) -> Result<Source, Error> {
+    /// Opens a block of which no intact copy was found, by combining its damaged pieces.
+    ///
+    /// All of `range` is read once as a test, because a response that has begun can no longer
+    /// report that some bytes are beyond repair.
+    async fn open_combined(&self, block: Block, mut range: Range<u64>) -> Result<Source, Error> {
         if range.is_empty() {
             return Err(Error::NoHolder);
         }
         let combiner = self.at_any_member(block).await?.combiner();
         while !range.is_empty() {
-            range.start += combiner
+            let chunk = combiner
                 .next(range.clone())
                 .await
-                .map_err(|_| Error::NoHolder)?
-                .len() as u64;
+                .map_err(|_| Error::NoHolder)?;
+            range.start += chunk.len() as u64;
         }
         Ok(Source::Combined(combiner))
     }
 
-    /// A block that any live member may hold. Its likely holders are asked first.
+    /// Returns a reader for a block that any live member may hold. It asks the likely holders
+    /// first.
     pub fn at_any_member(&self, block: Block) -> LocalBoxFuture<'_, Result<RemoteBlock, Error>> {
         Box::pin(self.at_any_member_unboxed(block))
     }
 
+    /// Returns a reader that asks the likely holders of `block`, and then the other live members.
     async fn at_any_member_unboxed(&self, block: Block) -> Result<RemoteBlock, Error> {
         let Blocks { store, driver, .. } = self.blocks();
-        let me = store.identity().id;
+        let own_id = store.identity().id;
         let mut members = driver
-            .likely_holders(block.hash, block.size, me)
+            .likely_holders(block.hash, block.size, own_id)
             .await?
             .unwrap_or_default();
         members.extend(self.live_members().await?);
-        let mut seen = BTreeSet::from([me]);
+
+        // Ask each live member only once, and never this node.
+        let mut seen = BTreeSet::from([own_id]);
         members.retain(|member| member.state.is_live() && seen.insert(member.id));
         Ok(self.remote(block, members))
     }
 
+    /// Opens an intact copy of one block of `file`, at this node or at another one. `local_copy` is
+    /// this node's copy, if it has one.
     async fn open_intact(
         &self,
         file: &File,
         segment: Segment,
-        here: Option<BlockReader>,
+        local_copy: Option<BlockReader>,
         range: &Range<u64>,
     ) -> Result<Opened, Error> {
-        let blocks = self.blocks();
+        let driver = &self.blocks().driver;
         let missing = Missing::new(segment.block, file.key);
-        let start = plain::first_needed(segment, range).start;
-        if here.is_none()
-            && let Some(replicas) = blocks
-                .driver
+        let offset = plain::first_needed(segment, range).start;
+
+        // Try the quick ways to a missing block: through the cache, or straight from a replica.
+        if local_copy.is_none()
+            && let Some(replicas) = driver
                 .likely_holders(missing.hash, missing.size, file.writer)
                 .await?
         {
-            if self.is_to_be_cached(segment, range)
-                && let Ok(Ok(opened)) = tokio::time::timeout(
-                    CACHE_TIMEOUT,
-                    self.open_stored(missing.clone(), None, start),
-                )
-                .await
-            {
-                return Ok(opened);
+            if self.is_to_be_cached(segment, range) {
+                let caching = self.open_stored(missing.clone(), None, offset);
+                if let Ok(Ok(opened)) = timeout(CACHE_TIMEOUT, caching).await {
+                    return Ok(opened);
+                }
             }
-            if let Ok(opened) = self.pass_on(segment, replicas, range).await {
+            if let Ok(opened) = self.open_remote(segment, replicas, range).await {
                 return Ok(opened);
             }
         }
-        match self.open_stored(missing, here, start).await {
-            Err(Error::NoRoom) => {
-                self.pass_on(segment, self.live_members().await?, range)
-                    .await
+
+        // Use the local copy, or fetch one. If this node cannot store or read the block, stream it
+        // from any member.
+        match self.open_stored(missing, local_copy, offset).await {
+            Err(Error::NoRoom) => self.open_at_live_members(segment, range).await,
+            Err(Error::RemoteTierUnavailable) => {
+                let members = self.live_members().await?;
+                let result = self.open_remote(segment, members, range).await;
+                result.map_err(|_| Error::RemoteTierUnavailable)
             }
-            Err(error @ Error::RemoteTierUnavailable) => self
-                .pass_on(segment, self.live_members().await?, range)
-                .await
-                .or(Err(error)),
-            opened => opened,
+            result => result,
         }
     }
 
-    /// Counts a read of a missing block, and returns whether to fetch all of it.
+    /// Counts a read of `range` in a block that is not here, and returns whether the whole block
+    /// should be fetched into the cache.
     pub fn is_to_be_cached(&self, segment: Segment, range: &Range<u64>) -> bool {
         let Blocks { store, demand, .. } = self.blocks();
-        store.may_cache(segment.block.size)
-            && (store.is_arriving(segment.block.hash) || demand.justifies_fetch(segment, range))
+        if !store.may_cache(segment.block.size) {
+            return false;
+        }
+        store.is_arriving(segment.block.hash) || demand.justifies_fetch(segment, range)
     }
 
-    /// Opens a block at other nodes. Reads the first bytes of `range`, because later errors cannot
-    /// be reported.
-    async fn pass_on(
+    /// Opens a block that is streamed from one of `holders`, without being stored here. Reads the
+    /// first bytes of `range` at once, because later errors cannot be reported to the client.
+    async fn open_remote(
         &self,
         segment: Segment,
         holders: Vec<Member>,
         range: &Range<u64>,
     ) -> Result<Opened, Error> {
-        RemoteReader::open(
-            self.remote(segment.block, holders),
-            &plain::first_needed(segment, range),
-        )
-        .await
-        .map(Opened::elsewhere)
-        .map_err(|_| Error::NoHolder)
+        let block = self.remote(segment.block, holders);
+        let stored_range = plain::first_needed(segment, range);
+        let reader = RemoteReader::open(block, &stored_range)
+            .await
+            .map_err(|_| Error::NoHolder)?;
+        Ok(Opened::elsewhere(reader))
     }
 
-    /// A block that those nodes may hold.
+    /// Opens a block that is streamed from any live member, without being stored here.
+    async fn open_at_live_members(
+        &self,
+        segment: Segment,
+        range: &Range<u64>,
+    ) -> Result<Opened, Error> {
+        let members = self.live_members().await?;
+        self.open_remote(segment, members, range).await
+    }
+
+    /// Returns a reader that asks `holders` for ranges of `block`.
     pub fn remote(&self, block: Block, holders: Vec<Member>) -> RemoteBlock {
         let Connections {
             blocks,
@@ -283,44 +305,59 @@ impl Reader {
         )
     }
 
-    /// At most `MAX_ASKED` other members that are alive.
+    /// Returns at most `MAX_ASKED` other members that are alive.
     pub async fn live_members(&self) -> Result<Vec<Member>, Error> {
         let members = self.blocks().driver.look(|node, _| {
-            let live = node
-                .membership()
+            let membership = node.membership();
+            membership
                 .others()
                 .map(|(member, _)| member)
-                .filter(|member| node.membership().is_live(member.id));
-            live.take(MAX_ASKED).cloned().collect()
+                .filter(|member| membership.is_live(member.id))
+                .take(MAX_ASKED)
+                .cloned()
+                .collect()
         });
         Ok(members.await?)
     }
 }
 
 impl Opened {
-    /// A file of one plain block that is passed on from other nodes.
+    /// Wraps a file of one plain block that is streamed from other nodes.
     pub fn elsewhere(reader: RemoteReader) -> Self {
+        Self::miss(Source::Remote(Box::new(reader)))
+    }
+
+    /// Wraps one block that was at this node before the request.
+    fn hit(source: Source) -> Self {
         Self {
-            source: Source::Elsewhere(Box::new(reader)),
+            source,
+            sequence: None,
+            is_hit: true,
+        }
+    }
+
+    /// Wraps one block that was not at this node before the request.
+    fn miss(source: Source) -> Self {
+        Self {
+            source,
             sequence: None,
             is_hit: false,
         }
     }
 
-    /// The file whose first block has been opened.
-    fn with(first: Self, sequence: Option<Box<Sequence>>) -> Result<Self, Error> {
-        let is_hit = first.is_hit
-            && sequence
-                .as_ref()
-                .map_or(Ok(true), |sequence| sequence.is_here())?;
-        Ok(Self {
-            sequence,
-            is_hit,
-            ..first
-        })
+    /// Adds the other blocks of a file to its opened first block. The file is a hit only if all
+    /// requested blocks are at this node.
+    fn followed_by(mut self, sequence: Option<Box<Sequence>>) -> Result<Self, Error> {
+        if self.is_hit
+            && let Some(sequence) = &sequence
+        {
+            self.is_hit = sequence.is_here()?;
+        }
+        self.sequence = sequence;
+        Ok(self)
     }
 
-    /// The same, counted as a miss.
+    /// Marks the file as a cache miss.
     #[must_use]
     pub fn into_miss(self) -> Self {
         Self {
@@ -329,12 +366,12 @@ impl Opened {
         }
     }
 
-    /// Whether this node has the first bytes from now on.
+    /// Returns whether the first block is stored at this node, or is being stored.
     pub fn is_kept(&self) -> bool {
-        !matches!(self.source, Source::Elsewhere(_) | Source::Combined(_))
+        !matches!(self.source, Source::Remote(_) | Source::Combined(_))
     }
 
-    /// The node that sends the first bytes, if they are passed on while they arrive.
+    /// Returns the node that sends the first block, if that block is being fetched into this node.
     pub fn holder(&self) -> Option<NodeId> {
         if let Source::Arriving(arriving, _) = &self.source {
             arriving.source()
@@ -343,28 +380,31 @@ impl Opened {
         }
     }
 
-    /// A part, if it is small and in memory.
-    pub fn at_once(&self, part: &Range<u64>) -> Option<Bytes> {
-        let (Source::Memory(bytes), None) = (&self.source, &self.sequence) else {
+    /// Returns the bytes in `range` without streaming them. Returns `None` unless the file is one
+    /// plain block in memory, and the range fits in one chunk.
+    pub fn at_once(&self, range: &Range<u64>) -> Option<Bytes> {
+        let Source::Memory(bytes) = &self.source else {
             return None;
         };
-        let at = |offset: u64| {
-            usize::try_from(offset)
-                .unwrap_or(usize::MAX)
-                .min(bytes.len())
-        };
-        (part.end - part.start <= stream::AT_ONCE as u64)
-            .then(|| bytes.slice(at(part.start)..at(part.end)))
+        if self.sequence.is_some() || range.end - range.start > stream::MAX_MEMORY_CHUNK as u64 {
+            return None;
+        }
+        let start = at_most(range.start, bytes.len());
+        let end = at_most(range.end, bytes.len());
+        Some(bytes.slice(start..end))
     }
 
-    /// Streams a part: all of its bytes, or an error at the end.
-    pub fn stream(&self, part: Range<u64>) -> impl Stream<Item = io::Result<Bytes>> + use<> {
+    /// Streams the bytes in `range`. The stream yields all of them, or ends with an error.
+    pub fn stream(&self, range: Range<u64>) -> impl Stream<Item = io::Result<Bytes>> + use<> {
+        let source = self.source.clone();
         match &self.sequence {
-            None => stream::read(self.source.clone(), part).left_stream(),
-            Some(sequence) => sequence
-                .read(self.source.clone(), part)
-                .boxed_local()
-                .right_stream(),
+            None => stream::read(source, range).left_stream(),
+            Some(sequence) => sequence.read(source, range).boxed_local().right_stream(),
         }
     }
+}
+
+/// Converts an offset into an index that is no larger than `limit`.
+fn at_most(offset: u64, limit: usize) -> usize {
+    usize::try_from(offset).unwrap_or(usize::MAX).min(limit)
 }

@@ -21,7 +21,7 @@ use self::block_writer::BlockWriter;
 use crate::parts::PartWriter;
 use crate::{Blocks, Error, Kept, Target};
 
-/// Whether a file may be compressed. It is not asked for small files, which never are.
+/// Decides whether a file may be compressed. It is not called for small files, which never are.
 type MayCompress<'a> = &'a (dyn Fn() -> Result<bool, StoreError> + Sync);
 
 /// An upload that is arriving. It leaves nothing behind if it is dropped.
@@ -29,9 +29,9 @@ pub struct Receiver<'a> {
     blocks: &'a Blocks,
     target: Target,
     cutting: Cutting,
-    /// The last block, as far as it has arrived.
-    last: BlockWriter<'a>,
-    /// The blocks before it, if there are any.
+    /// The block that is arriving now.
+    current: BlockWriter<'a>,
+    /// Writes the earlier blocks as parts; `None` while there are none.
     parts: Option<Box<PartWriter>>,
     hashers: Option<Arc<Mutex<Hashers>>>,
 }
@@ -44,8 +44,8 @@ struct Hashers {
 }
 
 impl Blocks {
-    /// Begins an upload. If it `needs_digests`, it gets the BLAKE3 and the SHA-256 of all its
-    /// bytes. `may_compress` is asked for each block that is large enough.
+    /// Begins an upload. With `needs_digests`, the BLAKE3 and the SHA-256 of the whole file are
+    /// computed. `may_compress` is called for each block that is large enough to compress.
     pub fn receiver<'a>(
         &'a self,
         target: Target,
@@ -54,19 +54,21 @@ impl Blocks {
         may_compress: MayCompress<'a>,
     ) -> Receiver<'a> {
         let hashers = needs_digests.then(Arc::default);
-        let last = BlockWriter::new(self, hashers.clone().map(observer), may_compress);
+        let observer = hashers.clone().map(hashing_observer);
+        let current = BlockWriter::new(self, observer, may_compress);
         Receiver {
             blocks: self,
             target,
             cutting,
-            last,
+            current,
             parts: None,
             hashers,
         }
     }
 }
 
-fn observer(hashers: Arc<Mutex<Hashers>>) -> Observer {
+/// Returns an observer that feeds the plain bytes of an upload to `hashers`.
+fn hashing_observer(hashers: Arc<Mutex<Hashers>>) -> Observer {
     Arc::new(move |bytes| {
         let Hashers { blake3, sha256 } = &mut *hashers.lock();
         blake3.update(bytes);
@@ -75,42 +77,50 @@ fn observer(hashers: Arc<Mutex<Hashers>>) -> Observer {
 }
 
 impl<'a> Receiver<'a> {
-    /// Waits for the client's next bytes. Frees most memory of the upload if they come late.
+    /// Waits for `next`, the client's next bytes. Frees most of the upload's memory if they come
+    /// late.
     pub async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> Result<T, Error> {
-        self.last.wait_for(next).await
+        self.current.wait_for(next).await
     }
 
-    /// Takes the next bytes. After an error the upload can only be dropped.
+    /// Appends `bytes` to the upload. After an error, the upload can only be dropped.
     pub fn write(&mut self, bytes: Bytes) -> LocalBoxFuture<'_, Result<(), Error>> {
         Box::pin(self.write_unboxed(bytes))
     }
 
+    /// Appends `bytes` to the current block, and begins a new block whenever that one is full.
     async fn write_unboxed(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         while !bytes.is_empty() {
-            let index = self.parts.as_ref().map_or(0, |parts| parts.count());
-            match usize::try_from(self.cutting.block_size(index) - self.last.plain_size())
-                .unwrap_or(usize::MAX)
-            {
-                0 => Box::pin(self.send_on()).await?,
-                rest => {
-                    self.last
-                        .write(bytes.split_to(rest.min(bytes.len())))
-                        .await?
-                }
+            let room = self.room_in_block();
+            if room == 0 {
+                Box::pin(self.begin_next_block()).await?;
+            } else {
+                let chunk = bytes.split_to(room.min(bytes.len()));
+                self.current.write(chunk).await?;
             }
         }
         Ok(())
     }
 
-    /// Ends the present block, and begins the next one.
-    async fn send_on(&mut self) -> Result<(), Error> {
-        let next = self.last.successor();
-        let (segment, stored) = std::mem::replace(&mut self.last, next).finish().await?;
+    /// Returns how many more plain bytes belong to the current block.
+    fn room_in_block(&self) -> usize {
+        let index = self.parts.as_ref().map_or(0, |parts| parts.count());
+        let room = self.cutting.block_size(index) - self.current.plain_size();
+        usize::try_from(room).unwrap_or(usize::MAX)
+    }
+
+    /// Finishes the current block, starts to write it as a part, and begins the next block.
+    async fn begin_next_block(&mut self) -> Result<(), Error> {
+        let next = self.current.successor();
+        let full_block = std::mem::replace(&mut self.current, next);
+        let (segment, stored) = full_block.finish().await?;
+
         let parts = match &mut self.parts {
             Some(parts) => parts,
-            None => self
-                .parts
-                .insert(Box::new(self.blocks.part_writer(self.target)?)),
+            None => {
+                let parts = self.blocks.part_writer(self.target)?;
+                self.parts.insert(Box::new(parts))
+            }
         };
         parts.add(segment, stored).await
     }
@@ -120,8 +130,9 @@ impl<'a> Receiver<'a> {
         Box::pin(self.finish_unboxed())
     }
 
+    /// Finishes the last block, and returns the whole file. A file of one block needs no parts.
     async fn finish_unboxed(self) -> Result<Kept, Error> {
-        let (segment, stored) = self.last.finish().await?;
+        let (segment, stored) = self.current.finish().await?;
         let mut kept = match self.parts {
             None => Kept::here(Extent::join([segment])?, stored),
             Some(mut parts) => {
@@ -129,6 +140,7 @@ impl<'a> Receiver<'a> {
                 Box::pin(parts.finish()).await?
             }
         };
+
         if let Some(hashers) = self.hashers {
             let Hashers { blake3, sha256 } = &mut *hashers.lock();
             kept.extent.hash = ContentHash(blake3.finalize().into());

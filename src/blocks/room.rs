@@ -7,6 +7,8 @@
 use std::io;
 use std::time::Duration;
 
+use gossip_cdn_protocol::Node;
+
 use crate::{Blocks, Error};
 
 /// How often an upload checks for room, and the pause between two checks. Together they stay well
@@ -16,46 +18,55 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Counts how long an upload has waited for room.
 #[derive(Default)]
-pub(crate) struct RoomWait(u32);
+pub(crate) struct RoomWait {
+    checks: u32,
+}
 
 impl RoomWait {
-    /// Waits a moment if room for so many bytes may come. Returns whether to try again.
+    /// Sleeps briefly if room for so many `bytes` is expected soon. Returns whether the caller
+    /// should try again.
     pub(crate) async fn pause(&mut self, blocks: &Blocks, bytes: u64) -> Result<bool, Error> {
-        self.0 += 1;
-        let may_come = self.0 <= CHECKS
-            && (blocks.store.expects_room_for(bytes) || blocks.is_handing_off(bytes).await?);
-        if may_come {
+        self.checks += 1;
+        if self.checks > CHECKS {
+            return Ok(false);
+        }
+        let is_room_expected =
+            blocks.store.expects_room_for(bytes) || blocks.is_handing_off(bytes).await?;
+        if is_room_expected {
             tokio::time::sleep(PAUSE).await;
         }
-        Ok(may_come)
+        Ok(is_room_expected)
     }
 }
 
 impl Blocks {
-    /// Fails unless so many bytes fit on the disk, now or soon.
+    /// Waits until so many `bytes` fit on the disk. Fails if no room is expected soon.
     pub async fn await_room(&self, bytes: u64) -> Result<(), Error> {
         let mut room_wait = RoomWait::default();
         while !self.store.room_for(bytes).map_err(Error::Disk)? {
-            if !Box::pin(room_wait.pause(self, bytes)).await? {
+            let should_retry = Box::pin(room_wait.pause(self, bytes)).await?;
+            if !should_retry {
                 return Err(self.disk_error(self.store.lack_of_room(), bytes));
             }
         }
         Ok(())
     }
 
-    /// Whether this node may be about to hand off copies, and the others have room for so many
-    /// bytes.
+    /// Returns whether this node may soon free disk space by handing off copies, and the network
+    /// has room for so many `bytes`.
     async fn is_handing_off(&self, bytes: u64) -> Result<bool, Error> {
-        let look = move |node: &gossip_cdn_protocol::Node<_>, _| {
-            !node.keeps_everything()
-                && node.placement().open > 0
-                && node.lack_of_place(bytes).is_none()
+        let check = move |node: &Node<_>, _| {
+            if node.keeps_everything() {
+                return false;
+            }
+            let has_queued_blocks = node.placement().open > 0;
+            has_queued_blocks && node.lack_of_place(bytes).is_none()
         };
-        Ok(self.driver.look(look).await?)
+        Ok(self.driver.look(check).await?)
     }
 
-    /// A disk that the remote tier is about to empty makes a node busy, not full. Clients retry
-    /// only in the first case.
+    /// Converts the error of a write of so many `bytes`. A full disk that the remote tier is about
+    /// to empty becomes [`Error::Offloading`], after which clients retry.
     pub(crate) fn disk_error(&self, error: io::Error, bytes: u64) -> Error {
         if error.kind() == io::ErrorKind::StorageFull && self.store.expects_room_for(bytes) {
             Error::Offloading

@@ -34,6 +34,24 @@ struct Retry {
     pause: Duration,
 }
 
+impl Retry {
+    /// Returns the first check of a new suspect, which is due at once.
+    fn immediate() -> Self {
+        Self {
+            at: Instant::now(),
+            pause: SHORTEST_PAUSE,
+        }
+    }
+
+    /// Returns the retry that follows this failed one, with exponential backoff.
+    fn after_failure(self) -> Self {
+        Self {
+            at: Instant::now() + self.pause,
+            pause: LONGEST_PAUSE.min(self.pause * 2),
+        }
+    }
+}
+
 /// One entry for each suspect on an online disk that has failed a check.
 type Retries = BTreeMap<ContentHash, Retry>;
 
@@ -46,8 +64,9 @@ impl Reader {
         }
     }
 
-    /// Goes through all suspects once. Returns the retries of those that are left.
-    async fn visit_suspects(&self, earlier: Retries) -> Retries {
+    /// Goes through all suspects once, page by page, and tries to repair those that are due.
+    /// Returns the retries of the suspects that are left.
+    async fn visit_suspects(&self, earlier_retries: Retries) -> Retries {
         let mut retries = Retries::new();
         let mut after = None;
         loop {
@@ -57,24 +76,16 @@ impl Reader {
             let Ok(page) = self.blocks().store.suspects_after(after, PAGE) else {
                 return Retries::new();
             };
+
             for suspect in page.iter().filter(|suspect| !suspect.waits_for_disk()) {
-                let retry = earlier.get(&suspect.hash).copied().unwrap_or(Retry {
-                    at: Instant::now(),
-                    pause: SHORTEST_PAUSE,
-                });
-                if retry.at > Instant::now() {
-                    retries.insert(suspect.hash, retry);
-                } else if let Err(error) = self.repair(suspect, retry.pause >= HEAD_START).await {
-                    tracing::debug!(hash = %suspect.hash, %error, "a suspect piece is not repaired yet");
-                    retries.insert(
-                        suspect.hash,
-                        Retry {
-                            at: Instant::now() + retry.pause,
-                            pause: LONGEST_PAUSE.min(retry.pause * 2),
-                        },
-                    );
+                let retry = earlier_retries.get(&suspect.hash).copied();
+                let retry = retry.unwrap_or_else(Retry::immediate);
+                if let Some(next_retry) = self.repair_if_due(suspect, retry).await {
+                    retries.insert(suspect.hash, next_retry);
                 }
             }
+
+            // Only a full page can be followed by another one.
             match page.get(PAGE - 1) {
                 Some(last) => after = Some(last.hash),
                 None => return retries,
@@ -82,27 +93,57 @@ impl Reader {
         }
     }
 
+    /// Tries to repair a suspect if its `retry` is due. Returns when to try next, or `None` if the
+    /// piece is intact now.
+    async fn repair_if_due(&self, suspect: &Suspect, retry: Retry) -> Option<Retry> {
+        if retry.at > Instant::now() {
+            return Some(retry);
+        }
+        let is_overdue = retry.pause >= HEAD_START;
+        match self.repair(suspect, is_overdue).await {
+            Ok(()) => None,
+            Err(error) => {
+                tracing::debug!(
+                    hash = %suspect.hash,
+                    %error,
+                    "a suspect piece is not repaired yet"
+                );
+                Some(retry.after_failure())
+            }
+        }
+    }
+
+    /// Checks a suspect piece, and rebuilds it from all pieces of its block if it is still damaged.
+    ///
+    /// If the ordinary repair can fetch an intact piece instead, this leaves the suspect alone and
+    /// fails, unless that repair `is_overdue`.
     async fn repair(&self, suspect: &Suspect, is_overdue: bool) -> io::Result<()> {
-        let Err(error) = suspect.check().await else {
+        let Err(check_error) = suspect.check().await else {
             return Ok(());
         };
         let Some((block, _)) = suspect.piece().map_err(io::Error::other)? else {
-            return Err(error);
+            // This is a shard of a block that no live version names.
+            return Err(check_error);
         };
+
         let combiner = self
             .at_any_member(block)
             .await
             .map_err(|_| io::ErrorKind::Interrupted)?
             .combiner();
-        let can_be_fetched =
-            combiner.search().await.copies() > 0 && self.blocks().store.room_for(suspect.size())?;
+        let has_intact_copy = combiner.search().await.copies() > 0;
+        let can_be_fetched = has_intact_copy && self.blocks().store.room_for(suspect.size())?;
         if can_be_fetched && !is_overdue {
-            return Err(error);
+            return Err(check_error);
         }
+
         suspect
             .rebuild(async |number| combiner.stripe(number).await)
             .await?;
-        tracing::info!(hash = %suspect.hash, "rebuilt a damaged block from the good parts of all its copies and shards");
+        tracing::info!(
+            hash = %suspect.hash,
+            "rebuilt a damaged block from the good parts of all its copies and shards"
+        );
         Ok(())
     }
 }

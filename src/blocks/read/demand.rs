@@ -12,7 +12,7 @@ use gossip_cdn_protocol::model::blocks::Segment;
 use gossip_cdn_protocol::{Block, ContentHash};
 use quick_cache::sync::Cache;
 
-/// A block is fetched once clients have asked for this fraction of its bytes.
+/// A block is fetched once clients have asked for `1 / SHARE` of its bytes.
 const SHARE: u64 = 8;
 /// A block of at most so many bytes is fetched for any read. It has no Merkle tree on disk, so a
 /// holder would read all of it for any range.
@@ -28,25 +28,17 @@ impl ReadDemand {
         Self(Cache::new(REMEMBERED))
     }
 
-    /// Counts a read of plain bytes. Returns whether the block should be fetched now; its count
-    /// then begins again.
-    pub(crate) fn justifies_fetch(
-        &self,
-        Segment {
-            block: Block { hash, size },
-            plain,
-        }: Segment,
-        range: &Range<u64>,
-    ) -> bool {
-        let asked = self
-            .0
-            .remove(&hash)
-            .map_or(0, |(_, earlier)| earlier)
-            .saturating_add(range.end - range.start);
-        let is_justified = size <= ALWAYS_FETCHED || asked >= plain.size / SHARE;
-        if !is_justified {
-            self.0.insert(hash, asked);
+    /// Counts a read of the plain bytes in `range`, and returns whether the whole block should be
+    /// fetched now. In that case its count is reset.
+    pub(crate) fn justifies_fetch(&self, segment: Segment, range: &Range<u64>) -> bool {
+        let Block { hash, size } = segment.block;
+        let earlier_bytes = self.0.remove(&hash).map_or(0, |(_, bytes)| bytes);
+        let requested_bytes = earlier_bytes.saturating_add(range.end - range.start);
+
+        if size <= ALWAYS_FETCHED || requested_bytes >= segment.plain.size / SHARE {
+            return true;
         }
-        is_justified
+        self.0.insert(hash, requested_bytes);
+        false
     }
 }

@@ -1,14 +1,13 @@
-//! Opens a block (one block of a file) for reading, and fetches it from a peer if this node does
-//! not have it.
+//! Opens one block of a file for reading, and fetches it from a peer if this node does not have it.
 //!
 //! 1. A missing block is fetched from a peer. A large block is streamed to the reader while it
-//!    arrives, and each block is verified before it is sent. A reader waits at most [`FIRST_BYTE`]
+//!    arrives, and each chunk is verified before it is sent. A reader waits at most [`FIRST_BYTE`]
 //!    for the first byte. If the reader gives up, the node still continues to search for a peer
 //!    that has the block.
 //! 2. A blob's record (its metadata) may come from a dishonest peer. A block is not served if its
 //!    size differs from the size in the record.
 //! 3. The store verifies every byte that is read. A corrupt block counts as missing, so it is
-//!    fetched again from another node (read repair). If no node has an intact one, the reader
+//!    fetched again from another node (read repair). If no node has an intact copy, the reader
 //!    combines the damaged ones.
 
 use std::time::Duration;
@@ -16,8 +15,9 @@ use std::time::Duration;
 use gossip_cdn_protocol::StoreError;
 use gossip_cdn_protocol::placement::transfer::MAX_BATCH_BYTES;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_store::{BlockReader, INLINE_MAX, ReadError};
+use gossip_cdn_store::{Arriving, BlockReader, INLINE_MAX, ReadError, Store};
 use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 
 use super::stream::Source;
 use super::{Opened, Reader};
@@ -31,63 +31,62 @@ const STALL_CHECK: Duration = Duration::from_secs(1);
 
 /// A block that a record names, and what is needed to fetch it.
 #[derive(Clone)]
-pub(super) struct Wanted {
+pub(super) struct WantedBlock {
     reader: Reader,
     missing: Missing,
 }
 
 impl Reader {
-    /// Opens a block that a record names, to be read from `from` on. `here` is what the store has
-    /// of it.
+    /// Opens a block through this node's store, to be read from `offset` on. The block is fetched
+    /// from another node if `local_copy` is `None` or damaged.
     pub(super) async fn open_stored(
         &self,
         missing: Missing,
-        here: Option<BlockReader>,
-        from: u64,
+        local_copy: Option<BlockReader>,
+        offset: u64,
     ) -> Result<Opened, Error> {
-        let wanted = || Wanted {
+        let wanted = WantedBlock {
             reader: self.clone(),
-            missing: missing.clone(),
+            missing,
         };
-        let (source, is_hit) = match here {
+        match local_copy {
             // A complete block in memory needs no check.
-            Some(BlockReader::Inline(bytes)) if bytes.len() as u64 == missing.size => {
-                (Source::Memory(bytes), true)
+            Some(BlockReader::Inline(bytes)) if bytes.len() as u64 == wanted.missing.size => {
+                Ok(Opened::hit(Source::Memory(bytes)))
             }
-            Some(reader) if wanted().is_right(&reader, from).await? => {
-                (wanted().source(reader)?, true)
+            Some(copy) if !wanted.is_damaged(&copy, offset).await? => {
+                Ok(Opened::hit(wanted.source_from(copy)?))
             }
-            Some(_) | None => (wanted().fetch(from).await?, false),
-        };
-        Ok(Opened {
-            source,
-            sequence: None,
-            is_hit,
-        })
+            Some(_) | None => Ok(Opened::miss(wanted.fetch(offset).await?)),
+        }
     }
 }
 
-impl Wanted {
-    /// Whether the copy here can be read. Reads one byte, because errors cannot be reported after
-    /// the answer has begun.
-    async fn is_right(&self, reader: &BlockReader, from: u64) -> Result<bool, Error> {
-        let BlockReader::File(file) = reader else {
-            return Ok(true);
+impl WantedBlock {
+    fn store(&self) -> &Store {
+        &self.reader.blocks().store
+    }
+
+    /// Returns whether the local copy is damaged at `offset`. Reads one byte as a test, because
+    /// errors cannot be reported after the response has begun.
+    async fn is_damaged(&self, copy: &BlockReader, offset: u64) -> Result<bool, Error> {
+        let BlockReader::File(file) = copy else {
+            return Ok(false);
         };
-        if file.size() != self.missing.size
-            || from >= file.size()
-            || file.read_if_cached(from, 1).is_some()
-        {
-            return Ok(true);
+        // A wrong size is the record's fault, and `source_from` reports it.
+        if file.size() != self.missing.size || offset >= file.size() {
+            return Ok(false);
         }
+        if file.read_if_cached(offset, 1).is_some() {
+            return Ok(false);
+        }
+
         let is_from_remote = file.is_from_remote();
         let file = file.clone();
-        match spawn_blocking(move || file.read(from, 1))
-            .await
-            .unwrap_or(Err(ReadError::Damaged))
-        {
-            Ok(_) => Ok(true),
-            Err(ReadError::Damaged) => Ok(false),
+        let test_read = spawn_blocking(move || file.read(offset, 1)).await;
+        match test_read.unwrap_or(Err(ReadError::Damaged)) {
+            Ok(_) => Ok(false),
+            Err(ReadError::Damaged) => Ok(true),
             Err(ReadError::Local(error)) if is_from_remote => {
                 tracing::debug!(%error, "cannot read a block from the external object store");
                 Err(Error::RemoteTierUnavailable)
@@ -96,121 +95,120 @@ impl Wanted {
         }
     }
 
-    /// Fetches the block. Returns when it is here, or when bytes beyond `from` are arriving.
-    pub(super) async fn fetch(&self, from: u64) -> Result<Source, Error> {
-        if matches!(
-            self.reader
-                .blocks()
-                .store
-                .room_to_fetch(std::slice::from_ref(&self.missing)),
-            Ok(false)
-        ) {
+    /// Fetches the block from another node. Returns when the block is here, or when the byte at
+    /// `offset` has arrived. Gives up after [`FIRST_BYTE`].
+    pub(super) async fn fetch(&self, offset: u64) -> Result<Source, Error> {
+        let has_room = self
+            .store()
+            .room_to_fetch(std::slice::from_ref(&self.missing));
+        if matches!(has_room, Ok(false)) {
             return Err(Error::NoRoom);
         }
-        match tokio::time::timeout(FIRST_BYTE, self.search(from))
+
+        let result = timeout(FIRST_BYTE, self.request_and_wait(offset))
             .await
-            .unwrap_or(Err(Error::NoHolder))
-        {
-            // The block fitted alone, but it may have been in a batch that did not, or others
-            // have taken its room.
-            Err(Error::NoHolder)
-                if matches!(
-                    self.reader
-                        .blocks()
-                        .store
-                        .room_for(self.missing.size.max(MAX_BATCH_BYTES)),
-                    Ok(false)
-                ) =>
-            {
-                Err(Error::NoRoom)
+            .unwrap_or(Err(Error::NoHolder));
+
+        // The real cause may be a lack of room. The block fitted alone, but it may have been in a
+        // batch that did not, or other blocks may have taken its room.
+        if matches!(result, Err(Error::NoHolder)) {
+            let has_room = self
+                .store()
+                .room_for(self.missing.size.max(MAX_BATCH_BYTES));
+            if matches!(has_room, Ok(false)) {
+                return Err(Error::NoRoom);
             }
-            searched => searched,
         }
+        result
     }
 
-    async fn search(&self, from: u64) -> Result<Source, Error> {
-        let Missing { hash, size, .. } = self.missing;
+    /// Asks the core for the block. Waits until the block is stored or, if it is large, until the
+    /// byte at `offset` has arrived.
+    async fn request_and_wait(&self, offset: u64) -> Result<Source, Error> {
         // The core must hear of this reader even if bytes are arriving already: their transfer may
         // be throttled.
-        let want = self.reader.blocks().driver.want(self.missing.clone()).await;
-        if size <= INLINE_MAX as u64 {
-            want.await?;
-            return self.here_now();
+        let transfer = self.reader.blocks().driver.want(self.missing.clone()).await;
+        if self.missing.size <= INLINE_MAX as u64 {
+            transfer.await?;
+            return self.open_fetched();
         }
-        // Wait for the first byte, because errors cannot be reported later. If a transfer ends
-        // without one, wait for the next transfer.
-        let begun = async {
-            loop {
-                let mut arriving = self.reader.blocks().store.next_arriving(hash).await;
-                if arriving.wait_beyond(from).await.is_ok() {
-                    return arriving;
-                }
-            }
-        };
+
         tokio::select! {
-            // Poll this first: a transfer that has failed everywhere may look like one that is
-            // about to begin.
+            // Poll the core's reply first: a transfer that has failed everywhere may look like one
+            // that is about to begin.
             biased;
-            wanted = want => {
-                wanted?;
-                self.here_now()
+            result = transfer => {
+                result?;
+                self.open_fetched()
             }
-            arriving = begun => if arriving.size == size { Ok(Source::Arriving(arriving, Box::new(self.clone()))) } else { Err(Error::NoHolder) },
+            arriving = self.wait_for_byte(offset) => {
+                if arriving.size != self.missing.size {
+                    return Err(Error::NoHolder);
+                }
+                Ok(Source::Arriving(arriving, Box::new(self.clone())))
+            }
         }
     }
 
-    /// Reads on at `from` with the good parts of all pieces.
-    pub(super) async fn combine(&self, from: u64) -> Result<Source, Error> {
+    /// Waits until a transfer has brought the byte at `offset`, and returns the arriving block. If
+    /// a transfer ends without that byte, waits for the next transfer.
+    async fn wait_for_byte(&self, offset: u64) -> Arriving {
+        loop {
+            let mut arriving = self.store().next_arriving(self.missing.hash).await;
+            if arriving.wait_beyond(offset).await.is_ok() {
+                return arriving;
+            }
+        }
+    }
+
+    /// Returns a source that combines the damaged pieces of the block. Fails unless they yield the
+    /// byte at `offset`.
+    pub(super) async fn combine(&self, offset: u64) -> Result<Source, Error> {
         self.reader
-            .combine(self.missing.block(), from..from + 1)
+            .open_combined(self.missing.block(), offset..offset + 1)
             .await
     }
 
-    /// Waits until no transfer is running, and [`Self::combine`] succeeds. Every holder may have
-    /// found damage halfway.
-    pub(super) async fn combine_when_stalled(&self, from: u64) -> Source {
+    /// Waits until no transfer of the block is running and its damaged pieces yield the byte at
+    /// `offset`. Returns a source that combines those pieces.
+    ///
+    /// Transfers stall like this if every holder finds damage halfway through its copy.
+    pub(super) async fn combine_when_stalled(&self, offset: u64) -> Source {
         loop {
-            tokio::time::sleep(STALL_CHECK).await;
-            if !self.reader.blocks().store.is_arriving(self.missing.hash)
-                && let Ok(source) = Box::pin(self.combine(from)).await
+            sleep(STALL_CHECK).await;
+            if !self.store().is_arriving(self.missing.hash)
+                && let Ok(source) = Box::pin(self.combine(offset)).await
             {
                 return source;
             }
         }
     }
 
-    /// Waits until the running transfer has stored the block.
+    /// Waits until the running transfer has stored the whole block, and opens it.
     pub(super) async fn await_transfer(&self) -> Result<Source, Error> {
-        self.reader
-            .blocks()
-            .driver
-            .want(self.missing.clone())
-            .await
-            .await?;
-        self.here_now()
+        let transfer = self.reader.blocks().driver.want(self.missing.clone()).await;
+        transfer.await?;
+        self.open_fetched()
     }
 
-    /// Opens the block that was just fetched. It can only be missing if a newer version has
-    /// replaced its version.
-    fn here_now(&self) -> Result<Source, Error> {
-        self.source(
-            self.reader
-                .blocks()
-                .store
-                .block(self.missing.hash)?
-                .ok_or(Error::NoHolder)?,
-        )
+    /// Opens the block that was just fetched. It can only be missing if its file has been
+    /// overwritten meanwhile.
+    fn open_fetched(&self) -> Result<Source, Error> {
+        let copy = self.store().block(self.missing.hash)?;
+        self.source_from(copy.ok_or(Error::NoHolder)?)
     }
 
-    /// Checks the size and makes a source. A block of another size cannot belong to an honest
-    /// record, so the record lies.
-    fn source(&self, reader: BlockReader) -> Result<Source, Error> {
-        if reader.size() != self.missing.size {
-            tracing::warn!(blob = %self.missing.key.blob, "refusing to serve a blob whose content size differs from \
-             the size in its metadata");
+    /// Turns this node's copy into a source. Fails if its size differs from the size in the record,
+    /// which can only happen if the record comes from a dishonest node.
+    fn source_from(&self, copy: BlockReader) -> Result<Source, Error> {
+        if copy.size() != self.missing.size {
+            tracing::warn!(
+                blob = %self.missing.key.blob,
+                "refusing to serve a blob whose content size differs from the size in its metadata"
+            );
             return Err(Error::NoHolder);
         }
-        Ok(match reader {
+        Ok(match copy {
             BlockReader::Inline(bytes) => Source::Memory(bytes),
             BlockReader::File(file) => Source::File(file, Box::new(self.clone())),
         })
@@ -265,7 +263,7 @@ pub(super) mod tests {
         (Blocks::new(store, driver, tasks), writer, inbox)
     }
 
-    /// The block of a record with that hash and size, which may be false.
+    /// The payload of a record with that hash and size, which may be false.
     fn payload(hash: ContentHash, size: u64) -> Payload {
         Payload::new(
             Block { hash, size }.into(),
@@ -348,7 +346,7 @@ pub(super) mod tests {
         let body = stream::read(
             Source::Arriving(
                 arriving,
-                Box::new(Wanted {
+                Box::new(WantedBlock {
                     reader: reader(&blocks),
                     missing,
                 }),
@@ -414,8 +412,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fetch_that_fails_at_a_nearly_full_node_is_blamed_on_the_room_so_that_the_block_is_passed_on()
-     {
+    async fn a_failed_fetch_at_a_nearly_full_node_is_blamed_on_the_room() {
         let dir = tempfile::tempdir().unwrap();
         let (blocks, _writer, _inbox) = blocks_within(dir.path(), Some(MAX_BATCH_BYTES - 1));
         assert!(matches!(
@@ -468,6 +465,6 @@ pub(super) mod tests {
         assert_eq!(opened.at_once(&(2..5)).unwrap(), "234");
         assert_eq!(opened.at_once(&(0..10)).unwrap(), "0123456789");
         assert_eq!(opened.at_once(&(8..99)).unwrap(), "89");
-        assert_eq!(opened.at_once(&(0..1 << 30)), None, "it is sent in pieces");
+        assert_eq!(opened.at_once(&(0..1 << 30)), None, "it is sent in chunks");
     }
 }

@@ -11,6 +11,7 @@ use futures_util::stream::{LocalBoxStream, once, try_unfold};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::model::blocks::Segment;
 
+use super::at_most;
 use super::stream::{self, Source};
 use crate::compression::{self, FRAME};
 
@@ -26,7 +27,11 @@ struct Decoder {
     plain_size: u64,
 }
 
-/// The stored bytes with which the read of a plain range begins.
+/// Returns the range of the stored block that must be read first in order to get the plain bytes in
+/// `range`.
+///
+/// Of a compressed block, that is the whole block if all plain bytes are wanted, and otherwise its
+/// seek table.
 pub(super) fn first_needed(segment: Segment, range: &Range<u64>) -> Range<u64> {
     if !segment.is_compressed() {
         range.clone()
@@ -37,57 +42,69 @@ pub(super) fn first_needed(segment: Segment, range: &Range<u64>) -> Range<u64> {
     }
 }
 
-/// A range of the plain bytes of a segment, whose block `source` has.
+/// Streams the plain bytes in `range` of a segment. `source` supplies its stored block.
 pub(super) fn read(source: Source, segment: Segment, range: Range<u64>) -> Chunks {
-    let mut stored = stream::read(source.clone(), first_needed(segment, &range)).boxed_local();
     if !segment.is_compressed() {
-        return stored;
+        return stream::read(source, range).boxed_local();
     }
-    if range != (0..segment.plain.size) {
-        let range = range.clone();
-        let frames = async move {
-            let entries = stored.map_ok(Vec::from).try_concat().await?;
-            compression::frames_of(segment, &entries, &range)
-                .map(|frames| stream::read(source, frames))
-        };
-        stored = once(frames).try_flatten().boxed_local();
-    }
-    try_unfold(
-        Decoder {
-            stored,
-            buffer: BytesMut::new(),
-            rest: range,
-            plain_size: segment.plain.size,
-        },
-        Decoder::next,
-    )
-    .boxed_local()
+    let frames = if range == (0..segment.plain.size) {
+        stream::read(source, 0..segment.block.size).boxed_local()
+    } else {
+        read_frames(source, segment, range.clone())
+    };
+    let decoder = Decoder {
+        stored: frames,
+        buffer: BytesMut::new(),
+        rest: range,
+        plain_size: segment.plain.size,
+    };
+    try_unfold(decoder, Decoder::next).boxed_local()
+}
+
+/// Streams the compressed frames that hold the plain bytes in `range`. Reads the seek table first,
+/// in order to find them.
+fn read_frames(source: Source, segment: Segment, range: Range<u64>) -> Chunks {
+    let seek_table = stream::read(source.clone(), compression::entries_of(segment)).boxed_local();
+    let open_frames = async move {
+        let entries = seek_table.map_ok(Vec::from).try_concat().await?;
+        let stored_range = compression::frames_of(segment, &entries, &range)?;
+        io::Result::Ok(stream::read(source, stored_range))
+    };
+    once(open_frames).try_flatten().boxed_local()
 }
 
 impl Decoder {
+    /// Decompresses the next frame, and returns its wanted bytes together with the decoder. Returns
+    /// `None` at the end of the range.
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let frame = loop {
-            match compression::frame_length(&self.buffer)? {
-                Some(length) => break self.buffer.split_to(length),
-                None => self.buffer.extend_from_slice(
-                    &self
-                        .stored
-                        .try_next()
-                        .await?
-                        .ok_or_else(compression::malformed)?,
-                ),
+        let frame = self.next_frame().await?;
+
+        // The last frame of a block may be shorter than `FRAME`.
+        let frame_start = self.rest.start - self.rest.start % FRAME as u64;
+        let plain_length = at_most(self.plain_size - frame_start, FRAME);
+        let plain = compression::decompress(&frame, plain_length)?;
+
+        let start = at_most(self.rest.start - frame_start, FRAME);
+        let end = at_most(self.rest.end - frame_start, FRAME);
+        let chunk = plain.slice(start..end);
+        self.rest.start += chunk.len() as u64;
+        Ok(Some((chunk, self)))
+    }
+
+    /// Reads stored chunks until the buffer holds a complete frame, and takes that frame out.
+    async fn next_frame(&mut self) -> io::Result<BytesMut> {
+        loop {
+            if let Some(length) = compression::frame_length(&self.buffer)? {
+                return Ok(self.buffer.split_to(length));
             }
-        };
-        let start = self.rest.start - self.rest.start % FRAME as u64;
-        let within =
-            |offset: u64| usize::try_from(offset - start).map_or(FRAME, |offset| offset.min(FRAME));
-        let plain = compression::decompress(&frame, within(self.plain_size))?
-            .slice(within(self.rest.start)..within(self.rest.end));
-        self.rest.start += plain.len() as u64;
-        Ok(Some((plain, self)))
+            let Some(chunk) = self.stored.try_next().await? else {
+                return Err(compression::malformed());
+            };
+            self.buffer.extend_from_slice(&chunk);
+        }
     }
 }
 
@@ -109,7 +126,7 @@ mod tests {
         let mut stored = Vec::new();
         for plain in text.chunks(frame_size) {
             let frame = compression::compress(plain).unwrap();
-            table.note(plain, &frame).unwrap();
+            table.add_frame(plain, &frame).unwrap();
             stored.extend(frame);
         }
         let (table, plain) = table.finish().unwrap();

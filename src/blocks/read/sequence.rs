@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::stream::Source;
 use super::{File, Reader, plain};
-use crate::Error;
+use crate::{Blocks, Error};
 
 /// How many blocks are fetched ahead of the one that is being read.
 const READ_AHEAD: usize = 2;
@@ -35,9 +35,19 @@ pub(super) struct Sequence {
     reader: Reader,
     file: File,
     /// The range that was asked for first.
-    first: Range<u64>,
-    /// Its blocks, until their stream begins.
-    steps: Cell<VecDeque<Step>>,
+    first_range: Range<u64>,
+    /// Pins the blocks of that range until their stream begins.
+    first_steps: Cell<VecDeque<Step>>,
+}
+
+/// Where the read of a file begins.
+pub(super) struct ReadStart {
+    /// The segment to open first.
+    pub(super) segment: Segment,
+    /// The wanted plain bytes of that segment.
+    pub(super) range: Range<u64>,
+    /// Reads the other blocks; `None` for a file of one plain block.
+    pub(super) sequence: Option<Box<Sequence>>,
 }
 
 /// A block that is still to be read, and its wanted bytes.
@@ -51,192 +61,208 @@ struct Step {
 struct Progress {
     reader: Reader,
     file: File,
-    /// The first one is being read.
+    /// The blocks that are left. The first one is being read.
     steps: VecDeque<Step>,
-    /// The chunks of that one, once it is open.
+    /// The chunks of the first block, once it is open.
     chunks: Option<LocalBoxStream<'static, io::Result<Bytes>>>,
+    /// When the other nodes are next told of this read.
     announce_at: Instant,
-    /// Dropping it would cancel its calls.
+    /// The latest announcement. Dropping it would cancel its calls.
     _announcement: Option<Announcement>,
 }
 
-fn steps_of(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<Step> {
-    let step = |(segment, place): (Segment, Range<u64>)| {
-        let range =
-            wanted.start.max(place.start) - place.start..wanted.end.min(place.end) - place.start;
-        Step {
+/// Returns a step for each block that holds bytes of the range `wanted` of the file, and pins these
+/// blocks.
+fn pin_steps(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<Step> {
+    let mut steps = VecDeque::new();
+    for (segment, range_in_file) in file.extent.segments_in(wanted.clone()) {
+        let start = wanted.start.max(range_in_file.start) - range_in_file.start;
+        let end = wanted.end.min(range_in_file.end) - range_in_file.start;
+        steps.push_back(Step {
             segment,
-            range,
+            range: start..end,
             _pin: reader.blocks().store.pin_for_reader(segment.block.hash),
+        });
+    }
+    steps
+}
+
+impl ReadStart {
+    /// Finds the segment of `file` in which `range` begins. If the file has a list of blocks, also
+    /// pins the blocks of that range.
+    pub(super) fn new(reader: &Reader, file: &File, range: &Range<u64>) -> Self {
+        let Some(first_in_list) = file.extent.list.as_slice().first() else {
+            // A file without a list is one plain block.
+            let block = Block {
+                hash: file.extent.hash,
+                size: file.extent.size,
+            };
+            return Self {
+                segment: block.into(),
+                range: range.clone(),
+                sequence: None,
+            };
+        };
+
+        let steps = pin_steps(reader, file, range);
+        let (segment, range_in_segment) = match steps.front() {
+            Some(step) => (step.segment, step.range.clone()),
+            // The range touches no block.
+            None => (*first_in_list, 0..0),
+        };
+        let sequence = Sequence {
+            reader: reader.clone(),
+            file: file.clone(),
+            first_range: range.clone(),
+            first_steps: Cell::new(steps),
+        };
+        Self {
+            segment,
+            range: range_in_segment,
+            sequence: Some(Box::new(sequence)),
         }
-    };
-    file.extent.segments_in(wanted.clone()).map(step).collect()
+    }
 }
 
 impl Sequence {
-    /// Begins the read of a range. Returns no sequence for a file of one plain block. Also returns
-    /// the segment to open first, and its wanted bytes.
-    pub(super) fn begin(
-        reader: &Reader,
-        file: &File,
-        range: &Range<u64>,
-    ) -> (Option<Box<Self>>, Segment, Range<u64>) {
-        let Some(start) = file.extent.list.as_slice().first() else {
-            return (
-                None,
-                Block {
-                    hash: file.extent.hash,
-                    size: file.extent.size,
-                }
-                .into(),
-                range.clone(),
-            );
-        };
-        let steps = steps_of(reader, file, range);
-        let (segment, wanted) = steps
-            .front()
-            .map_or((*start, 0..0), |step| (step.segment, step.range.clone()));
-        (
-            Some(Box::new(Self {
-                reader: reader.clone(),
-                file: file.clone(),
-                first: range.clone(),
-                steps: Cell::new(steps),
-            })),
-            segment,
-            wanted,
-        )
-    }
-
-    /// Whether all blocks of the first range are at this node.
+    /// Returns whether all blocks of the first range are at this node.
     pub(super) fn is_here(&self) -> Result<bool, StoreError> {
-        self.reader.blocks().has_all(
-            self.file
-                .extent
-                .segments_in(self.first.clone())
-                .map(|(segment, _)| segment.block),
-        )
+        let segments = self.file.extent.segments_in(self.first_range.clone());
+        let blocks = segments.map(|(segment, _)| segment.block);
+        self.reader.blocks().has_all(blocks)
     }
 
-    /// The bytes of a range. `first` is the block that was opened.
+    /// Streams the bytes in `range` of the file. `opened_source` is the block that was opened with
+    /// the file. It is used only by the first call, and only if `range` begins in that block.
     pub(super) fn read(
         &self,
-        first: Source,
+        opened_source: Source,
         range: Range<u64>,
     ) -> impl Stream<Item = io::Result<Bytes>> + use<> {
-        let steps = steps_of(&self.reader, &self.file, &range);
-        let opened = self.steps.take().pop_front().map(|step| step.segment);
-        let chunks = steps
-            .front()
-            .filter(|step| Some(step.segment) == opened)
-            .map(|step| plain::read(first, step.segment, step.range.clone()));
-        let reader = self.reader.clone();
-        let file = self.file.clone();
+        // Take the new pins before the earlier ones are released.
+        let steps = pin_steps(&self.reader, &self.file, &range);
+        let opened_segment = self.first_steps.take().pop_front().map(|step| step.segment);
+
+        let chunks = match steps.front() {
+            Some(step) if Some(step.segment) == opened_segment => {
+                Some(plain::read(opened_source, step.segment, step.range.clone()))
+            }
+            Some(_) | None => None,
+        };
         let progress = Progress {
-            reader,
-            file,
+            reader: self.reader.clone(),
+            file: self.file.clone(),
             steps,
             chunks,
             announce_at: Instant::now(),
             _announcement: None,
         };
         futures_util::stream::try_unfold(progress, |mut progress| async move {
-            Ok(progress.next().await?.map(|chunk| (chunk, progress)))
+            let chunk = progress.next().await?;
+            Ok(chunk.map(|chunk| (chunk, progress)))
         })
     }
 }
 
 impl Progress {
+    /// Returns the next chunk of the range, or `None` at its end. Meanwhile announces the read to
+    /// the other nodes, and fetches the next blocks ahead.
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        let failed =
-            |error: Error| io::Error::other(format!("cannot read a block of the file: {error:?}"));
         while let Some(step) = self.steps.front() {
             let chunks = match &mut self.chunks {
                 Some(chunks) => chunks,
                 None => {
-                    let source = Box::pin(self.open(step)).await.map_err(failed)?;
-                    self.chunks
-                        .insert(plain::read(source, step.segment, step.range.clone()))
+                    let source = Box::pin(self.open(step)).await.map_err(read_error)?;
+                    let chunks = plain::read(source, step.segment, step.range.clone());
+                    self.chunks.insert(chunks)
                 }
             };
             let chunk = chunks.try_next().await?;
-            if chunk.is_none() {
+            let is_end_of_block = chunk.is_none();
+            if is_end_of_block {
                 self.steps.pop_front();
                 self.chunks = None;
             }
-            let is_due = self.announce_at <= Instant::now();
-            if is_due {
-                Box::pin(self.announce()).await.map_err(failed)?;
+
+            let is_announcement_due = self.announce_at <= Instant::now();
+            if is_announcement_due {
+                Box::pin(self.announce()).await.map_err(read_error)?;
             }
-            if is_due || chunk.is_none() {
-                Box::pin(self.fetch_ahead()).await.map_err(failed)?;
+            if is_announcement_due || is_end_of_block {
+                Box::pin(self.fetch_ahead()).await.map_err(read_error)?;
             }
-            if chunk.is_some() {
+
+            if !is_end_of_block {
                 return Ok(chunk);
             }
         }
         Ok(None)
     }
 
-    async fn open(&self, Step { segment, range, .. }: &Step) -> Result<Source, Error> {
+    /// Opens the block of `step`, at this node or at another one.
+    async fn open(&self, step: &Step) -> Result<Source, Error> {
         let reader = &self.reader;
-        let here = reader.blocks().store.block(segment.block.hash)?;
-        let opened = match reader.open_block(&self.file, *segment, here, range).await {
-            // The file may have been overwritten, and nobody fetches its blocks then.
+        let local_copy = reader.blocks().store.block(step.segment.block.hash)?;
+        let result = reader
+            .open_block(&self.file, step.segment, local_copy, &step.range)
+            .await;
+        let opened = match result {
+            Ok(opened) => opened,
+            // If the file has been overwritten, the core no longer fetches its blocks, but other
+            // nodes may still have them.
             Err(Error::NoHolder) => {
                 reader
-                    .pass_on(*segment, reader.live_members().await?, range)
-                    .await
+                    .open_at_live_members(step.segment, &step.range)
+                    .await?
             }
-            opened => opened,
+            Err(error) => return Err(error),
         };
-        Ok(opened?.source)
+        Ok(opened.source)
     }
 
-    /// Fetches those of the next blocks that will be read in full, if the cache has room for them.
+    /// Starts to fetch those of the next blocks that will be read in full, if the cache has room
+    /// for them.
     async fn fetch_ahead(&self) -> Result<(), Error> {
-        let blocks = self.reader.blocks();
-        for Step {
-            segment: Segment { block, plain },
-            range,
-            ..
-        } in self.steps.iter().skip(1).take(READ_AHEAD)
-        {
-            let is_worth_it = *range == (0..plain.size)
-                && blocks.store.may_cache(block.size * (1 + READ_AHEAD as u64));
-            if is_worth_it && !blocks.store.holds(block.hash)? {
-                drop(
-                    blocks
-                        .driver
-                        .want(Missing::new(*block, self.file.key))
-                        .await,
-                );
+        let Blocks { store, driver, .. } = self.reader.blocks();
+        for step in self.steps.iter().skip(1).take(READ_AHEAD) {
+            let block = step.segment.block;
+            let is_read_in_full = step.range == (0..step.segment.plain.size);
+            let cache_needed = block.size * (1 + READ_AHEAD as u64);
+            if is_read_in_full && store.may_cache(cache_needed) && !store.holds(block.hash)? {
+                // The transfer runs even though nothing waits for it.
+                let transfer = driver.want(Missing::new(block, self.file.key)).await;
+                drop(transfer);
             }
         }
         Ok(())
     }
 
-    /// Tells the other nodes of the later blocks that are not here.
+    /// Tells the other nodes which of the later blocks are not here, so that they keep these blocks
+    /// even if the file is overwritten.
     async fn announce(&mut self) -> Result<(), Error> {
         self.announce_at = Instant::now() + ANNOUNCE_INTERVAL;
         let connections = &self.reader.0;
-        let mut hashes = Vec::new();
-        for Step {
-            segment: Segment { block, .. },
-            ..
-        } in self.steps.iter().skip(1).take(MAX_ANNOUNCED)
-        {
-            hashes.extend((!connections.blocks.store.holds(block.hash)?).then_some(block.hash));
+        let store = &connections.blocks.store;
+
+        let mut missing_hashes = Vec::new();
+        for step in self.steps.iter().skip(1).take(MAX_ANNOUNCED) {
+            let hash = step.segment.block.hash;
+            if !store.holds(hash)? {
+                missing_hashes.push(hash);
+            }
         }
-        if !hashes.is_empty() {
-            let message =
-                peers::head(&connections.blocks.store, &connections.cluster).saying(hashes);
-            self._announcement = Some(
-                connections
-                    .peers
-                    .announce_read(self.reader.live_members().await?, message),
-            );
+        if missing_hashes.is_empty() {
+            return Ok(());
         }
+
+        let message = peers::head(store, &connections.cluster).saying(missing_hashes);
+        let members = self.reader.live_members().await?;
+        self._announcement = Some(connections.peers.announce_read(members, message));
         Ok(())
     }
+}
+
+/// Converts an error into one that ends the body of a response.
+fn read_error(error: Error) -> io::Error {
+    io::Error::other(format!("cannot read a block of the file: {error:?}"))
 }

@@ -22,14 +22,14 @@ use gossip_cdn_store::{Arriving, FileReader, ReadError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 
-use super::open::Wanted;
+use super::open::WantedBlock;
 
 /// The first chunk of a body.
 const FIRST_CHUNK: u64 = 64 << 10;
 /// The largest chunk from a disk: each one costs a turn on the blocking pool.
 const MAX_CHUNK: u64 = 1 << 20;
 /// The largest chunk from memory: it stays in the processor's caches.
-pub(super) const AT_ONCE: usize = 128 << 10;
+pub(super) const MAX_MEMORY_CHUNK: usize = 128 << 10;
 /// The chunk of a reader that gets nothing of [`BUDGET`]. actix-web would copy a smaller one into a
 /// buffer of this size.
 const SMALL_CHUNK: u64 = 32 << 10;
@@ -39,61 +39,64 @@ const SMALL_CHUNK: u64 = 32 << 10;
 static BUDGET: Semaphore = Semaphore::const_new(32 << 20);
 
 /// A chunk that counts against a budget until it is dropped.
-struct Counted {
+struct BudgetedChunk {
     bytes: Bytes,
     _permit: SemaphorePermit<'static>,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for BudgetedChunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// Where bytes come from.
+/// Where the bytes of a block come from.
 #[derive(Clone)]
 pub(super) enum Source {
-    /// All of them are here, in memory.
+    /// The block is here, in memory.
     Memory(Bytes),
-    /// All of them are here, in a file or in the remote tier.
-    File(FileReader, Box<Wanted>),
-    /// They are arriving from another node.
-    Arriving(Arriving, Box<Wanted>),
-    /// They are at other nodes, and are not stored here.
-    Elsewhere(Box<RemoteReader>),
-    /// No copy is intact, so they are put together from the good parts of all pieces.
+    /// The block is here, in a file or in the remote tier.
+    File(FileReader, Box<WantedBlock>),
+    /// The block is arriving from another node.
+    Arriving(Arriving, Box<WantedBlock>),
+    /// The block is at other nodes, and is not stored here.
+    Remote(Box<RemoteReader>),
+    /// No copy is intact, so the block is put together from the undamaged bytes of all pieces.
     Combined(Combiner),
 }
 
 impl Source {
-    /// Whether each chunk is read from this node's disk. Small chunks from elsewhere would each
-    /// cost a round trip.
+    /// Returns whether each chunk is read from this node's disk. Only such chunks are made smaller
+    /// to save memory, because any other chunk costs a round trip.
     fn is_on_disk(&self) -> bool {
         match self {
             Self::Arriving(..) => true,
             Self::File(file, _) => !file.is_from_remote(),
-            Self::Memory(_) | Self::Elsewhere(_) | Self::Combined(_) => false,
+            Self::Memory(_) | Self::Remote(_) | Self::Combined(_) => false,
         }
     }
 }
 
-struct Reader {
+/// The state of a stream over one range of a block.
+struct ChunkReader {
     source: Source,
+    /// Where the next chunk begins.
     offset: u64,
     end: u64,
-    chunk: u64,
+    /// The most bytes in the next chunk.
+    chunk_size: u64,
 }
 
-/// The bytes of a part of a block.
+/// Streams the bytes in `range` of a block.
 pub(super) fn read(
     source: Source,
-    part: Range<u64>,
+    range: Range<u64>,
 ) -> impl Stream<Item = io::Result<Bytes>> + use<> {
-    let reader = Reader {
+    let reader = ChunkReader {
         source,
-        offset: part.start,
-        end: part.end,
-        chunk: FIRST_CHUNK,
+        offset: range.start,
+        end: range.end,
+        chunk_size: FIRST_CHUNK,
     };
     stream::try_unfold(reader, |mut reader| async move {
         if reader.offset >= reader.end {
@@ -104,110 +107,138 @@ pub(super) fn read(
     })
 }
 
-impl Reader {
-    /// The next chunk. It is a small one if `budget` has no room for a larger one.
+impl ChunkReader {
+    /// Reads the next chunk. It is a small one if `budget` has no room for a larger one.
     fn next_within(&mut self, budget: &'static Semaphore) -> LocalBoxFuture<'_, io::Result<Bytes>> {
         Box::pin(self.next_within_unboxed(budget))
     }
 
+    /// Reads the next chunk. A large chunk from the disk counts against `budget` until it is
+    /// dropped.
     async fn next_within_unboxed(&mut self, budget: &'static Semaphore) -> io::Result<Bytes> {
-        let length = self.chunk.min(self.end - self.offset);
+        let length = self.chunk_size.min(self.end - self.offset);
         if length <= SMALL_CHUNK || !self.source.is_on_disk() {
             return self.next().await;
         }
-        let Ok(mut permit) =
-            budget.try_acquire_many(u32::try_from(length).map_err(io::Error::other)?)
-        else {
-            self.chunk = SMALL_CHUNK;
+
+        let length = u32::try_from(length).map_err(io::Error::other)?;
+        let Ok(mut permit) = budget.try_acquire_many(length) else {
+            self.chunk_size = SMALL_CHUNK;
             return self.next().await;
         };
         let bytes = self.next().await?;
-        // A chunk from the page cache may be shorter than what was asked for.
-        drop(permit.split(permit.num_permits().saturating_sub(bytes.len())));
-        Ok(Bytes::from_owner(Counted {
+
+        // A chunk from the page cache may be shorter than requested. Give the rest back.
+        let unused = permit.num_permits().saturating_sub(bytes.len());
+        drop(permit.split(unused));
+        Ok(Bytes::from_owner(BudgetedChunk {
             bytes,
             _permit: permit,
         }))
     }
 
+    /// Reads the next chunk, and doubles the size of the one after it. If the source turns out to
+    /// be damaged or stalled, continues with another source.
     async fn next(&mut self) -> io::Result<Bytes> {
         let bytes = loop {
-            let (file, readable) = match &mut self.source {
-                Source::Memory(bytes) => {
-                    let bytes = bytes.clone();
-                    let length = self.length(self.end.min(bytes.len() as u64))?.min(AT_ONCE);
-                    let start = usize::try_from(self.offset).map_err(io::Error::other)?;
-                    break bytes.slice(start..start + length);
-                }
-                Source::Elsewhere(remote) => break remote.next(self.offset..self.end).await?,
-                Source::Combined(combiner) => {
-                    break combiner.next(self.offset..self.end).await?;
-                }
-                Source::File(file, _) => (file.clone(), self.end.min(file.size())),
-                Source::Arriving(arriving, wanted) => {
-                    let verified = tokio::select! {
-                        biased;
-                        verified = arriving.wait_beyond(self.offset) => verified,
-                        combined = wanted.combine_when_stalled(self.offset) => {
-                            self.source = combined;
-                            continue;
-                        }
-                    };
-                    match verified {
-                        Ok(verified) => (arriving.file(), verified.min(self.end)),
-                        // The block may have come in another way, or may be on its way to another
-                        // disk.
-                        Err(_) if arriving.is_over() => {
-                            self.source = Box::pin(self.replacement()).await?;
-                            continue;
-                        }
-                        Err(_) => {
-                            return Err(io::Error::new(
-                                io::ErrorKind::TimedOut,
-                                "the transfer of the blob from another node was interrupted",
-                            ));
-                        }
-                    }
-                }
-            };
-            match read_file(file, self.offset, self.length(readable)?).await {
-                Ok(bytes) => break bytes,
-                Err(ReadError::Damaged) => self.source = Box::pin(self.replacement()).await?,
-                Err(ReadError::Local(error)) => return Err(error),
+            if let Some(bytes) = self.read_or_replace_source().await? {
+                break bytes;
             }
         };
         self.offset += bytes.len() as u64;
-        self.chunk = (self.chunk * 2).min(MAX_CHUNK);
+        self.chunk_size = (self.chunk_size * 2).min(MAX_CHUNK);
         Ok(bytes)
     }
 
-    /// The source to continue with, after the present one has turned out to be damaged.
-    async fn replacement(&self) -> io::Result<Source> {
-        let beyond_repair = || {
-            io::Error::other(
-                "the local copy of the blob is damaged, and no other node can supply that part",
-            )
-        };
-        let (wanted, intact) = match &self.source {
-            Source::File(_, wanted) => (wanted, wanted.fetch(self.offset).await),
-            // Only a stored copy can be repaired. The next read finds the damage again.
-            Source::Arriving(_, wanted) => (wanted, wanted.await_transfer().await),
-            Source::Memory(_) | Source::Elsewhere(_) | Source::Combined(_) => {
-                return Err(beyond_repair());
+    /// Reads the chunk at the current offset. If the source cannot supply it, replaces the source
+    /// and returns `None`, so that the caller tries again.
+    async fn read_or_replace_source(&mut self) -> io::Result<Option<Bytes>> {
+        let rest = self.offset..self.end;
+        match &mut self.source {
+            Source::Memory(bytes) => {
+                let bytes = bytes.clone();
+                let length = self.next_length(bytes.len() as u64)?.min(MAX_MEMORY_CHUNK);
+                let start = usize::try_from(self.offset).map_err(io::Error::other)?;
+                Ok(Some(bytes.slice(start..start + length)))
             }
-        };
-        match intact {
-            Ok(source) => Ok(source),
-            Err(_) => wanted
-                .combine(self.offset)
-                .await
-                .map_err(|_| beyond_repair()),
+            Source::Remote(remote) => Ok(Some(remote.next(rest).await?)),
+            Source::Combined(combiner) => Ok(Some(combiner.next(rest).await?)),
+            Source::File(file, _) => {
+                let file = file.clone();
+                let size = file.size();
+                self.read_or_replace_file(file, size).await
+            }
+            Source::Arriving(arriving, wanted) => {
+                let arrived = tokio::select! {
+                    biased;
+                    arrived = arriving.wait_beyond(self.offset) => arrived,
+                    combined = wanted.combine_when_stalled(self.offset) => {
+                        self.source = combined;
+                        return Ok(None);
+                    }
+                };
+                match arrived {
+                    Ok(verified_size) => {
+                        let file = arriving.file();
+                        self.read_or_replace_file(file, verified_size).await
+                    }
+                    // The block may have come in another way, or may be on its way to another disk.
+                    Err(_) if arriving.is_over() => {
+                        self.source = Box::pin(self.replacement()).await?;
+                        Ok(None)
+                    }
+                    Err(_) => Err(io::Error::new(
+                        io::ErrorKind::TimedOut,
+                        "the transfer of the blob from another node was interrupted",
+                    )),
+                }
+            }
         }
     }
 
-    /// How many bytes to read next, if the source ends at `readable`.
-    fn length(&self, readable: u64) -> io::Result<usize> {
-        let length = readable.saturating_sub(self.offset).min(self.chunk);
+    /// Reads the chunk at the current offset from `file`, whose first `readable` bytes are
+    /// available. If the file is damaged there, replaces the source and returns `None`.
+    async fn read_or_replace_file(
+        &mut self,
+        file: FileReader,
+        readable: u64,
+    ) -> io::Result<Option<Bytes>> {
+        match read_file(file, self.offset, self.next_length(readable)?).await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(ReadError::Damaged) => {
+                self.source = Box::pin(self.replacement()).await?;
+                Ok(None)
+            }
+            Err(ReadError::Local(error)) => Err(error),
+        }
+    }
+
+    /// Returns the source to continue with after the present one has failed. That is an intact copy
+    /// from another node or, failing that, a combination of the damaged pieces.
+    async fn replacement(&self) -> io::Result<Source> {
+        let (wanted, intact_copy) = match &self.source {
+            Source::File(_, wanted) => (wanted, wanted.fetch(self.offset).await),
+            // Only a stored copy can be repaired, so let the transfer finish. The next read then
+            // finds the damage again.
+            Source::Arriving(_, wanted) => (wanted, wanted.await_transfer().await),
+            Source::Memory(_) | Source::Remote(_) | Source::Combined(_) => {
+                return Err(beyond_repair());
+            }
+        };
+        if let Ok(source) = intact_copy {
+            return Ok(source);
+        }
+        wanted
+            .combine(self.offset)
+            .await
+            .map_err(|_| beyond_repair())
+    }
+
+    /// Returns the length of the next chunk, from a source whose first `readable` bytes are
+    /// available. Fails if these end before the chunk begins.
+    fn next_length(&self, readable: u64) -> io::Result<usize> {
+        let end = self.end.min(readable);
+        let length = end.saturating_sub(self.offset).min(self.chunk_size);
         if length == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
@@ -218,9 +249,15 @@ impl Reader {
     }
 }
 
-/// Reads up to `length` bytes, at least one.
+fn beyond_repair() -> io::Error {
+    io::Error::other(
+        "the local copy of the blob is damaged, and no other node can supply that part",
+    )
+}
+
+/// Reads between 1 and `length` bytes. Uses the blocking pool unless they are in the page cache.
 async fn read_file(file: FileReader, offset: u64, length: usize) -> Result<Bytes, ReadError> {
-    match file.read_if_cached(offset, length.min(AT_ONCE)) {
+    match file.read_if_cached(offset, length.min(MAX_MEMORY_CHUNK)) {
         Some(bytes) => Ok(bytes),
         None => spawn_blocking(move || file.read(offset, length))
             .await
@@ -250,7 +287,7 @@ mod tests {
         let chunks: Vec<Bytes> = read(file, 3..(5 << 20) - 7).try_collect().await.unwrap();
         assert_eq!(chunks.concat(), bytes[3..(5 << 20) - 7]);
         assert_eq!(chunks[0].len(), 64 << 10);
-        assert!(chunks.iter().any(|chunk| chunk.len() >= AT_ONCE));
+        assert!(chunks.iter().any(|chunk| chunk.len() >= MAX_MEMORY_CHUNK));
         assert!(
             chunks
                 .iter()
@@ -262,11 +299,11 @@ mod tests {
     async fn chunks_are_small_while_unsent_ones_use_up_the_budget() {
         static TIGHT: Semaphore = Semaphore::const_new(64 << 10);
         let (file, bytes) = file(1 << 20).await;
-        let mut reader = Reader {
+        let mut reader = ChunkReader {
             source: file,
             offset: 0,
             end: 1 << 20,
-            chunk: FIRST_CHUNK,
+            chunk_size: FIRST_CHUNK,
         };
         let unsent = reader.next_within(&TIGHT).await.unwrap();
         let small = reader.next_within(&TIGHT).await.unwrap();
@@ -284,7 +321,7 @@ mod tests {
         // there is nothing to check.
         if file.read_if_cached(0, 1 << 20).is_some() {
             let chunk = read_file(file, 0, 1 << 20).await.unwrap();
-            assert!(chunk.len() <= AT_ONCE && chunk[..] == bytes[..chunk.len()]);
+            assert!(chunk.len() <= MAX_MEMORY_CHUNK && chunk[..] == bytes[..chunk.len()]);
         }
     }
 
