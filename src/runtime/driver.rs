@@ -39,10 +39,13 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_platform::clock::{self, Clock};
-use gossip_cdn_protocol::wire::{Program, Request};
-use gossip_cdn_protocol::{Input, Node, StoreError};
-use gossip_cdn_store::{BlockReader, Room, Store};
-use tokio::sync::{Notify, mpsc};
+use gossip_cdn_protocol::calls::{OwnCall, Target};
+use gossip_cdn_protocol::io::{Fetch, Inquirer};
+use gossip_cdn_protocol::wire::{Envelope, Join, Program, Request};
+use gossip_cdn_protocol::{ContentHash, Input, Node, StoreError};
+use gossip_cdn_store::{BlockReader, Degraded, Room, Store};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 use self::core::{Core, Message, Task};
@@ -54,10 +57,10 @@ use crate::peers::{Peers, Transfers};
 
 /// Most inputs of one kind that the core handles in a row before its persists go to the writer.
 const MAX_AT_ONCE: usize = 64;
-/// Longest time for such a batch, because the persists of its first inputs wait meanwhile.
-const TURN: Duration = Duration::from_millis(5);
+/// Longest time for one batch of inputs, because the persists of its first inputs wait meanwhile.
+const MAX_BATCH_TIME: Duration = Duration::from_millis(5);
 /// How long a stopping node waits for answers to its farewells.
-const FAREWELL: Duration = Duration::from_secs(1);
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Builds a core from the store, with the node's current identity.
 pub type Build = Box<dyn Fn() -> Result<Node<Store>, StoreError>>;
@@ -74,10 +77,12 @@ pub struct Driver {
     transfers: Transfers,
     registrations: Registrations,
     lan: Option<RunningLan>,
+    /// The running tasks of the core. Each resolves to the input that reports its result.
     actions: FuturesUnordered<LocalBoxFuture<'static, Input>>,
     /// Resolves when the writer's queue has room again; `None` unless the queue was full.
     room: Option<LocalBoxFuture<'static, Room>>,
-    time_limit: Backoff,
+    /// Spaces the attempts to reopen the store.
+    reopen_backoff: Backoff,
 }
 
 impl Driver {
@@ -98,12 +103,11 @@ impl Driver {
             outlets,
         } = inbox;
         let core = Core::new(build()?, clock, &store, changes, outlets);
+
         let committed = Arc::new(Notify::new());
         let notifier = Arc::clone(&committed);
         store.on_commit(move || notifier.notify_one());
-        let actions = FuturesUnordered::new();
-        let time_limit = Backoff::default();
-        let registrations = Registrations::default();
+
         Ok(Self {
             core,
             messages,
@@ -112,11 +116,11 @@ impl Driver {
             committed,
             peers,
             transfers,
-            registrations,
+            registrations: Registrations::default(),
             lan,
-            actions,
+            actions: FuturesUnordered::new(),
             room: None,
-            time_limit,
+            reopen_backoff: Backoff::default(),
         })
     }
 
@@ -125,41 +129,45 @@ impl Driver {
         Box::pin(self.run_unboxed())
     }
 
+    /// The event loop. Each round starts the work that the core has requested, and then waits for
+    /// the next event.
     async fn run_unboxed(mut self) {
-        let mut until: Option<Instant> = None;
+        let mut farewell_deadline: Option<Instant> = None;
         let mut degradation = self.store.watch_degraded();
         let mut reopening: Option<LocalBoxFuture<Backoff>> = None;
         self.core.handle(Input::Tick);
         loop {
-            if self.core.is_to_take_key()
-                && let Err(fault) = self.take_key().await
+            // A core that has ended is replaced by a new one.
+            if self.core.needs_new_key()
+                && let Err(error) = self.switch_key().await
             {
-                self.core.fail(fault);
+                self.core.fail(error);
             }
             if self.core.failed && reopening.is_none() {
                 reopening = Some(self.begin_reopening());
             }
-            self.core.take_written();
-            std::mem::take(&mut self.core.tasks)
-                .into_iter()
-                .for_each(|task| self.run_errand(task));
+
+            self.core.report_written();
+            for task in std::mem::take(&mut self.core.tasks) {
+                self.start_task(task);
+            }
+            self.submit_persists();
+
+            // A node that is leaving accepts no new work, and waits briefly for the rest.
             let leaving = self.core.leaving;
-            if leaving {
-                self.core.persists.hurry();
-            }
-            if self.room.is_none() && !self.core.persists.submit() {
-                self.room = Some(Box::pin(self.store.clone().room()));
-            }
             if leaving && self.actions.is_empty() && self.core.persists.are_written() {
                 return;
             }
-            if leaving && until.is_none() {
-                until = Some(Instant::now() + FAREWELL);
+            if leaving && farewell_deadline.is_none() {
+                farewell_deadline = Some(Instant::now() + FAREWELL_TIMEOUT);
             }
-            let alarm = self.core.due();
-            let is_well = !self.core.failed;
+
+            let wake_up = self.core.next_wake_up();
+            let has_failed = self.core.failed;
+            let next_datagram = OptionFuture::from(self.lan.as_mut().map(RunningLan::receive));
             tokio::select! {
                 Some(input) = self.actions.next() => self.on_answers(input),
+                // The next round reports the written persists to the core.
                 () = self.committed.notified() => {}
                 Some(room) = OptionFuture::from(self.room.as_mut()) => {
                     self.room = None;
@@ -169,44 +177,60 @@ impl Driver {
                     Some(message) => self.on_messages(message),
                     None => return,
                 },
-                degraded = degradation.wait_for(Option::is_some), if is_well => {
-                    let why = degraded.ok().and_then(|degraded| degraded.clone()).map_or_else(String::new, |degraded| degraded.why);
-                    self.core.fail(StoreError(why));
+                error = wait_for_store_error(&mut degradation), if !has_failed => {
+                    self.core.fail(error);
                 }
-                Some(time_limit) = OptionFuture::from(reopening.as_mut()), if !leaving => {
+                Some(backoff) = OptionFuture::from(reopening.as_mut()), if !leaving => {
                     reopening = None;
-                    self.time_limit = time_limit;
+                    self.reopen_backoff = backoff;
                     self.resume();
                 }
-                Some(datagram) = OptionFuture::from(self.lan.as_mut().map(RunningLan::hear)), if !leaving => {
+                Some(datagram) = next_datagram, if !leaving => {
                     self.core.handle(Input::Datagram(datagram));
                 }
-                () = sleep_until(alarm), if !leaving => self.core.tick(),
-                () = sleep_until(until.unwrap_or_else(Instant::now)), if leaving => return,
+                () = sleep_until(wake_up), if !leaving => self.core.tick(),
+                () = sleep_until(farewell_deadline.unwrap_or_else(Instant::now)), if leaving => {
+                    return;
+                }
             }
         }
     }
 
-    /// Cancels everything that the failed core asked for, drops the calls that still wait, and
-    /// starts to reopen the store.
+    /// Passes the persists that are due to the store's writer. If its queue is full, starts to wait
+    /// for room in it.
+    fn submit_persists(&mut self) {
+        if self.core.leaving {
+            self.core.persists.hurry();
+        }
+        let is_waiting_for_room = self.room.is_some();
+        if is_waiting_for_room {
+            return;
+        }
+        let had_room = self.core.persists.submit();
+        if !had_room {
+            self.room = Some(Box::pin(self.store.clone().room()));
+        }
+    }
+
+    /// Cancels everything that the failed core asked for, and drops the calls that still wait.
+    /// Returns a future that reopens the store.
     fn begin_reopening(&mut self) -> LocalBoxFuture<'static, Backoff> {
         self.actions.clear();
         self.room = None;
-        self.core.let_all_go();
-        Box::pin(reopen(
-            self.store.clone(),
-            std::mem::take(&mut self.time_limit),
-        ))
+        self.core.cancel_work_and_calls();
+        let backoff = std::mem::take(&mut self.reopen_backoff);
+        Box::pin(reopen(self.store.clone(), backoff))
     }
 
-    /// Builds a new core from the store, which is open again.
+    /// Builds a new core from the reopened store. If that fails, the old core stays failed, so the
+    /// event loop reopens the store again.
     fn resume(&mut self) {
         match (self.build)() {
             Ok(mut node) => {
-                // The store is well again, so a later fault counts as a new one.
+                // The store works again, so a later error counts as a new one.
                 self.store.recovered();
                 node.resume(self.core.node.counters());
-                self.core.succeed(node, self.store.generation());
+                self.core.replace_node(node, self.store.generation());
             }
             Err(fault) => {
                 tracing::warn!(%fault, "cannot read the store after reopening it; will retry")
@@ -214,112 +238,84 @@ impl Driver {
         }
     }
 
-    /// Replaces the core with one that has a new key. All persists of the old core are written, so
-    /// the new core sees them.
-    async fn take_key(&mut self) -> Result<(), StoreError> {
+    /// Stores a new key for this node, and replaces the core with one that uses it. All persists of
+    /// the old core are written, so the new core sees them.
+    async fn switch_key(&mut self) -> Result<(), StoreError> {
         self.actions.clear();
-        self.core.let_go();
+        self.core.cancel_work();
+
         let secret = clock::entropy().map_err(|error| StoreError(error.to_string()))?;
         self.store.take_key(secret).await?;
+
         let mut node = (self.build)()?;
         node.follow(self.core.node.counters());
-        tracing::info!(was = %self.core.node.id(), is = %node.id(), "this node switched to a new key and node id");
-        self.core.succeed(node, self.store.generation());
+        tracing::info!(
+            was = %self.core.node.id(),
+            is = %node.id(),
+            "this node switched to a new key and node id"
+        );
+        self.core.replace_node(node, self.store.generation());
         Ok(())
     }
 
-    /// Whether the core takes another input in the batch that began at `begun`, before its persists
-    /// go to the writer. It does not if the writer is idle and a persist is ready.
-    fn takes_more(&self, begun: Instant) -> bool {
-        begun.elapsed() < TURN
-            && self.core.goes_on()
-            && !self.core.leaving
-            && !self.core.persists.keep_writer_waiting()
+    /// Returns whether the batch of inputs that began at `begun` must end, so that its persists can
+    /// go to the writer.
+    fn must_end_batch(&self, begun: Instant) -> bool {
+        begun.elapsed() >= MAX_BATCH_TIME
+            || !self.core.is_running()
+            || self.core.leaving
+            || self.core.persists.is_writer_starved()
     }
 
     /// Handles the result of an action, and the results of others that have ended too.
     fn on_answers(&mut self, first: Input) {
-        self.batch(first, Core::handle, |driver| {
+        self.handle_batch(first, Core::handle, |driver| {
             driver.actions.next().now_or_never().flatten()
         });
     }
 
     /// Handles a message, and others that are queued already.
     fn on_messages(&mut self, first: Message) {
-        self.batch(first, Core::on_message, |driver| {
+        self.handle_batch(first, Core::on_message, |driver| {
             driver.messages.try_recv().ok()
         });
     }
 
-    fn batch<T>(&mut self, first: T, handle: fn(&mut Core, T), next: fn(&mut Self) -> Option<T>) {
+    /// Passes `first` to `handle`, and then further inputs from `next_ready`, which must not wait.
+    /// The persists of such a batch go to the writer together.
+    fn handle_batch<T>(
+        &mut self,
+        first: T,
+        handle: fn(&mut Core, T),
+        next_ready: fn(&mut Self) -> Option<T>,
+    ) {
         let begun = Instant::now();
         handle(&mut self.core, first);
         for _ in 1..MAX_AT_ONCE {
-            if !self.takes_more(begun) {
+            if self.must_end_batch(begun) {
                 return;
             }
-            let Some(another) = next(self) else { return };
-            handle(&mut self.core, another);
+            let Some(input) = next_ready(self) else {
+                return;
+            };
+            handle(&mut self.core, input);
         }
     }
 
-    fn run_errand(&mut self, task: Task) {
-        let changes = &self.core.changes;
+    /// Starts a task that the core has requested. Its result, if any, returns to the core as an
+    /// input.
+    fn start_task(&mut self, task: Task) {
         match task {
-            Task::Call(call, target, mut request) => {
-                if let Request::Pin(pins) = &mut request.body {
-                    pins.enclose(|hash| match self.store.block(hash).ok()?? {
-                        BlockReader::Inline(bytes) => Some(bytes.into()),
-                        BlockReader::File(_) => None,
-                    });
-                }
-                let note_exchange = changes.on_call(target.id, &request.body);
-                let answer = self.peers.call(target, request);
-                self.act(async move {
-                    Input::Answered(call, answer.await.inspect(|_| note_exchange()))
-                });
-            }
-            Task::Join(call, address, mut join) => {
-                let blobs = self.store.usage().live_blobs;
-                join.body.program = Some(Program {
-                    version: env!("CARGO_PKG_VERSION").to_owned(),
-                    blobs,
-                });
-                let answer = self.peers.join(address.clone(), *join);
-                let registrations = self.registrations.clone();
-                self.act(async move {
-                    let answer = answer.await;
-                    registrations.note(address, &answer);
-                    Input::Joined(call, answer)
-                });
-            }
+            Task::Call(call, target, request) => self.start_call(call, target, request),
+            Task::Join(call, address, join) => self.start_join(call, address, *join),
             Task::Hurry(transfer) => self.transfers.hurry(transfer),
-            Task::Fetch(fetch) => {
-                let transfer = fetch.transfer;
-                let wanted = changes.of_fetch(&fetch);
-                let changes = changes.clone();
-                let results = self.transfers.fetch(fetch);
-                self.act(async move {
-                    let results = results.await;
-                    changes.fetched(wanted, &results);
-                    Input::Fetched(transfer, results)
-                });
-            }
+            Task::Fetch(fetch) => self.start_fetch(fetch),
             Task::FetchShard(fetch) => {
                 let transfer = fetch.transfer;
                 let results = self.transfers.fetch_shard(fetch);
-                self.act(async move { Input::Fetched(transfer, results.await) });
+                self.add_action(async move { Input::Fetched(transfer, results.await) });
             }
-            Task::Inspect(call, hashes) => {
-                let store = self.store.clone();
-                let whole = tokio::task::spawn_blocking(move || {
-                    hashes
-                        .into_iter()
-                        .filter(|hash| store.is_whole(*hash))
-                        .collect()
-                });
-                self.act(async move { Input::Inspected(call, whole.await.unwrap_or_default()) });
-            }
+            Task::Inspect(inquirer, hashes) => self.start_inspection(inquirer, hashes),
             Task::Heartbeat(heartbeat) => {
                 if let Some(lan) = &mut self.lan {
                     lan.send(&heartbeat);
@@ -328,8 +324,90 @@ impl Driver {
         }
     }
 
-    fn act(&self, action: impl Future<Output = Input> + 'static) {
+    /// Starts a call to another node.
+    fn start_call(&self, call: OwnCall, target: Target, mut request: Envelope<Request>) {
+        // Small blocks travel with the request to pin them, which saves the peer a fetch.
+        if let Request::Pin(pins) = &mut request.body {
+            pins.enclose(|hash| self.read_small_block(hash));
+        }
+
+        let exchange = self.core.changes.on_call(target.id, &request.body);
+        let answer = self.peers.call(target, request);
+        self.add_action(async move {
+            let answer = answer.await;
+            if answer.is_ok()
+                && let Some(exchange) = exchange
+            {
+                exchange.record();
+            }
+            Input::Answered(call, answer)
+        });
+    }
+
+    /// Returns the bytes of a block, or `None` if it is missing, unreadable or stored as a file.
+    fn read_small_block(&self, hash: ContentHash) -> Option<Vec<u8>> {
+        match self.store.block(hash) {
+            Ok(Some(BlockReader::Inline(bytes))) => Some(bytes.into()),
+            Ok(Some(BlockReader::File(_)) | None) | Err(_) => None,
+        }
+    }
+
+    /// Starts a registration with the bootstrap node at `address`. Adds this node's version and its
+    /// number of blobs to the request.
+    fn start_join(&self, call: OwnCall, address: String, mut join: Envelope<Join>) {
+        join.body.program = Some(Program {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            blobs: self.store.usage().live_blobs,
+        });
+        let answer = self.peers.join(address.clone(), join);
+        let registrations = self.registrations.clone();
+        self.add_action(async move {
+            let answer = answer.await;
+            registrations.note(address, &answer);
+            Input::Joined(call, answer)
+        });
+    }
+
+    /// Starts a transfer of blocks. The change feed is told of those that arrive.
+    fn start_fetch(&mut self, fetch: Fetch) {
+        let transfer = fetch.transfer;
+        let changes = self.core.changes.clone();
+        let pending_events = changes.on_fetch(&fetch);
+        let results = self.transfers.fetch(fetch);
+        self.add_action(async move {
+            let results = results.await;
+            changes.on_fetched(pending_events, &results);
+            Input::Fetched(transfer, results)
+        });
+    }
+
+    /// Starts to check, on the blocking pool, which of these blocks are intact at this node.
+    fn start_inspection(&self, inquirer: Inquirer, hashes: Vec<ContentHash>) {
+        let store = self.store.clone();
+        let inspection = spawn_blocking(move || {
+            hashes
+                .into_iter()
+                .filter(|hash| store.is_whole(*hash))
+                .collect()
+        });
+        self.add_action(async move {
+            let intact = inspection.await.unwrap_or_default();
+            Input::Inspected(inquirer, intact)
+        });
+    }
+
+    /// Runs `action` in the event loop, and passes its result to the core.
+    fn add_action(&self, action: impl Future<Output = Input> + 'static) {
         self.actions.push(Box::pin(action));
+    }
+}
+
+/// Waits until the store can no longer write, and returns the reason.
+async fn wait_for_store_error(degradation: &mut watch::Receiver<Option<Degraded>>) -> StoreError {
+    let state = degradation.wait_for(Option::is_some).await;
+    match state.as_deref() {
+        Ok(Some(degraded)) => StoreError(degraded.why.clone()),
+        Ok(None) | Err(_) => StoreError(String::new()),
     }
 }
 
@@ -497,7 +575,7 @@ mod tests {
         // The writer does not run, so the key never reaches the disk.
         issue_key(&mut driver, &handle);
         let node = (driver.build)().unwrap();
-        driver.core.succeed(node, driver.store.generation());
+        driver.core.replace_node(node, driver.store.generation());
         assert_eq!(check_key(&handle), Err(Invalid::Unknown));
     }
 
@@ -531,12 +609,15 @@ mod tests {
             handle.barrier(Barrier::Read).now_or_never().is_none(),
             "the log is not durable yet"
         );
-        let writer = tokio::task::spawn_blocking(move || writer.run());
+        let writer = spawn_blocking(move || writer.run());
         while !driver.core.node.needs_no_barrier() {
             driver.core.persists.hurry();
             driver.core.persists.submit();
-            drop(tokio::time::timeout_at(driver.core.due(), driver.committed.notified()).await);
-            driver.core.take_written();
+            drop(
+                tokio::time::timeout_at(driver.core.next_wake_up(), driver.committed.notified())
+                    .await,
+            );
+            driver.core.report_written();
             driver.core.tick();
         }
         assert_eq!(handle.barrier(Barrier::Read).now_or_never(), Some(Ok(0)));

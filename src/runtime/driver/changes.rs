@@ -5,7 +5,7 @@
 //! 2. Publishing costs nothing without subscribers, and never waits for a slow subscriber.
 //! 3. The hidden records of unfinished uploads are left out.
 
-use gossip_cdn_protocol::io::{Event, Fetch, FetchError};
+use gossip_cdn_protocol::io::{Event, Fetch, FetchError, RecordChange};
 use gossip_cdn_protocol::wire::Request;
 use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist};
 use gossip_cdn_schema::events::EventData;
@@ -13,7 +13,7 @@ use gossip_cdn_server::events::Feed;
 
 use super::exchanged::Exchanged;
 
-/// Announces changes.
+/// Publishes the changes on this node to the feed.
 #[derive(Debug, Clone)]
 pub(super) struct Changes {
     pub(super) feed: Feed<EventData>,
@@ -21,96 +21,94 @@ pub(super) struct Changes {
     pub(super) me: NodeId,
 }
 
+/// An exchange that this node has begun. It is recorded only if the peer answers.
+pub(super) struct PendingExchange {
+    exchanged: Exchanged,
+    from: NodeId,
+    to: NodeId,
+}
+
+impl PendingExchange {
+    /// Records the exchange for the network map.
+    pub(super) fn record(self) {
+        self.exchanged.note(self.from, self.to);
+    }
+}
+
 impl Changes {
-    /// The changes to announce once this persist is durable.
-    pub(super) fn of_persist(&self, persist: &Persist) -> Vec<EventData> {
-        let change = |change: &gossip_cdn_protocol::io::RecordChange| {
-            let winner = change.record.winner()?;
-            let id = change.key.blob.to_string();
-            let version = winner.id().to_string();
-            let deleted = winner.content.is_tombstone();
-            Some(EventData::Record {
-                id,
-                version,
-                deleted,
-                versions: change.record.versions().len(),
-            })
-        };
+    /// Returns the events to announce once `persist` is durable.
+    pub(super) fn events_of(&self, persist: &Persist) -> Vec<EventData> {
         persist
             .records
             .iter()
             .filter(|change| self.is_of_interest(change.key.blob))
-            .filter_map(change)
+            .filter_map(record_event)
             .collect()
     }
 
-    /// Announces the call, and returns the changes to announce once the blocks are here.
-    pub(super) fn of_fetch(&self, fetch: &Fetch) -> Vec<(ContentHash, EventData)> {
-        self.called(self.me, fetch.from.id, "block");
-        let wants = fetch
+    /// Announces that this node begins to fetch blocks. Returns, for each block, the event to
+    /// announce when it has arrived.
+    pub(super) fn on_fetch(&self, fetch: &Fetch) -> Vec<(ContentHash, EventData)> {
+        self.announce_call(self.me, fetch.from.id, "block");
+        fetch
             .wants
             .iter()
-            .filter(|missing| self.is_of_interest(missing.key.blob));
-        wants
-            .map(|missing| (missing.hash, holder(missing.key.blob, self.me)))
+            .filter(|missing| self.is_of_interest(missing.key.blob))
+            .map(|missing| (missing.hash, holder_event(missing.key.blob, self.me)))
             .collect()
     }
 
-    /// Announces the blocks that are here.
-    pub(super) fn fetched(
+    /// Announces those of the `pending_events` whose blocks have arrived, according to the
+    /// `results` of their fetch.
+    pub(super) fn on_fetched(
         &self,
-        wanted: Vec<(ContentHash, EventData)>,
+        pending_events: Vec<(ContentHash, EventData)>,
         results: &[(ContentHash, Result<(), FetchError>)],
     ) {
-        let came = |hash: &ContentHash| {
-            results
-                .iter()
-                .any(|(found, result)| found == hash && result.is_ok())
-        };
-        self.announce(
-            wanted
-                .into_iter()
-                .filter(|(hash, _)| came(hash))
-                .map(|(_, change)| change),
-        );
-    }
-
-    pub(super) fn announce(&self, changes: impl IntoIterator<Item = EventData>) {
-        changes
-            .into_iter()
-            .for_each(|change| self.feed.announce(change));
-    }
-
-    /// This node calls another one. The returned function notes the exchange, if it is one; call it
-    /// on success.
-    pub(super) fn on_call(&self, to: Option<NodeId>, request: &Request) -> impl FnOnce() + use<> {
-        self.called(self.me, to, request.kind().subject());
-        let exchange = to
-            .filter(|_| matches!(request, Request::Exchange(_)))
-            .map(|to| (self.exchanged.clone(), self.me, to));
-        move || {
-            exchange
-                .into_iter()
-                .for_each(|(exchanged, from, to)| exchanged.note(from, to))
+        for (hash, event) in pending_events {
+            if results.contains(&(hash, Ok(()))) {
+                self.feed.announce(event);
+            }
         }
     }
 
-    /// Another node calls this one.
+    pub(super) fn announce(&self, events: Vec<EventData>) {
+        for event in events {
+            self.feed.announce(event);
+        }
+    }
+
+    /// Announces that this node calls the node `to`. If the call is an exchange with a known node,
+    /// returns a value with which to record it when the answer arrives.
+    pub(super) fn on_call(&self, to: Option<NodeId>, request: &Request) -> Option<PendingExchange> {
+        self.announce_call(self.me, to, request.kind().subject());
+        if !matches!(request, Request::Exchange(_)) {
+            return None;
+        }
+        let to = to?;
+        Some(PendingExchange {
+            exchanged: self.exchanged.clone(),
+            from: self.me,
+            to,
+        })
+    }
+
+    /// Announces that the node `from` calls this one, and any copies that it acknowledges.
     pub(super) fn on_request(&self, from: NodeId, request: &Request) {
-        self.called(from, Some(self.me), request.kind().subject());
+        self.announce_call(from, Some(self.me), request.kind().subject());
         if matches!(request, Request::Exchange(_)) {
             self.exchanged.note(from, self.me);
         }
         if let Request::Acks(acks) = request {
-            self.announce(
-                acks.acks
-                    .iter()
-                    .filter(|ack| self.is_of_interest(ack.id))
-                    .map(|ack| holder(ack.id, from)),
-            );
+            for ack in &acks.acks {
+                if self.is_of_interest(ack.id) {
+                    self.feed.announce(holder_event(ack.id, from));
+                }
+            }
         }
     }
 
+    /// Announces an event of the core if it is a change of a member's state.
     pub(super) fn on_event(&self, event: &Event) {
         if let Event::MemberChanged(id, state) = event
             && self.feed.is_heard()
@@ -122,12 +120,16 @@ impl Changes {
         }
     }
 
+    /// Returns whether the feed has subscribers, and `blob` is visible to them.
     fn is_of_interest(&self, blob: BlobId) -> bool {
         self.feed.is_heard() && !blob.is_hidden()
     }
 
-    fn called(&self, from: NodeId, to: Option<NodeId>, kind: &'static str) {
-        if let Some(to) = to.filter(|_| self.feed.is_heard()) {
+    /// Announces a call between two nodes, unless the id of the called node is unknown.
+    fn announce_call(&self, from: NodeId, to: Option<NodeId>, kind: &'static str) {
+        if let Some(to) = to
+            && self.feed.is_heard()
+        {
             self.feed.announce(EventData::Exchange {
                 from: from.to_string(),
                 to: to.to_string(),
@@ -137,7 +139,19 @@ impl Changes {
     }
 }
 
-fn holder(blob: BlobId, node: NodeId) -> EventData {
+/// Returns the event for a changed record, or `None` if the record has no version.
+fn record_event(change: &RecordChange) -> Option<EventData> {
+    let winner = change.record.winner()?;
+    Some(EventData::Record {
+        id: change.key.blob.to_string(),
+        version: winner.id().to_string(),
+        deleted: winner.content.is_tombstone(),
+        versions: change.record.versions().len(),
+    })
+}
+
+/// Returns the event which says that `node` now holds the bytes of `blob`.
+fn holder_event(blob: BlobId, node: NodeId) -> EventData {
     EventData::Holder {
         id: blob.to_string(),
         node: node.to_string(),

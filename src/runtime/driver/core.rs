@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::changes::Changes;
 use super::event_log::EventLog;
 use super::outlets::{KnownTime, Outlets, Published};
-use super::persists::{Persists, Writing};
+use super::persists::Persists;
 
 /// How long the driver sleeps at most while the core has no deadline.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
@@ -58,14 +58,19 @@ pub(super) struct Core {
     pub(super) clock: Clock,
     pub(super) persists: Persists,
     pub(super) changes: Changes,
+    /// Where to send the reply to each pending command of a client.
     commands: BTreeMap<ClientCall, oneshot::Sender<Reply>>,
+    /// Where to send the answer to each pending request of a peer.
     requests: BTreeMap<PeerCall, oneshot::Sender<Result<Envelope<Answer>, Refusal>>>,
     next_call: u64,
+    /// The generation of the store from which `node` was built.
     generation: Generation,
     outlets: Outlets,
+    /// The tasks that the driver has yet to start.
     pub(super) tasks: Vec<Task>,
     /// When the core wants its next tick.
     deadline: Option<protocol::Instant>,
+    /// The node has been told to leave the network.
     pub(super) leaving: bool,
     /// The core has ended because its store failed.
     pub(super) failed: bool,
@@ -77,6 +82,7 @@ pub(super) struct Core {
 }
 
 impl Core {
+    /// Wraps `node`, and publishes its initial state to the handles.
     pub(super) fn new(
         node: Node<Store>,
         clock: Clock,
@@ -105,16 +111,16 @@ impl Core {
         }
     }
 
-    /// Whether the core still runs: neither its store nor its identity has ended.
-    pub(super) fn goes_on(&self) -> bool {
+    /// Returns whether the core still runs: its store has not failed, and no other node has its
+    /// key.
+    pub(super) fn is_running(&self) -> bool {
         !self.failed && !self.key_taken
     }
 
     /// Ticks the core if its deadline has passed.
     pub(super) fn tick(&mut self) {
-        if self
-            .deadline
-            .is_some_and(|deadline| self.clock.until(deadline).is_zero())
+        if let Some(deadline) = self.deadline
+            && self.clock.until(deadline).is_zero()
         {
             self.handle(Input::Tick);
         }
@@ -122,91 +128,85 @@ impl Core {
 
     /// Whether the core needs a new key: another node has its key, and its store has not failed
     /// meanwhile.
-    pub(super) fn is_to_take_key(&self) -> bool {
+    pub(super) fn needs_new_key(&self) -> bool {
         self.key_taken && !self.failed
     }
 
-    /// When the driver has to wake up, even if no input arrives.
-    pub(super) fn due(&self) -> Instant {
-        let tick = Instant::now()
-            + self
-                .deadline
-                .map_or(LONGEST_SLEEP, |deadline| self.clock.until(deadline));
-        self.persists
-            .deadline()
-            .map_or(tick, |waiting| waiting.min(tick))
+    /// Returns when the driver has to wake up even if no input arrives: for the core's next tick,
+    /// or to submit delayed persists.
+    pub(super) fn next_wake_up(&self) -> Instant {
+        let now = Instant::now();
+        let next_tick = match self.deadline {
+            Some(deadline) => now + self.clock.until(deadline),
+            None => now + LONGEST_SLEEP,
+        };
+        match self.persists.deadline() {
+            Some(persists_due) => persists_due.min(next_tick),
+            None => next_tick,
+        }
     }
 
     /// Ends the core because its store failed. The core answers all calls that wait.
-    pub(super) fn fail(&mut self, fault: StoreError) {
+    pub(super) fn fail(&mut self, error: StoreError) {
         let mut outputs = std::mem::take(&mut self.outputs);
-        self.node.fail(fault, &mut outputs);
+        self.node.fail(error, &mut outputs);
         self.perform_all(outputs);
         self.failed = true;
     }
 
-    /// Cancels what the core asked for. Calls that still wait are kept for the next core.
-    pub(super) fn let_go(&mut self) {
+    /// Drops the tasks that the core has requested, and stops waiting for the persists that the
+    /// writer has. Calls that still wait are kept for the next core.
+    pub(super) fn cancel_work(&mut self) {
         self.tasks.clear();
-        self.persists.let_go();
+        self.persists.forget_submitted();
+        // Readers of the message history must not wait for those persists.
         self.outlets
             .log_persists
             .send_modify(|log_persists| log_persists.done = log_persists.asked);
     }
 
-    /// The same, but also drops the calls that still wait.
-    pub(super) fn let_all_go(&mut self) {
-        self.persists.clear();
-        self.let_go();
+    /// Drops the core's tasks, all its persists, and the calls that still wait for it.
+    pub(super) fn cancel_work_and_calls(&mut self) {
+        self.persists.drop_queued();
+        self.cancel_work();
         self.commands.clear();
         self.requests.clear();
     }
 
-    /// Replaces the core with one that was built from what is on disk.
-    pub(super) fn succeed(&mut self, node: Node<Store>, generation: Generation) {
+    /// Replaces the ended core with `node`, which was built from that `generation` of the store,
+    /// and gives it its first tick.
+    pub(super) fn replace_node(&mut self, node: Node<Store>, generation: Generation) {
         self.changes.me = node.id();
         self.outlets.published.on_new_core(&node);
-        (self.node, self.generation, self.failed, self.key_taken) =
-            (node, generation, false, false);
+        self.node = node;
+        self.generation = generation;
+        self.failed = false;
+        self.key_taken = false;
         self.handle(Input::Tick);
     }
 
-    /// Tells the core which persists are durable and which have failed.
-    pub(super) fn take_written(&mut self) {
-        while self.goes_on()
-            && let Some((
-                Writing {
-                    token, log, events, ..
-                },
-                result,
-            )) = self.persists.written()
+    /// Tells the core which persists have become durable and which have failed. Announces the
+    /// changes of the durable ones.
+    pub(super) fn report_written(&mut self) {
+        while self.is_running()
+            && let Some((persist, result)) = self.persists.pop_finished()
         {
-            self.changes
-                .announce(events.into_iter().filter(|_| result.is_ok()));
+            if result.is_ok() {
+                self.changes.announce(persist.events);
+            }
             self.outlets
                 .log_persists
-                .send_modify(|log_persists| log_persists.done += log);
-            self.handle(Input::Persisted(token, result));
+                .send_modify(|log_persists| log_persists.done += persist.log_changes);
+            self.handle(Input::Persisted(persist.id, result));
         }
     }
 
+    /// Handles a message from a [`Handle`](super::Handle).
     pub(super) fn on_message(&mut self, message: Message) {
         self.next_call += 1;
         match message {
             Message::Command(command, generation, reply) => {
-                let command = *command;
-                let call = ClientCall(self.next_call);
-                if generation.is_some_and(|generation| generation != self.generation) {
-                    let fault = StoreError(
-                        "a storage error interrupted the upload; upload the data again".to_owned(),
-                    );
-                    // The client may be gone.
-                    reply.send(Reply::Write(Err(WriteError::Store(fault)))).ok();
-                    return;
-                }
-                self.leaving |= matches!(command, Command::Leave);
-                self.commands.insert(call, reply);
-                self.handle(Input::Command(call, command));
+                self.on_command(*command, generation, reply);
             }
             Message::Request(request, answer) => {
                 let call = PeerCall(self.next_call);
@@ -216,14 +216,42 @@ impl Core {
                 self.requests.insert(call, answer);
                 self.handle(Input::Request(call, request));
             }
-            Message::Look(look) => look(
-                &self.node,
-                self.node.network_time().correct(self.clock.now()),
-            ),
-            Message::DiskDelay(reply) => _ = reply.send(self.persists.delay()),
+            Message::Look(look) => {
+                let now = self.node.network_time().correct(self.clock.now());
+                look(&self.node, now);
+            }
+            Message::DiskDelay(reply) => {
+                reply.send(self.persists.delay()).ok();
+            }
         }
     }
 
+    /// Passes a client's command to the core. Refuses a write whose bytes were stored in another
+    /// `generation` of the store, because they may have been lost when the store failed.
+    fn on_command(
+        &mut self,
+        command: Command,
+        generation: Option<Generation>,
+        reply: oneshot::Sender<Reply>,
+    ) {
+        if generation.is_some_and(|generation| generation != self.generation) {
+            let error = StoreError(
+                "a storage error interrupted the upload; upload the data again".to_owned(),
+            );
+            // The client may be gone.
+            reply.send(Reply::Write(Err(WriteError::Store(error)))).ok();
+            return;
+        }
+
+        if matches!(command, Command::Leave) {
+            self.leaving = true;
+        }
+        let call = ClientCall(self.next_call);
+        self.commands.insert(call, reply);
+        self.handle(Input::Command(call, command));
+    }
+
+    /// Passes one input to the core, and performs the resulting outputs.
     pub(super) fn handle(&mut self, input: Input) {
         let mut outputs = std::mem::take(&mut self.outputs);
         let now = self.clock.now();
@@ -232,28 +260,37 @@ impl Core {
         self.perform_all(outputs);
     }
 
+    /// Performs the outputs of one input. First publishes the core's new state, so that a client
+    /// that gets a reply also sees its effects.
     fn perform_all(&mut self, mut outputs: Vec<Output>) {
-        // Count these before any answer goes out: a client that then reads the history waits for
-        // what the answer relies on.
-        let changes = |output: &Output| {
-            if let Output::Persist(persist) = output {
-                persist.log.len() as u64
-            } else {
-                0
-            }
-        };
-        let asked: u64 = outputs.iter().map(changes).sum();
-        if asked > 0 {
-            self.outlets
-                .log_persists
-                .send_modify(|log_persists| log_persists.asked += asked);
-        }
+        self.count_log_changes(&outputs);
         self.publish(&outputs);
-        outputs.drain(..).for_each(|output| self.perform(output));
+        for output in outputs.drain(..) {
+            self.perform(output);
+        }
+        // Keep the empty vector for the next input.
         self.outputs = outputs;
         self.deadline = self.node.deadline();
     }
 
+    /// Counts the changes of the log that `outputs` ask to persist. A client that reads the message
+    /// history waits until the counted changes are written.
+    fn count_log_changes(&self, outputs: &[Output]) {
+        let mut log_changes = 0;
+        for output in outputs {
+            if let Output::Persist(persist) = output {
+                log_changes += persist.log.len() as u64;
+            }
+        }
+        if log_changes > 0 {
+            self.outlets
+                .log_persists
+                .send_modify(|log_persists| log_persists.asked += log_changes);
+        }
+    }
+
+    /// Copies the state that handles read without a message from the core into [`Published`].
+    /// `outputs` are those of the latest input.
     fn publish(&self, outputs: &[Output]) {
         let Published {
             is_alone,
@@ -267,54 +304,53 @@ impl Core {
             time: _,
             names: _,
         } = &*self.outlets.published;
-        is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
-        is_accepted.store(
-            self.node.acceptance() == Acceptance::Accepted,
-            Ordering::Relaxed,
-        );
-        is_called.store(self.node.reachability().is_called(), Ordering::Relaxed);
-        let changes_routes = |output: &Output| {
-            matches!(
-                output,
-                Output::Event(Event::MemberChanged(..) | Event::RelaysChanged(_))
-            )
-        };
-        if self.node.network().is_some() && outputs.iter().any(changes_routes) {
-            routes.update(self.node.membership());
+
+        let node = &self.node;
+        is_alone.store(node.membership().live_count() == 0, Ordering::Relaxed);
+        is_accepted.store(node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
+        is_called.store(node.reachability().is_called(), Ordering::Relaxed);
+        let is_closed_network = node.network().is_some();
+        if is_closed_network && outputs.iter().any(may_change_routes) {
+            routes.update(node.membership());
         }
-        needs_no_barrier.store(self.node.needs_no_barrier(), Ordering::SeqCst);
-        early_versions.store(self.node.counters().early_versions, Ordering::SeqCst);
-        let restrictions = self.node.missed_restrictions();
+        needs_no_barrier.store(node.needs_no_barrier(), Ordering::SeqCst);
+        early_versions.store(node.counters().early_versions, Ordering::SeqCst);
+
+        // Avoid the write locks in the usual case, where nothing has changed.
+        let restrictions = node.missed_restrictions();
         if !restrictions.is_empty() || !missed.read().is_empty() {
             *missed.write() = restrictions;
         }
-        let changed = access
+        let new_access = access
             .read()
             .as_ref()
-            .and_then(|previous| self.node.access_if_changed(previous));
-        if changed.is_some() {
-            *access.write() = changed;
+            .and_then(|previous| node.access_if_changed(previous));
+        if new_access.is_some() {
+            *access.write() = new_access;
         }
     }
 
-    /// Publishes what the core has made of the clocks at an input, when they showed `own`.
-    fn publish_time(&self, own: Now) {
+    /// Publishes the core's view of the network's time, if that has changed or this node's wall
+    /// clock has been set. `now` is what this node's own clocks showed at the latest input.
+    fn publish_time(&self, now: Now) {
         let published = &self.outlets.published.time;
         let time = self.node.network_time();
-        let known = *published.read();
-        let before = known.map(|known| known.time);
-        if before != Some(time) {
-            log_time(before.unwrap_or_default(), time);
+        let previous = *published.read();
+        match previous {
+            None => log_time(NetworkTime::default(), time),
+            Some(previous) if previous.time != time => log_time(previous.time, time),
+            Some(previous) if previous.is_outdated(now) => {}
+            Some(_) => return,
         }
-        if known.is_none_or(|known| known.time != time || known.is_outdated(own)) {
-            *published.write() = Some(KnownTime {
-                time,
-                clock: self.clock,
-                own,
-            });
-        }
+        *published.write() = Some(KnownTime {
+            time,
+            clock: self.clock,
+            own: now,
+        });
     }
 
+    /// Performs one output of the core. Work on the network or the disk is only queued here, and
+    /// the driver starts it.
     fn perform(&mut self, output: Output) {
         match output {
             Output::Call(call, target, request) => {
@@ -329,7 +365,7 @@ impl Core {
             Output::Hurry(transfer) => self.tasks.push(Task::Hurry(transfer)),
             Output::Heartbeat(heartbeat) => self.tasks.push(Task::Heartbeat(heartbeat)),
             Output::Persist(persist) => {
-                let events = self.changes.of_persist(&persist);
+                let events = self.changes.events_of(&persist);
                 self.persists.push(persist, events);
             }
             // The caller may be gone; then the answer is dropped.
@@ -343,16 +379,7 @@ impl Core {
                     sender.send(reply).ok();
                 }
             }
-            Output::Event(event) => {
-                if let Event::Delivered(place) = &event {
-                    self.outlets.delivered.send_replace(place.index);
-                }
-                if let Event::LogJoined(_) = &event {
-                    self.outlets.joined.send_replace(());
-                }
-                self.changes.on_event(&event);
-                self.event_log.write(&event, &self.outlets.published.names);
-            }
+            Output::Event(event) => self.on_event(&event),
             Output::Stop(fault) => {
                 tracing::debug!(%fault, "the protocol core stopped because of a storage error");
                 self.failed = true;
@@ -366,6 +393,27 @@ impl Core {
             }
         }
     }
+
+    /// Passes an event of the core on to the handles that watch for it, the change feed and the
+    /// log.
+    fn on_event(&mut self, event: &Event) {
+        if let Event::Delivered(place) = event {
+            self.outlets.delivered.send_replace(place.index);
+        }
+        if let Event::LogJoined(_) = event {
+            self.outlets.joined.send_replace(());
+        }
+        self.changes.on_event(event);
+        self.event_log.write(event, &self.outlets.published.names);
+    }
+}
+
+/// Returns whether `output` reports a change that may affect the routes to hidden members.
+fn may_change_routes(output: &Output) -> bool {
+    matches!(
+        output,
+        Output::Event(Event::MemberChanged(..) | Event::RelaysChanged(_))
+    )
 }
 
 /// Logs the changes of the network's time that an operator should know of.

@@ -1,7 +1,7 @@
 //! Writes the protocol core's events to the log, with a rate limit.
 //!
 //! Untrusted peers can trigger many of these events repeatedly and fill the disk, so logging is
-//! rate-limited to [`MOST`] lines for each kind of event per [`SPAN`].
+//! rate-limited to [`MAX_LINES`] lines for each kind of event per [`SPAN`].
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
@@ -13,13 +13,14 @@ use tokio::time::Instant;
 use crate::peers::names::Names;
 
 const SPAN: Duration = Duration::from_secs(10);
-const MOST: u32 = 100;
+const MAX_LINES: u32 = 100;
 
 /// Writes events into the log.
 #[derive(Debug)]
 pub(super) struct EventLog {
+    /// When the current span began.
     since: Instant,
-    /// Events of each kind since then.
+    /// The number of events of each kind in the current span.
     counts: HashMap<Discriminant<Event>, u32>,
 }
 
@@ -31,22 +32,26 @@ impl EventLog {
         }
     }
 
+    /// Logs an event, unless its kind has reached the rate limit. Warns once when the limit is
+    /// exceeded.
     pub(super) fn write(&mut self, event: &Event, names: &Names) {
-        // These events are only for debugging and need no warning when there are many.
-        let is_quiet = matches!(event, Event::NoHolder(_) | Event::Delivered(_));
-        match self.count(event) {
-            ..=MOST => log(event, names),
-            count if count == MOST + 1 && !is_quiet => {
-                tracing::warn!(
-                    "too many similar log messages; suppressing them for up to {} s",
-                    SPAN.as_secs()
-                )
-            }
-            _ => {}
+        let count = self.count(event);
+        if count <= MAX_LINES {
+            log(event, names);
+            return;
+        }
+
+        // Events that are only for debugging need no warning when there are many.
+        let is_debug_event = matches!(event, Event::NoHolder(_) | Event::Delivered(_));
+        if count == MAX_LINES + 1 && !is_debug_event {
+            tracing::warn!(
+                "too many similar log messages; suppressing them for up to {} s",
+                SPAN.as_secs()
+            );
         }
     }
 
-    /// Counts the event; returns how many of its kind there were in this span.
+    /// Counts an event, and returns how many of its kind there have been in the current span.
     fn count(&mut self, event: &Event) -> u32 {
         if self.since.elapsed() >= SPAN {
             *self = Self::new();
@@ -57,6 +62,7 @@ impl EventLog {
     }
 }
 
+/// Writes the log line for an event. `names` supplies the names of members.
 fn log(event: &Event, names: &Names) {
     match event {
         Event::MemberChanged(id, MemberState::Alive) if names.knows(*id) => {
@@ -70,16 +76,23 @@ fn log(event: &Event, names: &Names) {
             tracing::info!(member = %id, "the peer {} has left", names.label(*id))
         }
         Event::MemberChanged(id, MemberState::Forgotten) => {
-            tracing::warn!(member = %id, "the peer {} was removed from the network (forgotten or expelled)", names.label(*id))
+            tracing::warn!(
+                member = %id,
+                "the peer {} was removed from the network (forgotten or expelled)",
+                names.label(*id)
+            )
         }
         Event::MemberChanged(id, state) => {
             tracing::warn!(member = %id, "the peer {} is {}", names.label(*id), state.name())
         }
         Event::Conflict(blob) => {
-            tracing::info!(%blob, "a blob was written concurrently; reads return one version, but all are kept")
+            tracing::info!(
+                %blob,
+                "a blob was written concurrently; reads return one version, but all are kept"
+            )
         }
-        Event::Misbehaved(sender, kind, what) => {
-            tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {what}")
+        Event::Misbehaved(sender, kind, detail) => {
+            tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {detail}")
         }
         Event::Refuted(incarnation) => tracing::info!(
             incarnation,
@@ -97,8 +110,8 @@ fn log(event: &Event, names: &Names) {
             "no member can connect to this node, so it accepts no writes and takes no vote; run \
              `gossip-cdn doctor` for advice"
         ),
-        Event::Reachability(now) => tracing::info!(
-            reachability = now.name(),
+        Event::Reachability(reachability) => tracing::info!(
+            reachability = reachability.name(),
             "this node no longer counts as unreachable"
         ),
         Event::NoHolder(hash) => {
@@ -108,17 +121,23 @@ fn log(event: &Event, names: &Names) {
             tracing::debug!(message = %place.id, index = place.index, "message delivered")
         }
         Event::LogJoined(founding) => {
-            let what = if founding.descent.is_some() {
+            let message = if founding.descent.is_some() {
                 "joined a history that a recovery founded"
             } else {
                 "joined a message history"
             };
-            tracing::info!(history = %founding.id, founder = %founding.founder, timeline = founding.timeline(), "{what}");
+            tracing::info!(
+                history = %founding.id,
+                founder = %founding.founder,
+                timeline = founding.timeline(),
+                "{message}"
+            );
         }
         Event::LogsApart(member, founding) => tracing::warn!(
-            %member, history = %founding.id,
-            "this node and another member have separate message histories; choose the history to keep, and run \
-             `gossip-cdn message adopt` on the nodes that have the other history"
+            %member,
+            history = %founding.id,
+            "this node and another member have separate message histories; choose the history to \
+             keep, and run `gossip-cdn message adopt` on the nodes that have the other history"
         ),
         Event::FloorLost => {
             tracing::warn!(
@@ -127,11 +146,17 @@ fn log(event: &Event, names: &Names) {
             )
         }
         Event::LogForked(fork) => tracing::error!(
-            member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
-            "the message history has forked: a member's ordered messages differ from this node's; run `gossip-cdn doctor` for advice"
+            member = %fork.node,
+            slot = fork.slot,
+            ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
+            "the message history has forked: a member's ordered messages differ from this node's; \
+             run `gossip-cdn doctor` for advice"
         ),
         Event::Silent(member) => {
-            tracing::info!(%member, "no heartbeat from a member for half a second; checking whether it is down")
+            tracing::info!(
+                %member,
+                "no heartbeat from a member for half a second; checking whether it is down"
+            )
         }
         Event::NotTaken(address, why) => tracing::warn!(
             address,
@@ -155,7 +180,11 @@ fn log(event: &Event, names: &Names) {
             );
         }
         Event::AddressTaken(member, found) => {
-            tracing::warn!(%member, %found, "cannot reach a member: a different node now uses its address")
+            tracing::warn!(
+                %member,
+                %found,
+                "cannot reach a member: a different node now uses its address"
+            )
         }
     }
 }

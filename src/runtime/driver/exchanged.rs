@@ -3,7 +3,8 @@
 //!
 //! 1. An outgoing gossip call is recorded when its response arrives. An incoming call is recorded
 //!    when its request arrives.
-//! 2. Only the latest [`MOST`] calls are kept, so memory is bounded no matter how many nodes call.
+//! 2. Only the latest [`MAX_EXCHANGES`] calls are kept, so memory is bounded no matter how many
+//!    nodes call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 
 /// Most exchanges remembered: enough for two minutes, if each second this node starts one and
 /// answers one.
-const MOST: usize = 256;
+const MAX_EXCHANGES: usize = 256;
 /// How long an exchange is shown; the same as on a bootstrap node's map.
 const RETENTION: Duration = Duration::from_secs(60);
 
@@ -24,29 +25,24 @@ const RETENTION: Duration = Duration::from_secs(60);
 pub(super) struct Exchanged(Arc<Mutex<BTreeMap<(NodeId, NodeId), Instant>>>);
 
 impl Exchanged {
-    /// Notes that `from` called `to`.
+    /// Records that `from` has called `to`. Forgets the oldest exchange if there are too many.
     pub(super) fn note(&self, from: NodeId, to: NodeId) {
-        let mut known = self.0.lock();
-        known.insert((from, to), Instant::now());
-        while known.len() > MOST {
-            let Some(oldest) = known
-                .iter()
-                .min_by_key(|(_, at)| **at)
-                .map(|(pair, _)| *pair)
-            else {
-                return;
-            };
-            known.remove(&oldest);
+        let mut exchanges = self.0.lock();
+        exchanges.insert((from, to), Instant::now());
+        if exchanges.len() > MAX_EXCHANGES
+            && let Some((&oldest, _)) = exchanges.iter().min_by_key(|(_, time)| **time)
+        {
+            exchanges.remove(&oldest);
         }
     }
 
-    /// The exchanges of the last minute.
-    pub(super) fn shown(&self) -> Vec<(NodeId, NodeId, Instant)> {
-        let known = self.0.lock();
-        known
+    /// Returns the exchanges of the last minute: the calling node, the called node and the time.
+    pub(super) fn recent(&self) -> Vec<(NodeId, NodeId, Instant)> {
+        let exchanges = self.0.lock();
+        exchanges
             .iter()
-            .filter(|(_, at)| at.elapsed() < RETENTION)
-            .map(|((from, to), at)| (*from, *to, *at))
+            .filter(|(_, time)| time.elapsed() < RETENTION)
+            .map(|((from, to), time)| (*from, *to, *time))
             .collect()
     }
 }
@@ -64,14 +60,14 @@ mod tests {
             key[..8].copy_from_slice(&number.to_be_bytes());
             NodeId::from_public_key(&key)
         };
-        for number in 0..MOST + 10 {
+        for number in 0..MAX_EXCHANGES + 10 {
             exchanged.note(caller(number), me);
             tokio::time::advance(Duration::from_millis(10)).await;
         }
-        let shown = exchanged.shown();
-        assert_eq!(shown.len(), MOST);
-        assert!((10..MOST + 10).all(|number| {
-            shown
+        let recent = exchanged.recent();
+        assert_eq!(recent.len(), MAX_EXCHANGES);
+        assert!((10..MAX_EXCHANGES + 10).all(|number| {
+            recent
                 .iter()
                 .any(|(from, to, _)| (*from, *to) == (caller(number), me))
         }));
@@ -79,7 +75,7 @@ mod tests {
         exchanged.note(me, caller(3));
         assert_eq!(
             exchanged
-                .shown()
+                .recent()
                 .iter()
                 .map(|(from, to, _)| (*from, *to))
                 .collect::<Vec<_>>(),

@@ -72,26 +72,29 @@ impl Inbox {
     }
 }
 
-/// Makes a handle for a core over that store, and the inbox that the handle sends to.
+/// Creates a handle for the core of `store`, and the inbox from which the driver receives the
+/// handle's messages.
 pub fn channel(store: Store) -> (Handle, Inbox) {
     let (sender, receiver) = mpsc::channel(MAX_WAITING);
-    let (send_delivered, delivered) = watch::channel(0);
-    let (send_joined, joined) = watch::channel(());
-    let (count_persists, log_persists) = watch::channel(LogPersists::default());
+    let (delivered_sender, delivered) = watch::channel(0);
+    let (joined_sender, joined) = watch::channel(());
+    let (log_persists_sender, log_persists) = watch::channel(LogPersists::default());
     let feed = Feed::default();
     let exchanged = Exchanged::default();
     let published = Arc::default();
+
     let changes = Changes {
         feed: feed.clone(),
         exchanged: exchanged.clone(),
         me: store.identity().id,
     };
     let outlets = Outlets {
-        delivered: send_delivered,
-        joined: send_joined,
-        log_persists: count_persists,
+        delivered: delivered_sender,
+        joined: joined_sender,
+        log_persists: log_persists_sender,
         published: Arc::clone(&published),
     };
+
     let handle = Handle {
         store,
         messages: sender,
@@ -102,19 +105,17 @@ pub fn channel(store: Store) -> (Handle, Inbox) {
         exchanged,
         published,
     };
-    (
-        handle,
-        Inbox {
-            messages: receiver,
-            changes,
-            outlets,
-        },
-    )
+    let inbox = Inbox {
+        messages: receiver,
+        changes,
+        outlets,
+    };
+    (handle, inbox)
 }
 
 impl Handle {
-    /// Sends a message, which `message` makes around the sender of its answer. Waits for room in
-    /// the inbox, and for the answer.
+    /// Sends a message to the driver, and waits for its answer. `message` builds the message from
+    /// the channel on which the answer comes back.
     async fn ask<T>(
         &self,
         message: impl FnOnce(oneshot::Sender<T>) -> Message,
@@ -127,6 +128,7 @@ impl Handle {
         receiver.await.map_err(|_| Stopped)
     }
 
+    /// Sends a command to the core, and waits for its reply.
     fn command(&self, command: Command) -> BoxFuture<'_, Result<Reply, Stopped>> {
         Box::pin(self.ask(|reply| Message::Command(Box::new(command), None, reply)))
     }
@@ -136,40 +138,37 @@ impl Handle {
         self.published.is_alone.load(Ordering::Relaxed)
     }
 
-    /// What the core knows of the network's time, and what this node's own clocks show.
+    /// Returns what the core knows of the network's time, and what this node's own clocks show.
     pub fn network_time(&self) -> (NetworkTime, Now) {
         let Some(known) = *self.published.time.read() else {
             return (NetworkTime::Measuring(None), Clock::new().now());
         };
-        let own = known.clock.now();
-        // The core notices a jump only with its next input, and nothing may expire by the new time
-        // before that.
-        (
-            if known.time == NetworkTime::Own && known.is_outdated(own) {
-                NetworkTime::Measuring(None)
-            } else {
-                known.time
-            },
-            own,
-        )
+        let own_time = known.clock.now();
+
+        // The core notices a jump of the wall clock only with its next input. Until then, nothing
+        // may expire by the new time.
+        if known.time == NetworkTime::Own && known.is_outdated(own_time) {
+            return (NetworkTime::Measuring(None), own_time);
+        }
+        (known.time, own_time)
     }
 
-    /// The network's time or, without that, the time on this node's clock. Credentials and dates
-    /// use it.
+    /// Returns the network's time or, if that is unknown, the time on this node's clock.
+    /// Credentials and dates use it.
     pub fn now(&self) -> WallTime {
         let (time, own) = self.network_time();
         time.correct(own).wall
     }
 
-    /// The network's time; `None` if it is unknown. Only this time may end a lock or make something
-    /// expire.
+    /// Returns the network's time, or `None` if it is unknown. Only this time may end a lock or
+    /// make something expire.
     pub fn reached_time(&self) -> Option<WallTime> {
         let (time, own) = self.network_time();
         time.reached(own)
     }
 
-    /// Ends this node's doubt about the time, if the voters have that time. Returns whether there
-    /// was a doubt.
+    /// Confirms that `time` is right. This ends the node's doubt about the time, provided that the
+    /// voters have that time too. Returns whether there was a doubt.
     pub async fn confirm_time(&self, time: WallTime) -> Result<bool, ConfirmTimeError> {
         match self.command(Command::ConfirmTime(time)).await {
             Ok(Reply::ConfirmTime(result)) => result,
@@ -177,7 +176,8 @@ impl Handle {
         }
     }
 
-    /// Whether the network accepts this node. If it does, this costs no message.
+    /// Returns whether the network accepts this node. In the usual case, where it does, this sends
+    /// no message to the driver.
     pub async fn acceptance(&self) -> Result<Acceptance, Stopped> {
         if self.published.is_accepted.load(Ordering::Relaxed) {
             return Ok(Acceptance::Accepted);
@@ -185,8 +185,8 @@ impl Handle {
         self.look(|node, _| node.acceptance()).await
     }
 
-    /// Whether other members can call this node; `None`, without a message, if they do or it is
-    /// alone.
+    /// Returns how other members can reach this node, if that is in doubt. Returns `None`, without
+    /// a message to the driver, if members do call this node or if it is alone.
     pub async fn doubtful_reachability(&self) -> Result<Option<Reachability>, Stopped> {
         if self.published.is_called.load(Ordering::Relaxed) || self.is_alone() {
             return Ok(None);
@@ -194,14 +194,15 @@ impl Handle {
         self.look(|node, _| Some(node.reachability())).await
     }
 
-    /// The changes of access that the store lacks; `None` if there are none.
+    /// Returns the changes of access that the store lacks, or `None` if there are none.
     pub fn missed_restrictions(&self) -> Option<MissedRestrictions> {
         let missed = self.published.missed.read();
         (!missed.is_empty()).then(|| missed.clone())
     }
 
-    /// The access keys and members, with every change that the core has replied to. This sends no
-    /// message. It fails once the driver has ended, because no revocation would arrive any more.
+    /// Returns a snapshot of the access keys and members, with every change that the core has
+    /// replied to. This sends no message. It fails once the driver has ended, because no revocation
+    /// would arrive any more.
     pub fn access(&self) -> Result<AccessSnapshot, Stopped> {
         if self.messages.is_closed() {
             return Err(Stopped);
@@ -232,9 +233,11 @@ impl Handle {
         self.ask(|answer| Message::Request(request, answer)).await
     }
 
-    /// Takes a message into the history. Resolves when the message is durable here. If `say` asks
-    /// to wait, it resolves when the message is delivered or ordered (a majority has the decision,
-    /// and readers here wait for the delivery), or at the timeout.
+    /// Appends a message to the message history. Resolves when the message is durable here.
+    ///
+    /// If `say` asks to wait, resolves when the message is delivered or ordered, or at the timeout.
+    /// It is ordered when a majority has the decision; readers at this node then wait for its
+    /// delivery.
     pub async fn say(&self, say: Say) -> Result<Said, SayError> {
         match self.command(Command::Say(say)).await {
             Ok(Reply::Say(result)) => result,
@@ -243,26 +246,27 @@ impl Handle {
     }
 
     /// Writes, deletes or restores a blob. Resolves when the write is durable on as many nodes as
-    /// it asks for, or at its timeout. `generation` is the generation of the store in which the
-    /// block was stored here. In a later generation the write fails, because the block may be
-    /// missing.
+    /// it asks for, or at its timeout.
+    ///
+    /// `generation` is the generation of the store in which the block of the write was stored. In a
+    /// later generation the write fails, because the block may be missing.
     pub async fn write(
         &self,
         write: Write,
         generation: Option<Generation>,
     ) -> Result<Written, WriteError> {
-        match self
-            .ask(|reply| Message::Command(Box::new(Command::Write(write)), generation, reply))
-            .await
-        {
+        let command = Box::new(Command::Write(write));
+        let reply = self.ask(|sender| Message::Command(command, generation, sender));
+        match reply.await {
             Ok(Reply::Write(result)) => result,
             Ok(_) | Err(Stopped) => Err(WriteError::Store(StoreError(Stopped.to_string()))),
         }
     }
 
     /// Waits until the store has every ordered write that was acknowledged anywhere before this
-    /// call. Returns [`Handle::early_versions`] as of the start of the barrier. An only voter
-    /// returns at once.
+    /// call. If this node is the only voter, there is nothing to wait for.
+    ///
+    /// Returns [`Handle::early_versions`] as of the start of the barrier.
     pub async fn barrier(&self, kind: Barrier) -> Result<u64, Unavailable> {
         let early_versions = self.early_versions();
         if self.needs_no_barrier() {
@@ -279,9 +283,10 @@ impl Handle {
         self.published.needs_no_barrier.load(Ordering::SeqCst)
     }
 
-    /// How many ordered versions have reached the records ahead of their log slots. A page of a
-    /// list is the state after one slot if this number, read after the page, is still the one that
-    /// its barrier returned.
+    /// Returns how many ordered versions have reached the records ahead of their log slots.
+    ///
+    /// Read this number after a page of a list. If it still equals the number that the list's
+    /// barrier returned, the page shows the state after exactly one slot.
     pub fn early_versions(&self) -> u64 {
         self.published.early_versions.load(Ordering::SeqCst)
     }
@@ -296,55 +301,48 @@ impl Handle {
     }
 
     /// Waits until the live members serve this node's record of a blob. Returns whether all of them
-    /// said so in time.
+    /// confirmed that in time.
     pub async fn make_visible(&self, blob: BlobId) -> bool {
         self.is_alone()
             || self.command(Command::MakeVisible(blob)).await == Ok(Reply::Visible(true))
     }
 
-    /// Waits for a second durable copy of a version. Returns on how many nodes it is known to be
-    /// durable, or `None` if a live node would keep a copy, but none confirmed it.
+    /// Waits for a second durable copy of the version that `ack` names. Returns on how many nodes
+    /// it is known to be durable, or `None` if a live node would keep a copy but none confirmed it.
     pub async fn replicate(&self, ack: Ack) -> Option<usize> {
         if self.is_alone() {
             return Some(1);
         }
-        if let Ok(Reply::Replicated(copies)) = self.command(Command::Replicate(ack)).await {
-            copies
-        } else {
-            None
+        match self.command(Command::Replicate(ack)).await {
+            Ok(Reply::Replicated(copies)) => copies,
+            Ok(_) | Err(Stopped) => None,
         }
     }
 
-    /// Fetches a block ahead of others. Resolves when it is durable here, or when no holder
-    /// answered.
+    /// Asks the core to fetch a block with priority.
     ///
-    /// The outer future ends when the request is queued. The core gets it even if the inner one is
-    /// dropped.
+    /// This function returns once the request is queued. The future that it returns resolves when
+    /// the block is durable here, or when no holder has answered. Dropping that future does not
+    /// cancel the fetch.
     pub async fn want(
         &self,
         missing: Missing,
     ) -> impl Future<Output = Result<(), NoHolder>> + use<> {
         let (sender, reply) = oneshot::channel();
-        // If the node has stopped, the reply fails.
-        drop(
-            self.messages
-                .send(Message::Command(
-                    Box::new(Command::Want(missing)),
-                    None,
-                    sender,
-                ))
-                .await,
-        );
+        let message = Message::Command(Box::new(Command::Want(missing)), None, sender);
+        // If the node has stopped, the error shows when the reply is awaited.
+        drop(self.messages.send(message).await);
+
         async {
-            if let Ok(Reply::Want(result)) = reply.await {
-                result
-            } else {
-                Err(NoHolder)
+            match reply.await {
+                Ok(Reply::Want(result)) => result,
+                Ok(_) | Err(_) => Err(NoHolder),
             }
         }
     }
 
-    /// The nodes that hold the winner's block durably; `None` if the blob has no block.
+    /// Returns the nodes that durably hold the bytes of the winning version of `blob`, or `None` if
+    /// it has no bytes.
     pub async fn holders(&self, blob: BlobId) -> Result<Option<Holders>, Stopped> {
         let Reply::Holders(holders) = self.command(Command::Holders(blob)).await? else {
             return Err(Stopped);
@@ -352,7 +350,7 @@ impl Handle {
         Ok(holders)
     }
 
-    /// On how many live nodes each block is kept.
+    /// Counts the copies of each block on the live nodes. The counts are in the order of `blocks`.
     pub async fn count(
         &self,
         blocks: &[Missing],
@@ -363,20 +361,20 @@ impl Handle {
             ..CopyCounts::default()
         };
         for page in blocks.chunks(MAX_COUNTED) {
-            let Reply::Count(Some(counted)) = self
+            let reply = self
                 .command(Command::Count(page.to_vec(), counting))
-                .await?
-            else {
+                .await?;
+            let Reply::Count(Some(page_counts)) = reply else {
                 return Err(Stopped);
             };
-            counts.blocks.extend(counted.blocks);
-            counts.is_complete &= counted.is_complete;
+            counts.blocks.extend(page_counts.blocks);
+            counts.is_complete &= page_counts.is_complete;
         }
         Ok(counts)
     }
 
-    /// The nodes at which placement may have put a block, then its writer; `None` if this node is
-    /// to keep everything.
+    /// Returns the live members that probably have a block: those that placement assigns to it, and
+    /// then its `writer`. Returns `None` if every node keeps every block.
     pub async fn likely_holders(
         &self,
         hash: ContentHash,
@@ -384,14 +382,13 @@ impl Handle {
         writer: NodeId,
     ) -> Result<Option<Vec<Member>>, Stopped> {
         self.look(move |node, _| {
-            let ids = node
-                .likely_holders(hash, size)?
-                .into_iter()
-                .chain(node.membership().is_live(writer).then_some(writer));
-            Some(
-                ids.filter_map(|id| node.membership().member(id).cloned())
-                    .collect(),
-            )
+            let membership = node.membership();
+            let mut ids = node.likely_holders(hash, size)?;
+            if membership.is_live(writer) {
+                ids.push(writer);
+            }
+            let members = ids.into_iter().filter_map(|id| membership.member(id));
+            Some(members.cloned().collect())
         })
         .await
     }
@@ -412,8 +409,8 @@ impl Handle {
         Ok(result)
     }
 
-    /// Contacts the member with that claim, which a listed peer has shown. Fails if the claim does
-    /// not hold.
+    /// Contacts a member whose `claim` about itself was received from a peer in the configuration.
+    /// Fails if the claim is not valid.
     pub async fn meet(&self, claim: Member) -> Result<Result<Member, CallError>, Stopped> {
         let Reply::Introduce(result) = self.command(Command::Meet(Box::new(claim))).await? else {
             return Err(Stopped);
@@ -432,14 +429,17 @@ impl Handle {
         Ok(result)
     }
 
-    /// Runs a function that reads the core, after the messages that are queued already.
+    /// Calls `look` on the driver's thread with the core and the current time, and returns its
+    /// result. Messages that are already queued are handled first.
     pub async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Node<Store>, Now) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         self.ask(|sender| {
             Message::Look(Box::new(move |node, now| {
-                drop(sender.send(look(node, now)))
+                let result = look(node, now);
+                // The caller may be gone.
+                drop(sender.send(result));
             }))
         })
         .await
@@ -460,8 +460,8 @@ impl Handle {
         self.look(Node::members).await
     }
 
-    /// At most `limit` messages that are known here but not delivered, after `after` in the order
-    /// of their names.
+    /// Returns at most `limit` messages that are known here but not yet delivered. They are sorted
+    /// by id, and begin after `after`.
     pub async fn undelivered(
         &self,
         after: Option<MessageId>,
@@ -491,7 +491,8 @@ impl Handle {
         Ok(result)
     }
 
-    /// Moves this node from its log to the one with that id, durably.
+    /// Makes this node leave its log and join the log with that `id`. Resolves when that is
+    /// durable.
     pub async fn adopt_log(&self, id: uuid::Uuid) -> Result<Founding, AdoptError> {
         match self.command(Command::AdoptLog(id)).await {
             Ok(Reply::AdoptLog(result)) => result,
@@ -499,27 +500,24 @@ impl Handle {
         }
     }
 
-    /// Changes whenever a message is delivered, durably.
+    /// Returns a receiver that changes whenever the delivery of a message has become durable.
     pub fn delivered(&self) -> watch::Receiver<u64> {
         self.delivered.clone()
     }
 
-    /// Changes whenever this node has joined a log, durably.
+    /// Returns a receiver that changes whenever this node has durably joined a log.
     pub fn joined(&self) -> watch::Receiver<()> {
         self.joined.clone()
     }
 
-    /// The message history of this node, if it has one. Waits until everything that was
-    /// acknowledged so far is on disk.
+    /// Returns the message history of this node, if it has one. Waits first until all changes of
+    /// the log that were acknowledged so far are on disk.
     pub async fn message_history(&self) -> Result<Option<Log>, StoreError> {
         let mut log_persists = self.log_persists.clone();
         let asked = log_persists.borrow().asked;
-        // A driver that has ended asks for nothing more.
-        drop(
-            log_persists
-                .wait_for(|log_persists| log_persists.done >= asked)
-                .await,
-        );
+        let all_done = log_persists.wait_for(|log_persists| log_persists.done >= asked);
+        // The wait fails if the driver has ended. Then there is nothing left to wait for.
+        drop(all_done.await);
         self.store.log()
     }
 
@@ -530,11 +528,11 @@ impl Handle {
 
     /// The exchanges of the last minute: calling node, called node and time.
     pub fn exchanged(&self) -> Vec<(NodeId, NodeId, tokio::time::Instant)> {
-        self.exchanged.shown()
+        self.exchanged.recent()
     }
 
-    /// Lets no client wait for other nodes any more, because this node is about to stop. Resolves
-    /// when the ordered writes under way have ended.
+    /// Prepares the node to stop: no client waits for other nodes any more. Resolves when the
+    /// ordered writes under way have ended.
     pub async fn conclude(&self) -> Result<(), Stopped> {
         self.command(Command::Conclude).await.map(|_| ())
     }

@@ -17,7 +17,9 @@ use crate::relays::Routes;
 /// What the core tells its handles without being asked.
 #[derive(Debug)]
 pub(super) struct Outlets {
+    /// The index of the latest delivered message.
     pub(super) delivered: watch::Sender<u64>,
+    /// Changes whenever this node joins a log.
     pub(super) joined: watch::Sender<()>,
     pub(super) log_persists: watch::Sender<LogPersists>,
     pub(super) published: Arc<Published>,
@@ -50,8 +52,8 @@ pub(super) struct Published {
 }
 
 impl Published {
-    /// Publishes the parts that the driver otherwise updates only when they change. A new core does
-    /// not know what its predecessor has published.
+    /// Publishes the fields that the driver otherwise updates only when they change. A new core
+    /// does not know what its predecessor has published.
     pub(super) fn on_new_core(&self, node: &Node<Store>) {
         self.routes.update(node.membership());
         *self.missed.write() = node.missed_restrictions();
@@ -69,9 +71,11 @@ pub(super) struct KnownTime {
 }
 
 impl KnownTime {
-    /// Whether the wall clock has been set since then, if the clock shows `own` now.
-    pub(super) fn is_outdated(&self, own: Now) -> bool {
-        self.own.wall_at(own.instant).0.abs_diff(own.wall.0) > TOLERANCE
+    /// Returns whether the wall clock has been set since that input, given that the clocks show
+    /// `now`.
+    pub(super) fn is_outdated(&self, now: Now) -> bool {
+        let expected_wall = self.own.wall_at(now.instant);
+        expected_wall.0.abs_diff(now.wall.0) > TOLERANCE
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! 1. Writes go to the writer in the order in which the core requests them, and are reported as
 //!    durable in that order.
-//! 2. A write that no caller waits for is delayed by up to [`COMPANY`], so that it can share an
+//! 2. A write that no caller waits for is delayed by up to [`MAX_DELAY`], so that it can share an
 //!    fsync with the next urgent write (group commit). For example, the delivery of a message is
 //!    stored together with the client's next message. This batching cuts the latency of a single
 //!    client by a third.
@@ -23,29 +23,37 @@ use tokio::time::Instant;
 
 /// How long a persist that may wait is held back: longer than one client takes from one message to
 /// the next.
-const COMPANY: Duration = Duration::from_millis(5);
+const MAX_DELAY: Duration = Duration::from_millis(5);
 
 /// The persists that are not written yet.
 pub(super) struct Persists {
     store: Store,
-    /// Not passed to the writer yet; each with the changes to announce once it is durable, and its
-    /// pins.
-    asked: VecDeque<(Persist, Vec<EventData>, Vec<Pin>)>,
-    /// When to pass on `asked`, while all of them may wait.
-    until: Option<Instant>,
+    /// Not passed to the writer yet, oldest first.
+    queued: VecDeque<Queued>,
+    /// Until when `queued` is held back; `None` if it is empty, or one of its persists is urgent.
+    hold_until: Option<Instant>,
     /// Passed to the writer, oldest first.
-    writing: VecDeque<Writing>,
+    writing: VecDeque<Submitted>,
+}
+
+/// A persist that the writer does not have yet.
+struct Queued {
+    persist: Persist,
+    /// What to announce once it is durable.
+    events: Vec<EventData>,
+    /// Protects the blocks that the persist pins, until it is written.
+    pins: Vec<Pin>,
 }
 
 /// A persist that the writer has.
-pub(super) struct Writing {
-    pub(super) token: PersistId,
+pub(super) struct Submitted {
+    pub(super) id: PersistId,
     /// How many changes of the log it has.
-    pub(super) log: u64,
-    /// What to announce if it is durable.
+    pub(super) log_changes: u64,
+    /// What to announce once it is durable.
     pub(super) events: Vec<EventData>,
-    durable: oneshot::Receiver<Result<(), StoreError>>,
-    since: Instant,
+    result: oneshot::Receiver<Result<(), StoreError>>,
+    submitted_at: Instant,
     _pins: Vec<Pin>,
 }
 
@@ -53,68 +61,77 @@ impl Persists {
     pub(super) fn new(store: Store) -> Self {
         Self {
             store,
-            asked: VecDeque::new(),
-            until: None,
+            queued: VecDeque::new(),
+            hold_until: None,
             writing: VecDeque::new(),
         }
     }
 
+    /// Queues a persist, with the `events` to announce once it is durable. An urgent persist makes
+    /// the whole queue due. Otherwise the queue is due [`MAX_DELAY`] after its first persist.
     pub(super) fn push(&mut self, persist: Persist, events: Vec<EventData>) {
         if !persist.may_wait {
-            self.until = None;
-        } else if self.asked.is_empty() {
-            self.until = Some(Instant::now() + COMPANY);
+            self.hold_until = None;
+        } else if self.queued.is_empty() {
+            self.hold_until = Some(Instant::now() + MAX_DELAY);
         }
         let pins = self.store.pin_ahead(&persist);
-        self.asked.push_back((persist, events, pins));
+        self.queued.push_back(Queued {
+            persist,
+            events,
+            pins,
+        });
     }
 
-    /// Ends the waiting time: the next [`Persists::submit`] passes on everything.
+    /// Ends the delay, so that the next [`Persists::submit`] passes on everything.
     pub(super) fn hurry(&mut self) {
-        self.until = None;
+        self.hold_until = None;
     }
 
-    /// When the persists that are held back are due.
+    /// Returns when the persists that are held back are due.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.until
+        self.hold_until
     }
 
     /// Drops the results of the persists that the writer has.
-    pub(super) fn let_go(&mut self) {
+    pub(super) fn forget_submitted(&mut self) {
         self.writing.clear();
     }
 
     /// Drops the persists that the writer does not have yet.
-    pub(super) fn clear(&mut self) {
-        self.asked.clear();
-        self.until = None;
+    pub(super) fn drop_queued(&mut self) {
+        self.queued.clear();
+        self.hold_until = None;
     }
 
-    /// Whether the writer is idle although a persist is ready for it.
-    pub(super) fn keep_writer_waiting(&self) -> bool {
-        self.writing.is_empty() && !self.asked.is_empty() && self.until.is_none()
+    /// Returns whether the writer is idle although a persist is ready for it.
+    pub(super) fn is_writer_starved(&self) -> bool {
+        self.writing.is_empty() && !self.queued.is_empty() && self.hold_until.is_none()
     }
 
-    /// How long the writer has had the oldest persist that is not written yet.
+    /// Returns how long the writer has had the oldest persist that is not written yet.
     pub(super) fn delay(&self) -> Duration {
         self.writing
             .front()
-            .map_or(Duration::ZERO, |oldest| oldest.since.elapsed())
+            .map_or(Duration::ZERO, |oldest| oldest.submitted_at.elapsed())
     }
 
-    /// Whether every persist is written.
+    /// Returns whether every persist is written.
     pub(super) fn are_written(&self) -> bool {
-        self.writing.is_empty() && self.asked.is_empty()
+        self.writing.is_empty() && self.queued.is_empty()
     }
 
-    /// Passes all persists to the writer, if they are due. Returns false if the writer's queue is
-    /// full; the next one then goes through [`Persists::submit_in`].
+    /// Passes the queued persists to the writer, unless they are still held back.
+    ///
+    /// Returns `false` if the writer's queue is full. The caller must then wait for room, and call
+    /// [`Persists::submit_in`].
     pub(super) fn submit(&mut self) -> bool {
-        if self.until.is_some_and(|until| until > Instant::now()) {
+        if self.hold_until.is_some_and(|until| until > Instant::now()) {
             return true;
         }
-        self.until = None;
-        while !self.asked.is_empty() {
+        self.hold_until = None;
+
+        while !self.queued.is_empty() {
             let Some(room) = self.store.try_room() else {
                 return false;
             };
@@ -123,28 +140,29 @@ impl Persists {
         true
     }
 
-    /// Passes the next persist to the writer, in the room that was reserved in its queue.
+    /// Passes the oldest queued persist to the writer, in the `room` that was reserved in the
+    /// writer's queue.
     pub(super) fn submit_in(&mut self, room: Room) {
-        let Some((persist, events, _pins)) = self.asked.pop_front() else {
+        let Some(queued) = self.queued.pop_front() else {
             return;
         };
-        let (reply, durable) = oneshot::channel();
-        let log = persist.log.len() as u64;
-        let since = Instant::now();
-        self.writing.push_back(Writing {
-            token: persist.id,
-            log,
-            events,
-            durable,
-            since,
-            _pins,
+        let (reply, result) = oneshot::channel();
+        self.writing.push_back(Submitted {
+            id: queued.persist.id,
+            log_changes: queued.persist.log.len() as u64,
+            events: queued.events,
+            result,
+            submitted_at: Instant::now(),
+            _pins: queued.pins,
         });
-        room.persist(persist, reply);
+        room.persist(queued.persist, reply);
     }
 
-    /// The next persist that is written or has failed, and its result.
-    pub(super) fn written(&mut self) -> Option<(Writing, Result<(), StoreError>)> {
-        let result = match self.writing.front_mut()?.durable.try_recv() {
+    /// Removes the oldest submitted persist if it is written or has failed, and returns it with its
+    /// result.
+    pub(super) fn pop_finished(&mut self) -> Option<(Submitted, Result<(), StoreError>)> {
+        let oldest = self.writing.front_mut()?;
+        let result = match oldest.result.try_recv() {
             Ok(result) => result,
             Err(TryRecvError::Empty) => return None,
             Err(TryRecvError::Closed) => {
@@ -167,15 +185,15 @@ mod tests {
         let (store, _writer) = Store::open(dir.path(), Options::small("test", [7; 32])).unwrap();
         let mut persists = Persists::new(store);
         let mut handed_on = |may_wait: Option<bool>| {
-            may_wait.into_iter().for_each(|may_wait| {
+            if let Some(may_wait) = may_wait {
                 persists.push(
                     Persist {
                         may_wait,
                         ..Persist::default()
                     },
                     vec![],
-                )
-            });
+                );
+            }
             persists.submit();
             persists.writing.len()
         };
@@ -188,13 +206,13 @@ mod tests {
             (0, 0, 3)
         );
         assert_eq!(handed_on(Some(true)), 3);
-        tokio::time::advance(COMPANY / 2).await;
+        tokio::time::advance(MAX_DELAY / 2).await;
         assert_eq!(handed_on(Some(true)), 3, "the first one's time counts");
-        tokio::time::advance(COMPANY / 2).await;
+        tokio::time::advance(MAX_DELAY / 2).await;
         assert_eq!(handed_on(None), 5);
         assert_eq!(
             persists.delay(),
-            COMPANY,
+            MAX_DELAY,
             "the writer does not run, so it still has the first one"
         );
     }

@@ -7,43 +7,53 @@ use std::rc::Rc;
 
 use gossip_cdn_protocol::io::CallError;
 
-/// The bootstrap nodes that did not take this node's last registration, and whether each refused
-/// it.
+/// The outcome of the latest registration at each bootstrap node, by its address.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Registrations(Rc<RefCell<BTreeMap<String, bool>>>);
+pub(super) struct Registrations(Rc<RefCell<BTreeMap<String, Outcome>>>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Accepted,
+    Refused,
+    Unanswered,
+}
 
 impl Registrations {
-    /// Notes the answer of the bootstrap node at `address`. Returns whether that is news.
+    /// Records the answer of the bootstrap node at `address`. Logs it if its outcome differs from
+    /// the previous one, and returns whether it does.
     pub(super) fn note<T>(&self, address: String, answer: &Result<T, CallError>) -> bool {
-        let mut failed = self.0.borrow_mut();
-        let refused = answer
-            .as_ref()
-            .err()
-            .map(|fault| matches!(fault, CallError::Refused(_) | CallError::Incompatible(_)));
-        let before = match refused {
-            Some(refused) => failed.insert(address.clone(), refused),
-            None => failed.remove(&address),
+        let outcome = match answer {
+            Ok(_) => Outcome::Accepted,
+            Err(CallError::Refused(_) | CallError::Incompatible(_)) => Outcome::Refused,
+            Err(_) => Outcome::Unanswered,
         };
-        if before == refused {
-            return false;
+        let previous = self.0.borrow_mut().insert(address.clone(), outcome);
+        // A first registration that succeeds is not worth a line.
+        let has_changed = outcome != previous.unwrap_or(Outcome::Accepted);
+        if has_changed {
+            log_answer(&address, answer);
         }
-        match answer {
-            Ok(_) => tracing::info!(address, "the bootstrap node is reachable again"),
-            Err(CallError::Refused(why)) => tracing::warn!(
-                address,
-                "the bootstrap node rejected this node's registration: {why}"
-            ),
-            Err(CallError::Incompatible(why)) => tracing::warn!(
-                address,
-                "the bootstrap node rejected this node's registration: {why}"
-            ),
-            Err(_) => tracing::warn!(
-                address,
-                "the bootstrap node does not answer; continuing without it and retrying in the \
-                 background"
-            ),
-        }
-        true
+        has_changed
+    }
+}
+
+/// Logs the answer of the bootstrap node at `address` to a registration.
+fn log_answer<T>(address: &str, answer: &Result<T, CallError>) {
+    match answer {
+        Ok(_) => tracing::info!(address, "the bootstrap node is reachable again"),
+        Err(CallError::Refused(why)) => tracing::warn!(
+            address,
+            "the bootstrap node rejected this node's registration: {why}"
+        ),
+        Err(CallError::Incompatible(why)) => tracing::warn!(
+            address,
+            "the bootstrap node rejected this node's registration: {why}"
+        ),
+        Err(_) => tracing::warn!(
+            address,
+            "the bootstrap node does not answer; continuing without it and retrying in the \
+             background"
+        ),
     }
 }
 

@@ -28,16 +28,17 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// The segment of the interface that a node listens on. If the node listens on every interface,
-    /// the segment of the advertised one.
+    /// Returns the segment on which a node sends its heartbeats to `address`. It uses the interface
+    /// that the node is `listening` on or, if that is every interface, the one with its
+    /// `advertised` address.
     ///
-    /// `None` if the node listens on IPv6 only, which has no broadcast.
+    /// Returns `None` if the node listens on IPv6 only, which has no broadcast.
     pub fn of(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> Option<Self> {
         let interface = match listening.ip() {
             IpAddr::V4(ip) if !ip.is_unspecified() => ip,
             IpAddr::V6(ip) if !ip.is_unspecified() => ip.to_ipv4_mapped()?,
             IpAddr::V4(_) | IpAddr::V6(_) => {
-                // A name does not tell the interface.
+                // If the advertised host is a name, the system chooses the interface.
                 host_of(advertised)
                     .and_then(|host| host.parse().ok())
                     .unwrap_or(Ipv4Addr::UNSPECIFIED)
@@ -51,23 +52,25 @@ impl Segment {
 #[derive(Debug)]
 pub struct Lan {
     segment: Segment,
-    hearing: std::net::UdpSocket,
+    receiving: std::net::UdpSocket,
     sending: std::net::UdpSocket,
 }
 
 impl Lan {
-    /// Opens the sockets.
+    /// Opens the sockets that receive and send heartbeats on `segment`.
     pub fn open(segment: Segment) -> io::Result<Self> {
         let Segment { address, interface } = segment;
-        let hearing = datagram_socket()?;
-        sockopt::set_socket_reuseaddr(&hearing, true)?;
+        let receiving = datagram_socket()?;
+        sockopt::set_socket_reuseaddr(&receiving, true)?;
         // Systems other than Linux need this to share the address.
-        sockopt::set_socket_reuseport(&hearing, true)?;
-        bind(&hearing, &SocketAddr::V4(address))?;
+        sockopt::set_socket_reuseport(&receiving, true)?;
+        bind(&receiving, &SocketAddr::V4(address))?;
+
         let sending = datagram_socket()?;
         bind(&sending, &SocketAddr::V4(SocketAddrV4::new(interface, 0)))?;
+
         if address.ip().is_multicast() {
-            sockopt::set_ip_add_membership(&hearing, address.ip(), &interface)?;
+            sockopt::set_ip_add_membership(&receiving, address.ip(), &interface)?;
             sockopt::set_ip_multicast_if(&sending, &interface)?;
             sockopt::set_ip_multicast_ttl(&sending, 1)?;
             // Other nodes on this machine must receive it too.
@@ -75,21 +78,22 @@ impl Lan {
         } else {
             sockopt::set_socket_broadcast(&sending, true)?;
         }
+
         // This sends nothing, but fails if the interface does not lead to the address.
         sending.connect(SocketAddr::V4(address))?;
         Ok(Self {
             segment,
-            hearing,
+            receiving,
             sending,
         })
     }
 
     /// Registers the sockets with the current runtime.
     pub fn start(self) -> io::Result<RunningLan> {
-        let hearing = UdpSocket::from_std(self.hearing)?;
+        let receiving = UdpSocket::from_std(self.receiving)?;
         Ok(RunningLan {
             segment: self.segment,
-            hearing,
+            receiving,
             sending: self.sending,
             is_failing: false,
             buffer: vec![0; MAX_DATAGRAM + 1],
@@ -97,22 +101,23 @@ impl Lan {
     }
 }
 
+/// Creates a non-blocking UDP socket that is not bound yet, so that its options can be set first.
 fn datagram_socket() -> io::Result<std::net::UdpSocket> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    Ok(socket_with(
+    let socket = socket_with(
         AddressFamily::INET,
         SocketType::DGRAM,
         flags,
         Some(ipproto::UDP),
-    )?
-    .into())
+    )?;
+    Ok(socket.into())
 }
 
 /// The sockets of a running node on its segment.
 #[derive(Debug)]
 pub struct RunningLan {
     segment: Segment,
-    hearing: UdpSocket,
+    receiving: UdpSocket,
     sending: std::net::UdpSocket,
     /// Whether the system refused the last datagram.
     is_failing: bool,
@@ -121,16 +126,20 @@ pub struct RunningLan {
 }
 
 impl RunningLan {
-    /// Sends a heartbeat. If the system does not take it at once, it is lost.
+    /// Sends a heartbeat without blocking. If the system does not accept it at once, it is lost.
+    /// Only the first of consecutive errors is logged.
     pub fn send(&mut self, heartbeat: &Heartbeat) {
-        let sent = serde_json::to_vec(heartbeat)
+        let result = serde_json::to_vec(heartbeat)
             .map_err(io::Error::other)
             .and_then(|datagram| self.sending.send(&datagram));
-        match sent {
+        match result {
             Ok(_) => self.is_failing = false,
             Err(error) => {
                 if !self.is_failing {
-                    tracing::warn!(address = %self.segment.address, "cannot send heartbeats on the local network: {error}; will retry");
+                    tracing::warn!(
+                        address = %self.segment.address,
+                        "cannot send heartbeats on the local network: {error}; will retry"
+                    );
                 }
                 self.is_failing = true;
             }
@@ -138,9 +147,9 @@ impl RunningLan {
     }
 
     /// Receives the next datagram. No datagram is lost if the future is dropped.
-    pub async fn hear(&mut self) -> Vec<u8> {
+    pub async fn receive(&mut self) -> Vec<u8> {
         loop {
-            match self.hearing.recv(&mut self.buffer).await {
+            match self.receiving.recv(&mut self.buffer).await {
                 Ok(length) => return self.buffer.iter().take(length).copied().collect(),
                 // One datagram failed, not the socket. The pause lets other tasks run.
                 Err(error) => {
@@ -198,7 +207,7 @@ mod tests {
                 .collect();
             nodes[0].send(&heartbeat());
             for node in &mut nodes {
-                let datagram = tokio::time::timeout(Duration::from_secs(30), node.hear())
+                let datagram = tokio::time::timeout(Duration::from_secs(30), node.receive())
                     .await
                     .unwrap();
                 assert_eq!(
@@ -217,7 +226,7 @@ mod tests {
         };
         let mut node = Lan::open(segment).unwrap().start().unwrap();
         node.sending.send(&[b' '; 3000]).unwrap();
-        let datagram = tokio::time::timeout(Duration::from_secs(30), node.hear())
+        let datagram = tokio::time::timeout(Duration::from_secs(30), node.receive())
             .await
             .unwrap();
         assert!(
