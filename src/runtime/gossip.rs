@@ -9,9 +9,9 @@
 //!    nothing. It is counted as misbehavior of its sender.
 //! 3. Request bodies share a memory budget, which is enforced while they arrive (see `bodies`).
 //! 4. Block bytes go from the store to the network without passing through the protocol core. A
-//!    thread of the blocking pool reads them, at most `PIECES` chunks ahead of the receiver
-//!    (backpressure). A receiver that falls below the minimum rate ([`Pace`]) is disconnected,
-//!    which frees the thread and the buffers for other transfers.
+//!    thread of the blocking pool reads them, at most `MAX_BUFFERED_CHUNKS` chunks ahead of the
+//!    receiver (backpressure). A receiver that falls below the minimum rate ([`Pace`]) is
+//!    disconnected, which frees the thread and the buffers for other transfers.
 //! 5. The daemon answers the calls in [`crate::owner_calls`], but only after [`PeerContext::admit`]
 //!    has checked them.
 
@@ -64,14 +64,14 @@ use crate::owner_calls::{OwnerCall, version_in};
 use crate::peers::{MAX_ANNOUNCED, ONLY_SHARDS, Pace, frame_head};
 
 /// How much of an encoded block goes to the network at once.
-const PIECE: usize = 256 << 10;
-/// Most pieces that wait between the disk and a slow reader.
-const PIECES: usize = 4;
+const CHUNK: usize = 256 << 10;
+/// Most chunks that wait between the disk and a slow reader.
+const MAX_BUFFERED_CHUNKS: usize = 4;
 /// Most addresses whose misbehaviour is counted separately.
 const MAX_STRANGERS: usize = 1024;
-/// Most pieces buffered for trusted peers at once, and as many for guests. Beyond it, peers are
-/// asked to come back.
-const MAX_SENDING: usize = 32 * PIECES;
+/// Most chunks that are buffered for trusted peers at once, and as many for guests. Beyond this
+/// limit, peers are asked to retry later.
+const MAX_SENDING: usize = 32 * MAX_BUFFERED_CHUNKS;
 
 /// What the peer routes need.
 pub struct PeerContext {
@@ -85,20 +85,27 @@ pub struct PeerContext {
     pub strangers: Arc<Strangers>,
     /// Runs transfers outside their connections.
     pub tasks: Tasks,
-    /// Takes the id of an older network with the same secret, when one of its nodes calls.
+    /// Receives the id of an older network with the same secret, when one of its nodes calls.
     older_network: watch::Sender<Option<NetworkId>>,
     is_closed: bool,
     handshakes: Handshakes,
     bodies: Bodies,
+    /// One permit for each chunk that is buffered for a trusted peer.
     sending: Arc<Semaphore>,
+    /// One permit for each chunk that is buffered for a guest.
     sending_to_guests: Arc<Semaphore>,
+    /// One permit for each request to compute the hashes of shards.
     witnessing: Arc<Semaphore>,
 }
 
 impl PeerContext {
-    /// Whether to answer a TLS hello from that address with this node's key.
+    /// Returns whether to go on with a TLS handshake from that address. Only a closed network
+    /// limits the rate of handshakes.
     pub fn shakes_hands(&self, from: Option<SocketAddr>) -> bool {
-        !self.is_closed || from.is_none_or(|from| self.handshakes.admit(from.ip()))
+        match from {
+            Some(from) if self.is_closed => self.handshakes.admit(from.ip()),
+            Some(_) | None => true,
+        }
     }
 
     /// Checks a call between the nodes of one owner, and returns the caller. Fails with 403 unless
@@ -112,14 +119,18 @@ impl PeerContext {
                 operation: row.operation,
             }
         });
+
         let refusal = || errors::other_owner(row.refusal);
         let key = caller_of(request).ok_or_else(refusal)?;
         let access = self.driver.access().map_err(|_| refusal())?;
         let caller = access.own_caller(key, row.is_secret).ok_or_else(refusal)?;
         identify(request, Client::Node(key), None);
-        let version = version_in(request.query_string())
-            .ok_or_else(|| malformed(request.head(), self, &"the query has no protocol version"))?;
-        compatible(request.head(), self, version)?;
+
+        let Some(version) = version_in(request.query_string()) else {
+            let reason = "the query has no protocol version";
+            return Err(refuse_malformed(request.head(), self, &reason));
+        };
+        check_caller_version(request.head(), self, version)?;
         Ok(caller)
     }
 
@@ -132,8 +143,6 @@ impl PeerContext {
         tasks: Tasks,
         older_network: watch::Sender<Option<NetworkId>>,
     ) -> Self {
-        let [sending, sending_to_guests] =
-            [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
         let is_closed = store.identity().node_credentials.is_some();
         Self {
             store,
@@ -145,8 +154,8 @@ impl PeerContext {
             is_closed,
             handshakes: Handshakes::default(),
             bodies: Bodies::default(),
-            sending,
-            sending_to_guests,
+            sending: Arc::new(Semaphore::new(MAX_SENDING)),
+            sending_to_guests: Arc::new(Semaphore::new(MAX_SENDING)),
             witnessing: Arc::new(Semaphore::new(shards::MAX_WITNESSING)),
         }
     }
@@ -160,11 +169,13 @@ pub struct Strangers {
 }
 
 impl Strangers {
+    /// Counts a refused request. Once the table is full, further addresses share one entry.
     fn count(&self, request: &RequestHead, kind: Misbehaviour) {
         let address = request.peer_addr.map(|address| address.ip());
         let mut refused = self.refused.lock();
-        let room = refused.len() < MAX_STRANGERS || refused.contains_key(&(address, kind));
-        *refused.entry((address.filter(|_| room), kind)).or_default() += 1;
+        let has_room = refused.len() < MAX_STRANGERS || refused.contains_key(&(address, kind));
+        let counted_address = if has_room { address } else { None };
+        *refused.entry((counted_address, kind)).or_default() += 1;
     }
 
     /// How often each address was refused, and why. `None` stands for all addresses beyond the
@@ -176,76 +187,79 @@ impl Strangers {
 
 /// The node at the other end of a connection.
 #[derive(Debug, Clone, Copy)]
-struct Caller(NodeId);
-
-/// The node that sends a request, if it is one.
-pub fn caller_of(request: &HttpRequest) -> Option<NodeId> {
-    request.conn_data::<Caller>().map(|caller| caller.0)
+struct Caller {
+    id: NodeId,
 }
 
-/// The call between the nodes of one owner that a request makes, if a node has sent it.
+/// Returns the node that has sent `request`, or `None` if the sender has not authenticated with a
+/// node key.
+pub fn caller_of(request: &HttpRequest) -> Option<NodeId> {
+    request.conn_data::<Caller>().map(|caller| caller.id)
+}
+
+/// Returns the [`OwnerCall`] that `request` makes, or `None` if it has another path or does not
+/// come from a node.
 pub fn owner_call_of(request: &HttpRequest) -> Option<OwnerCall> {
     caller_of(request).and_then(|_| OwnerCall::at(request.path()))
 }
 
 /// Exempts the client's address from the limit on handshakes, because the client has proved that it
-/// is the operator.
+/// is the operator. This applies only to a client that has connected with mutual TLS.
 pub fn on_operator(request: &HttpRequest) {
-    if let (Some(context), Some(from), Some(_)) = (
-        request.app_data::<Data<PeerContext>>(),
-        request.peer_addr(),
-        caller_of(request),
-    ) {
-        context.handshakes.on_member(from.ip());
+    if caller_of(request).is_some()
+        && let Some(context) = request.app_data::<Data<PeerContext>>()
+        && let Some(address) = request.peer_addr()
+    {
+        context.handshakes.exempt(address.ip());
     }
 }
 
-/// Notes which node has connected, if it is one.
+/// Remembers the node at the other end of a new connection, if it has authenticated with a node
+/// key.
 pub fn on_connect(connection: &Connection, data: &mut Extensions) {
     if let Some(node) = tls::peer(connection) {
-        data.insert(Caller(node));
+        data.insert(Caller { id: node });
     }
 }
 
 /// Mounts the routes.
 pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     config.app_data(context);
-    // With a scope, other requests pass all these routes by one comparison.
-    let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
-    scope = scope
+    // With a scope, other requests skip all these routes by one comparison.
+    let mut scope = web::scope("/gossip")
+        .guard(actix_web::guard::Post())
         .route("/block", web::post().to(on_block))
-        .route("/blocks", web::post().to(on_blocks));
-    scope = scope
+        .route("/blocks", web::post().to(on_blocks))
         .route("/surviving", web::post().to(on_surviving))
-        .route("/echo", web::post().to(on_echo));
-    scope = scope
+        .route("/echo", web::post().to(on_echo))
         .route("/reading", web::post().to(on_reading))
-        .route("/inventory", web::post().to(shards::on_inventory));
-    scope = scope
+        .route("/inventory", web::post().to(shards::on_inventory))
         .route("/stripes", web::post().to(shards::on_stripes))
-        .route("/witness", web::post().to(shards::on_witness));
-    scope = scope.route("/unverified", web::post().to(shards::on_unverified));
-    scope = scope.route(
-        &format!("/{GREETING}"),
-        web::post().to(greeting::on_greeting),
-    );
+        .route("/witness", web::post().to(shards::on_witness))
+        .route("/unverified", web::post().to(shards::on_unverified))
+        .route(
+            &format!("/{GREETING}"),
+            web::post().to(greeting::on_greeting),
+        );
+
+    // Each call of the protocol core has a route of its own.
     for &kind in Kind::ALL {
-        let answer = move |request: HttpRequest, body: Payload, context: Data<PeerContext>| async move {
-            on_call(kind, &request, body, &context).await
+        let answer = move |request: HttpRequest, body: Payload, context: Data<PeerContext>| {
+            on_call(kind, request, body, context)
         };
         scope = scope.route(&format!("/{}", kind.name()), web::post().to(answer));
     }
     config.service(scope);
 }
 
-/// The peer routes and their methods, for answering 405.
+/// Returns the peer routes and their methods, for answering 405.
 pub fn routes() -> Vec<(String, Vec<Method>)> {
     route_names()
         .map(|name| (format!("/gossip/{name}"), vec![Method::POST]))
         .collect()
 }
 
-/// The paths of the peer routes below `/gossip/`.
+/// Returns the paths of the peer routes below `/gossip/`.
 pub fn route_names() -> impl Iterator<Item = &'static str> {
     Kind::ALL.iter().map(|kind| kind.name()).chain([
         "block",
@@ -260,32 +274,38 @@ pub fn route_names() -> impl Iterator<Item = &'static str> {
     ])
 }
 
-/// The node that sends a request.
-fn caller(request: &HttpRequest, context: &PeerContext) -> Result<Caller, Problem> {
-    request.conn_data().copied().ok_or_else(|| {
+/// Returns the node that has sent `request`. Refuses and counts the request if its sender has not
+/// authenticated with a node key.
+fn authenticate(request: &HttpRequest, context: &PeerContext) -> Result<Caller, Problem> {
+    let Some(&caller) = request.conn_data::<Caller>() else {
         context
             .strangers
             .count(request.head(), Misbehaviour::Foreign);
-        errors::no_node()
-    })
+        return Err(errors::no_node());
+    };
+    Ok(caller)
 }
 
-/// Whether this node trusts a caller; an error if that is no member.
+/// Returns whether this node trusts `caller`. An open network trusts every node. In a closed
+/// network, this fails if the caller is not a member.
 fn is_trusted(caller: Caller, context: &PeerContext) -> Result<bool, Problem> {
     if !context.is_closed {
         return Ok(true);
     }
-    context
+    let access = context
         .driver
         .access()
-        .map_err(|stopped| errors::unable(&stopped))?
-        .trusts(caller.0)
-        .map_err(|fault| errors::refused(&fault.into()))
+        .map_err(|stopped| errors::unable(&stopped))?;
+    access
+        .trusts(caller.id)
+        .map_err(|error| errors::refused(&error.into()))
 }
 
-/// Reads a body. Only a member may send a large one, and all guests share the memory of one
-/// address.
-async fn read<'a, P>(
+/// Receives the JSON body of a request. Its memory counts against the budget until the returned
+/// share is dropped.
+///
+/// Only a member may send a large body. All guests together get the budget of one address.
+async fn read_body<'a, P>(
     request: &RequestHead,
     caller: Caller,
     mut body: P,
@@ -294,88 +314,130 @@ async fn read<'a, P>(
 where
     P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
-    let media_type = request
-        .headers
-        .get(CONTENT_TYPE)
-        .and_then(|value| value.to_str().ok());
-    if media_type.is_none_or(|text| essence(text) != "application/json") {
+    if !is_json(request) {
         context.strangers.count(request, Misbehaviour::Malformed);
         return Err(errors::not_json());
     }
-    let length = request
-        .headers
-        .get(CONTENT_LENGTH)
-        .and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    let is_small = length.is_some_and(|length| length <= bodies::SMALL)
-        && !request.headers.contains_key(TRANSFER_ENCODING);
-    let from = if is_small || is_trusted(caller, context)? {
+
+    let charged_address = if has_small_body(request) || is_trusted(caller, context)? {
         request.peer_addr.map(|address| address.ip())
     } else {
         None
     };
-    context
-        .bodies
-        .receive(from, &mut body)
-        .await
-        .inspect_err(|_| context.strangers.count(request, Misbehaviour::Malformed))
-}
-
-/// The expected message, or the fault with the message's head. Of another version, perhaps only the
-/// head can be read.
-type Read<T> = Result<Envelope<T>, (serde_json::Error, Option<EnvelopeHead>)>;
-
-fn with_head<T>(json: &[u8], message: Result<Envelope<T>, serde_json::Error>) -> Read<T> {
-    message.map_err(|fault| (fault, serde_json::from_slice(json).ok()))
-}
-
-/// Checks that a message is for this cluster and of a compatible version. Its sender is the caller,
-/// whatever it says.
-fn ours<T>(
-    request: &RequestHead,
-    context: &PeerContext,
-    Caller(caller): Caller,
-    message: Read<T>,
-) -> Result<Envelope<T>, Problem> {
-    let (version, cluster) = match &message {
-        Ok(message) => (message.version, message.cluster.clone()),
-        Err((_, Some(head))) => (head.version, head.cluster.clone()),
-        Err((fault, None)) => return Err(malformed(request, context, fault)),
-    };
-    compatible(request, context, version)?;
-    if cluster != context.cluster {
-        return Err(foreign(
-            request,
-            context,
-            &Refusal::OtherCluster {
-                ours: context.cluster.clone(),
-                theirs: cluster,
-            },
-        ));
+    let result = context.bodies.receive(charged_address, &mut body).await;
+    if result.is_err() {
+        context.strangers.count(request, Misbehaviour::Malformed);
     }
-    let message = message.map_err(|(fault, _)| malformed(request, context, &fault))?;
-    Ok(Envelope {
-        sender: caller,
-        ..message
+    result
+}
+
+/// Returns whether the media type of a request is JSON.
+fn is_json(request: &RequestHead) -> bool {
+    let Some(content_type) = request.headers.get(CONTENT_TYPE) else {
+        return false;
+    };
+    content_type
+        .to_str()
+        .is_ok_and(|text| essence(text) == "application/json")
+}
+
+/// Returns whether the headers of a request limit its body to [`bodies::SMALL`] bytes.
+fn has_small_body(request: &RequestHead) -> bool {
+    if request.headers.contains_key(TRANSFER_ENCODING) {
+        return false;
+    }
+    let length: Option<usize> = request
+        .headers
+        .get(CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok()?.parse().ok());
+    length.is_some_and(|length| length <= bodies::SMALL)
+}
+
+/// A message that cannot be parsed.
+struct Unparsable {
+    error: serde_json::Error,
+    /// The head of the message, if that can be parsed. It may show that the sender has another
+    /// protocol version.
+    head: Option<EnvelopeHead>,
+}
+
+/// Parses a message with `parse`. If that fails, tries to parse only its head.
+fn parse_message<T>(
+    json: &[u8],
+    parse: impl FnOnce(&[u8]) -> Result<Envelope<T>, serde_json::Error>,
+) -> Result<Envelope<T>, Unparsable> {
+    parse(json).map_err(|error| Unparsable {
+        error,
+        head: serde_json::from_slice(json).ok(),
     })
 }
 
-/// Checks the protocol version of a caller.
-fn compatible(request: &RequestHead, context: &PeerContext, version: u32) -> Result<(), Problem> {
-    check_version(version).map_err(|error| foreign(request, context, &Refusal::Incompatible(error)))
+/// Checks that a message is well formed, of a compatible version and for this cluster. Sets its
+/// sender to the authenticated `caller`, whatever the message says.
+fn check_message<T>(
+    request: &RequestHead,
+    context: &PeerContext,
+    caller: Caller,
+    parsed: Result<Envelope<T>, Unparsable>,
+) -> Result<Envelope<T>, Problem> {
+    match parsed {
+        Ok(mut message) => {
+            check_caller_version(request, context, message.version)?;
+            check_caller_cluster(request, context, &message.cluster)?;
+            message.sender = caller.id;
+            Ok(message)
+        }
+        Err(Unparsable { error, head }) => {
+            // Another version or cluster is a better explanation than the syntax error.
+            if let Some(head) = head {
+                check_caller_version(request, context, head.version)?;
+                check_caller_cluster(request, context, &head.cluster)?;
+            }
+            Err(refuse_malformed(request, context, &error))
+        }
+    }
 }
 
-fn foreign(request: &RequestHead, context: &PeerContext, refusal: &Refusal) -> Problem {
+/// Refuses and counts a request whose protocol `version` is incompatible with this node's.
+fn check_caller_version(
+    request: &RequestHead,
+    context: &PeerContext,
+    version: u32,
+) -> Result<(), Problem> {
+    check_version(version)
+        .map_err(|error| refuse_foreign(request, context, &Refusal::Incompatible(error)))
+}
+
+/// Refuses and counts a request that is for another `cluster`.
+fn check_caller_cluster(
+    request: &RequestHead,
+    context: &PeerContext,
+    cluster: &str,
+) -> Result<(), Problem> {
+    if cluster == context.cluster {
+        return Ok(());
+    }
+    let refusal = Refusal::OtherCluster {
+        ours: context.cluster.clone(),
+        theirs: cluster.to_owned(),
+    };
+    Err(refuse_foreign(request, context, &refusal))
+}
+
+/// Counts a request from another cluster or version, and returns the error response for it.
+fn refuse_foreign(request: &RequestHead, context: &PeerContext, refusal: &Refusal) -> Problem {
     context.strangers.count(request, Misbehaviour::Foreign);
     errors::refused(refusal)
 }
 
-fn malformed(
+/// Counts a malformed request, and returns the error response for it.
+fn refuse_malformed(
     request: &RequestHead,
     context: &PeerContext,
-    fault: &dyn std::fmt::Display,
+    reason: &dyn std::fmt::Display,
 ) -> Problem {
     context.strangers.count(request, Misbehaviour::Malformed);
-    errors::no_message(fault)
+    errors::no_message(reason)
 }
 
 fn json_response(value: &impl Encode) -> HttpResponse {
@@ -384,80 +446,84 @@ fn json_response(value: &impl Encode) -> HttpResponse {
         .body(value.encode())
 }
 
-/// A call of the protocol.
+/// Passes a peer's call of that `kind` to the protocol core, and responds with the core's answer.
 async fn on_call(
     kind: Kind,
-    request: &HttpRequest,
+    request: HttpRequest,
     body: Payload,
-    context: &PeerContext,
+    context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let caller = caller(request, context)?;
+    let caller = authenticate(&request, &context)?;
     let head = request.head();
-    let (json, _share) = read(head, caller, body, context).await?;
-    let message = context
-        .bodies
-        .read(json, move |json| with_head(json, kind.read_request(json)))
-        .await?;
-    let message = ours(head, context, caller, message)?;
-    match context
+    let (json, _share) = read_body(head, caller, body, &context).await?;
+    let parse = move |json: &[u8]| parse_message(json, |json| kind.read_request(json));
+    let parsed = context.bodies.parse(json, parse).await?;
+    let message = check_message(head, &context, caller, parsed)?;
+
+    let answer = context
         .driver
         .request(message)
         .await
         .map_err(|stopped| errors::unable(&stopped))?
+        .map_err(|refusal| errors::refused(&refusal))?;
+
+    // In a closed network, the core answers only members and invited nodes.
+    if context.is_closed
+        && let Some(address) = head.peer_addr
     {
-        Ok(answer) => {
-            if let Some(from) = head.peer_addr.filter(|_| context.is_closed) {
-                context.handshakes.on_member(from.ip());
-                identify(request, Client::Node(caller.0), None);
-            }
-            Ok(json_response(&answer))
-        }
-        Err(refusal) => Err(errors::refused(&refusal)),
+        context.handshakes.exempt(address.ip());
+        identify(&request, Client::Node(caller.id), None);
     }
+    Ok(json_response(&answer))
 }
 
-/// Reads a request for blocks, and takes a permit for each piece that an answer of `length` bytes
-/// can buffer.
-async fn ask<T: DeserializeOwned>(
+/// Reads and checks a request that is answered without the protocol core, and reserves buffers for
+/// the response. `response_length` gives the size of that response in bytes.
+///
+/// Returns the body of the request, and a permit that holds the reservation. Fails with 503 if too
+/// many transfers are running.
+async fn accept_request<T: DeserializeOwned>(
     request: &HttpRequest,
     body: Payload,
     context: &PeerContext,
-    length: impl FnOnce(&T) -> u64,
+    response_length: impl FnOnce(&T) -> u64,
 ) -> Result<(T, OwnedSemaphorePermit), Problem> {
-    let caller = caller(request, context)?;
+    let caller = authenticate(request, context)?;
     let head = request.head();
-    let (json, _) = read(head, caller, body, context).await?;
-    let envelope = ours(
-        head,
-        context,
-        caller,
-        with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)),
-    )?;
-    let sending = if is_trusted(caller, context)? {
+    let (json, _) = read_body(head, caller, body, context).await?;
+    let parsed = parse_message::<T>(&json, |json| serde_json::from_slice(json));
+    let message = check_message(head, context, caller, parsed)?;
+
+    let buffers = if is_trusted(caller, context)? {
         &context.sending
     } else {
         &context.sending_to_guests
     };
-    identify(request, Client::Node(caller.0), None);
-    let pieces = length(&envelope.body)
-        .div_ceil(PIECE as u64)
-        .clamp(1, PIECES as u64);
-    let pieces = u32::try_from(pieces).unwrap_or(u32::MAX);
-    let permit = Arc::clone(sending)
-        .try_acquire_many_owned(pieces)
-        .map_err(|_| {
-            errors::busy("this node has reached its limit of concurrent block transfers")
-        })?;
-    Ok((envelope.body, permit))
+    identify(request, Client::Node(caller.id), None);
+
+    let permit = reserve_buffers(buffers, response_length(&message.body))?;
+    Ok((message.body, permit))
 }
 
-/// Names the newest version of a blob whose bytes this node has.
+/// Takes a permit from `buffers` for each chunk that a response of `length` bytes may buffer, and
+/// at least one. Fails with 503 if there are not enough.
+fn reserve_buffers(buffers: &Arc<Semaphore>, length: u64) -> Result<OwnedSemaphorePermit, Problem> {
+    let chunks = length
+        .div_ceil(CHUNK as u64)
+        .clamp(1, MAX_BUFFERED_CHUNKS as u64);
+    let chunks = u32::try_from(chunks).unwrap_or(u32::MAX);
+    Arc::clone(buffers)
+        .try_acquire_many_owned(chunks)
+        .map_err(|_| errors::busy("this node has reached its limit of concurrent block transfers"))
+}
+
+/// Responds with the newest version of a blob whose bytes this node has.
 async fn on_surviving(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let (blob, _permit) = ask::<BlobId>(&request, body, &context, |_| 0).await?;
+    let (blob, _permit) = accept_request::<BlobId>(&request, body, &context, |_| 0).await?;
     let version = context
         .store
         .surviving_version(blob)
@@ -465,23 +531,23 @@ async fn on_surviving(
     Ok(json_response(&version))
 }
 
-/// Keeps the blocks that a peer's reader has yet to read, if their file was overwritten.
+/// Notes the blocks that a reader at a peer has yet to read. The store keeps them longer if their
+/// file has been overwritten.
 async fn on_reading(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let (hashes, _permit) = ask::<Vec<ContentHash>>(&request, body, &context, |_| 0).await?;
+    let (hashes, _permit) =
+        accept_request::<Vec<ContentHash>>(&request, body, &context, |_| 0).await?;
     if hashes.len() > MAX_ANNOUNCED {
-        return Err(malformed(
-            request.head(),
-            &context,
-            &format!("the request names more than {MAX_ANNOUNCED} blocks"),
-        ));
+        let reason = format!("the request names more than {MAX_ANNOUNCED} blocks");
+        return Err(refuse_malformed(request.head(), &context, &reason));
     }
-    hashes
-        .into_iter()
-        .for_each(|hash| context.store.on_peer_request(hash));
+
+    for hash in hashes {
+        context.store.on_peer_request(hash);
+    }
     Ok(HttpResponse::Ok().json(()))
 }
 
@@ -491,187 +557,196 @@ async fn on_echo(
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let (text, _permit) = ask::<String>(&request, body, &context, |_| 0).await?;
+    let (text, _permit) = accept_request::<String>(&request, body, &context, |_| 0).await?;
     if text.len() > bodies::SMALL {
-        return Err(malformed(
-            request.head(),
-            &context,
-            &format!("the text has more than {} bytes", bodies::SMALL),
-        ));
+        let reason = format!("the text has more than {} bytes", bodies::SMALL);
+        return Err(refuse_malformed(request.head(), &context, &reason));
     }
     Ok(HttpResponse::Ok().json(text))
 }
 
+/// Responds with a batch of small blocks. Each block is preceded by its length, or is marked as
+/// absent.
 async fn on_blocks(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
     let (BlocksRequest { hashes }, _permit) =
-        ask(&request, body, &context, |_| MAX_BATCH_BYTES).await?;
+        accept_request(&request, body, &context, |_| MAX_BATCH_BYTES).await?;
     if hashes.len() > MAX_BATCH {
-        return Err(malformed(
-            request.head(),
-            &context,
-            &format!("the request asks for more than {MAX_BATCH} blocks"),
-        ));
+        let reason = format!("the request asks for more than {MAX_BATCH} blocks");
+        return Err(refuse_malformed(request.head(), &context, &reason));
     }
-    let mut pieces = Vec::with_capacity(2 * hashes.len());
-    let mut total = 0;
+
+    let mut chunks = Vec::with_capacity(2 * hashes.len());
+    let mut bytes_left = MAX_BATCH_BYTES;
     for hash in hashes {
         context.store.on_peer_request(hash);
-        let found = match context
+        let block = context
             .store
             .block(hash)
-            .map_err(|fault| errors::unable(&fault))?
-        {
-            Some(BlockReader::Inline(bytes)) => Some(bytes),
-            // It is not small, so a correct node does not ask for it here.
-            Some(BlockReader::File(_)) | None => None,
-        };
-        // The reader limits the answer's size. Blocks beyond the limit are marked as absent, and
-        // the reader asks again.
-        let found = found.filter(|bytes| total + bytes.len() as u64 <= MAX_BATCH_BYTES);
-        total += found.as_ref().map_or(0, |bytes| bytes.len() as u64);
-        pieces.push(Bytes::copy_from_slice(&frame_head(found.as_ref())));
-        pieces.extend(found);
+            .map_err(|error| errors::unable(&error))?;
+        match block {
+            Some(BlockReader::Inline(bytes)) if bytes.len() as u64 <= bytes_left => {
+                bytes_left -= bytes.len() as u64;
+                chunks.push(Bytes::copy_from_slice(&frame_head(Some(&bytes))));
+                chunks.push(bytes);
+            }
+            // A block beyond the batch's limit counts as absent, and the caller asks for it again.
+            // A correct node does not ask here for a block that is stored as a file.
+            Some(BlockReader::Inline(_) | BlockReader::File(_)) | None => {
+                chunks.push(Bytes::copy_from_slice(&frame_head(None)));
+            }
+        }
     }
-    let body = stream::iter(pieces.into_iter().map(Ok::<_, io::Error>));
+
+    let body = stream::iter(chunks.into_iter().map(Ok::<_, io::Error>));
     Ok(HttpResponse::Ok()
         .insert_header(ContentType::octet_stream())
         .streaming(body))
 }
 
+/// Responds with a range of one block, together with its Merkle proof.
 async fn on_block(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let length = |asked: &BlockRequest| asked.end.saturating_sub(asked.offset);
+    let response_length = |range: &BlockRequest| range.end.saturating_sub(range.offset);
     let (BlockRequest { hash, offset, end }, permit) =
-        ask(&request, body, &context, length).await?;
+        accept_request(&request, body, &context, response_length).await?;
     context.store.on_peer_request(hash);
-    let Some(encoder) = context
+
+    let encoder = context
         .store
         .encoder(hash)
-        .map_err(|fault| errors::unable(&fault))?
-    else {
-        let shards = context
-            .store
-            .shards(hash)
-            .map_err(|fault| errors::unable(&fault))?;
-        return if shards.is_empty() {
-            Err(errors::no_block(hash))
-        } else {
-            Ok(HttpResponse::new(ONLY_SHARDS))
-        };
+        .map_err(|error| errors::unable(&error))?;
+    let Some(encoder) = encoder else {
+        return respond_without_whole_copy(&context.store, hash);
     };
+    // Check the range before the response begins. If the response broke off, this node would look
+    // like a dead holder.
     let size = encoder.size();
-    // Check this before the answer begins: if it broke off, this node would look like a dead
-    // holder.
     if offset > end || end > size {
         return Err(errors::no_range(offset, end, size));
     }
-    let (sender, receiver) = mpsc::channel(PIECES);
+
+    // A blocking thread encodes the block, and a task passes its chunks to the response body.
+    let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     let encoding = spawn_blocking(move || {
-        let mut sink = PieceSender {
+        let mut sink = ChunkSender {
             sender,
-            buffer: Vec::with_capacity(PIECE),
+            buffer: Vec::with_capacity(CHUNK),
         };
         let result = encoder.encode(offset..end, &mut sink);
-        io::Write::flush(&mut sink).and_then(|()| result.map_err(io::Error::other))
+        io::Write::flush(&mut sink)?;
+        result.map_err(io::Error::other)
     });
-    let (wire, body) = mpsc::channel(1);
+    let (body_sender, body_events) = mpsc::channel(1);
     drop(context.tasks.spawn(async move {
         let _permit = permit;
-        pump(receiver, encoding, wire).await;
+        pump(chunks, encoding, body_sender).await;
     }));
+
     Ok(HttpResponse::Ok()
         .insert_header(ContentType::octet_stream())
-        .streaming(body_of(body)))
+        .streaming(body_of(body_events)))
 }
 
-/// A piece of a body on its way to the network, or the fault that ends the body early; `None` is
-/// its proper end.
-type Passed = Option<io::Result<Bytes>>;
+/// Responds to a request for a block of which this node has no whole copy. The status says whether
+/// it has shards of the block.
+fn respond_without_whole_copy(store: &Store, hash: ContentHash) -> Result<HttpResponse, Problem> {
+    let shards = store.shards(hash).map_err(|error| errors::unable(&error))?;
+    if shards.is_empty() {
+        return Err(errors::no_block(hash));
+    }
+    Ok(HttpResponse::new(ONLY_SHARDS))
+}
 
-/// Passes encoded pieces to the network until the reader has them all, is gone, or is slower than a
-/// transfer may be. The encoder then ends too, because its channel closes.
+/// What [`pump`] passes to the body of a response.
+enum BodyEvent {
+    Chunk(Bytes),
+    /// The encoder has failed, so the body ends early.
+    Failed(io::Error),
+    /// The body is complete.
+    End,
+}
+
+/// Passes encoded `chunks` to the `body` of a response, until the peer has them all, is gone, or
+/// falls below the minimum rate. The encoder then ends too, because its channel closes.
 ///
-/// This runs outside the connection, because the server does not poll a body while its reader takes
+/// This runs outside the connection, because the server does not poll a body while the peer reads
 /// nothing.
 async fn pump(
-    mut pieces: mpsc::Receiver<Bytes>,
+    mut chunks: mpsc::Receiver<Bytes>,
     encoding: JoinHandle<io::Result<()>>,
-    wire: mpsc::Sender<Passed>,
+    body: mpsc::Sender<BodyEvent>,
 ) {
     let mut pace = Pace::start();
-    while let Some(piece) = pieces.recv().await {
-        let length = piece.len();
-        match timeout_at(pace.deadline, wire.send(Some(Ok(piece)))).await {
+    while let Some(chunk) = chunks.recv().await {
+        let length = chunk.len();
+        match timeout_at(pace.deadline, body.send(BodyEvent::Chunk(chunk))).await {
             Ok(Ok(())) => pace.passed(length),
+            // The peer is gone, or too slow.
             Ok(Err(_)) | Err(_) => return,
         }
     }
-    let end = match encoding.await {
-        Ok(Ok(())) => None,
-        Ok(Err(fault)) => Some(Err(fault)),
-        Err(fault) => Some(Err(io::Error::other(fault))),
+
+    let last_event = match encoding.await {
+        Ok(Ok(())) => BodyEvent::End,
+        Ok(Err(error)) => BodyEvent::Failed(error),
+        Err(error) => BodyEvent::Failed(io::Error::other(error)),
     };
-    let ended = async {
-        // A reader that is gone needs no end.
-        drop(wire.send(end).await);
-        wire.closed().await;
+    let finish_body = async {
+        // This fails only if the peer is gone.
+        drop(body.send(last_event).await);
+        body.closed().await;
     };
-    // There is nothing more to do, whether the end arrived or not.
-    drop(timeout_at(pace.deadline, ended).await);
+    // There is nothing more to do, whether the end arrived in time or not.
+    drop(timeout_at(pace.deadline, finish_body).await);
 }
 
-/// The output of a [`pump`] as a body. If the pump breaks off, the body ends with an error, which
-/// closes the connection.
-fn body_of(passed: mpsc::Receiver<Passed>) -> impl Stream<Item = io::Result<Bytes>> {
-    stream::unfold(Some(passed), |passed| async move {
-        let mut passed = passed?;
-        match passed.recv().await {
-            Some(Some(Ok(piece))) => Some((Ok(piece), Some(passed))),
-            Some(Some(Err(fault))) => Some((Err(fault), None)),
-            Some(None) => None,
-            None => Some((
-                Err(io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    "the peer is receiving the block too slowly",
-                )),
-                None,
+/// Turns the events from a [`pump`] into the body of a response. If the pump gives up, the body
+/// ends with an error, which closes the connection.
+fn body_of(events: mpsc::Receiver<BodyEvent>) -> impl Stream<Item = io::Result<Bytes>> {
+    stream::try_unfold(events, |mut events| async move {
+        match events.recv().await {
+            Some(BodyEvent::Chunk(chunk)) => Ok(Some((chunk, events))),
+            Some(BodyEvent::End) => Ok(None),
+            Some(BodyEvent::Failed(error)) => Err(error),
+            None => Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the peer is receiving the block too slowly",
             )),
         }
     })
 }
 
-/// Collects the encoder's output into pieces and sends them on.
-struct PieceSender {
+/// Collects the encoder's output into chunks and sends them on.
+struct ChunkSender {
     sender: mpsc::Sender<Bytes>,
     buffer: Vec<u8>,
 }
 
-impl io::Write for PieceSender {
+impl io::Write for ChunkSender {
+    /// Buffers `bytes`, and sends the buffer once it holds a full chunk.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() >= PIECE {
+        if self.buffer.len() >= CHUNK {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
+    /// Sends the buffered bytes as one chunk. Blocks while the channel is full.
     fn flush(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let piece = Bytes::from(std::mem::replace(
-            &mut self.buffer,
-            Vec::with_capacity(PIECE),
-        ));
+        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK));
         self.sender
-            .blocking_send(piece)
+            .blocking_send(Bytes::from(chunk))
             .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
     }
 }
@@ -683,7 +758,7 @@ mod tests {
 
     use super::*;
 
-    /// An encoder of that many pieces, a pump for them, and the resulting body.
+    /// An encoder of that many chunks, a pump for them, and the resulting body.
     fn pumped(
         count: usize,
         result: io::Result<()>,
@@ -691,11 +766,11 @@ mod tests {
         impl Future<Output = ()>,
         impl Stream<Item = io::Result<Bytes>>,
     ) {
-        let (sender, receiver) = mpsc::channel(PIECES);
+        let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let encoding = spawn_blocking(move || {
             for _ in 0..count {
                 sender
-                    .blocking_send(Bytes::from(vec![1; PIECE]))
+                    .blocking_send(Bytes::from(vec![1; CHUNK]))
                     .map_err(|_| io::ErrorKind::BrokenPipe)?;
             }
             result
@@ -708,12 +783,12 @@ mod tests {
     async fn a_body_ends_well_only_if_its_encoding_did() {
         let (pump, body) = pumped(20, Ok(()));
         let read = async {
-            body.try_fold(0, async |sum, piece| Ok(sum + piece.len()))
+            body.try_fold(0, async |sum, chunk| Ok(sum + chunk.len()))
                 .await
         };
         assert_eq!(
             futures_util::future::join(pump, read).await.1.unwrap(),
-            20 * PIECE
+            20 * CHUNK
         );
         let (pump, body) = pumped(20, Err(io::ErrorKind::InvalidData.into()));
         assert!(
@@ -731,18 +806,20 @@ mod tests {
     async fn a_reader_that_takes_nothing_is_cut_off_and_keeps_no_encoder() {
         let (sender, receiver) = mpsc::channel(10);
         let encoding = spawn_blocking(|| Ok(()));
-        (0..10).for_each(|_| sender.try_send(Bytes::from(vec![1; PIECE])).unwrap());
+        for _ in 0..10 {
+            sender.try_send(Bytes::from(vec![1; CHUNK])).unwrap();
+        }
         let (wire, body) = mpsc::channel(1);
         let start = Instant::now();
         pump(receiver, encoding, wire).await;
         assert_eq!(
             start.elapsed().as_secs(),
             34,
-            "30 s, and 4 s for the piece on the wire"
+            "30 s, and 4 s for the chunk on the wire"
         );
         assert!(sender.is_closed());
         let mut body = std::pin::pin!(body_of(body));
-        assert_eq!(body.next().await.unwrap().unwrap().len(), PIECE);
+        assert_eq!(body.next().await.unwrap().unwrap().len(), CHUNK);
         assert_eq!(
             body.next().await.unwrap().unwrap_err().kind(),
             io::ErrorKind::TimedOut

@@ -1,12 +1,12 @@
-//! The greeting: a node asks a peer from its configuration whether that belongs to a network, and
-//! to which.
+//! The greeting: a node asks a peer from its configuration whether that peer belongs to a network,
+//! and to which.
 //!
 //! This is the only call that works without a common network. Both ends know the network's key from
 //! their secret or their invitation.
 //!
 //! 1. The caller proves that it has the secret by signing its TLS key, or shows its claim as a
 //!    member.
-//! 2. The answer is signed with a number that the caller has drawn, so it cannot be replayed. A
+//! 2. The answer is signed together with a nonce from the caller, so it cannot be replayed. A
 //!    member signs with its own key, and any other node with the secret.
 //!
 //! [`crate::peers::Greeter`] makes the call, and [`crate::gossip`] answers it.
@@ -20,10 +20,12 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the route under `/gossip/`.
 pub const ROUTE: &str = "greeting";
+/// The prefix of the bytes that a [`Credential::Secret`] signs.
 const HAS_SECRET: &[u8] = b"gossip-cdn: the node with this TLS key has the secret";
+/// The prefix of the bytes that a [`SignedStanding`] signs.
 const ANSWERED: &[u8] = b"gossip-cdn: this answers the greeting with this number";
 
-/// The request.
+/// The request of a greeting.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub(crate) nonce: ContentHash,
@@ -61,7 +63,7 @@ pub struct Health {
     pub has_spare_copies: bool,
 }
 
-/// The answer.
+/// The answer to a greeting: whether the greeted node has a network.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Standing {
@@ -86,26 +88,28 @@ pub(crate) struct SignedStanding {
 }
 
 impl Credential {
-    /// That of the node with this id, which has not replaced its key.
+    /// Returns the proof that the node with this id has the `secret`. The id must be that of the
+    /// node's present TLS key.
     pub fn of_secret(secret: &NetworkSecret, node: NodeId) -> Self {
-        Self::Secret(secret.key().sign(&[HAS_SECRET, node.0.as_bytes()].concat()))
+        Self::Secret(secret.key().sign(&secret_statement(node)))
     }
 
-    /// Whether it holds for the caller with that TLS key, under that key of the network.
-    pub(crate) fn holds(&self, caller: NodeId, key: PublicKey) -> bool {
+    /// Returns whether this credential belongs to the `caller` of a connection, and is backed by
+    /// the secret behind `network_key`.
+    pub(crate) fn is_valid(&self, caller: NodeId, network_key: PublicKey) -> bool {
         match self {
             Self::Secret(signature) => {
-                key.has_signed(&[HAS_SECRET, caller.0.as_bytes()].concat(), *signature)
+                network_key.has_signed(&secret_statement(caller), *signature)
             }
             Self::Member(presence) => {
-                presence.claim.key_id() == caller && presence.proven(key).is_some()
+                presence.claim.key_id() == caller && presence.proven(network_key).is_some()
             }
         }
     }
 }
 
 impl Presence {
-    /// That of a running node; `None` in an open network.
+    /// Returns the presence of a running node, or `None` in an open network.
     pub fn of(node: &Node<Store>) -> Option<Self> {
         Some(Self {
             network: node.network()?.id,
@@ -113,53 +117,65 @@ impl Presence {
         })
     }
 
-    /// The claim, if that key has admitted the member.
+    /// Returns the member's claim, if its admission goes back to the network's public `key`.
     pub fn proven(&self, key: PublicKey) -> Option<Member> {
         let network = Network {
             id: self.network,
             key,
         };
-        Some(self.claim.clone().facing(network)).filter(|claim| claim.is_proven(network, None))
+        let claim = self.claim.clone().facing(network);
+        claim.is_proven(network, None).then_some(claim)
     }
 
-    /// Whether it shows that the secret of `ours` has founded a network before. Only the founder's
-    /// nodes are believed.
+    /// Returns whether this member belongs to a network that was founded before `ours`, with the
+    /// same secret. Only the founder's nodes are believed, not guests.
     pub fn is_older_than(&self, ours: Network) -> bool {
-        self.network < ours.id
-            && self
-                .proven(ours.key)
-                .is_some_and(|claim| claim.charter().is_none())
+        if self.network >= ours.id {
+            return false;
+        }
+        let Some(claim) = self.proven(ours.key) else {
+            return false;
+        };
+        let is_guest = claim.charter().is_some();
+        !is_guest
     }
 }
 
 impl SignedStanding {
+    /// Signs `standing` with `key`, as the answer to the greeting with that `nonce`.
     pub(crate) fn new(
         standing: &Standing,
         nonce: ContentHash,
         key: &SecretKey,
     ) -> serde_json::Result<Self> {
         let json = serde_json::to_string(standing)?;
-        Ok(Self {
-            signature: key.sign(&[ANSWERED, &nonce.0, json.as_bytes()].concat()),
-            json,
-        })
+        let signature = key.sign(&answer_statement(nonce, &json));
+        Ok(Self { json, signature })
     }
 
-    /// The standing, if the right key has signed it. Whether a member was admitted is left to the
-    /// caller.
-    pub(crate) fn open(&self, nonce: ContentHash, network_key: PublicKey) -> Option<Standing> {
+    /// Returns the standing, or `None` if it is malformed or not signed for that `nonce`.
+    ///
+    /// A member signs with its own key, and any other node with the network's. The caller must
+    /// still check that a member was admitted.
+    pub(crate) fn verify(&self, nonce: ContentHash, network_key: PublicKey) -> Option<Standing> {
         let standing = serde_json::from_slice(self.json.as_bytes()).ok()?;
-        let key = if let Standing::Member(presence, _) = &standing {
-            presence.claim.present_key()
-        } else {
-            network_key
+        let signer = match &standing {
+            Standing::Member(presence, _) => presence.claim.present_key(),
+            Standing::Newcomer(_) | Standing::Stopped { .. } => network_key,
         };
-        key.has_signed(
-            &[ANSWERED, &nonce.0, self.json.as_bytes()].concat(),
-            self.signature,
-        )
-        .then_some(standing)
+        let is_signed = signer.has_signed(&answer_statement(nonce, &self.json), self.signature);
+        is_signed.then_some(standing)
     }
+}
+
+/// Returns the bytes whose signature proves that `node` has the secret.
+fn secret_statement(node: NodeId) -> Vec<u8> {
+    [HAS_SECRET, node.0.as_bytes()].concat()
+}
+
+/// Returns the bytes whose signature proves that `json` answers the greeting with that `nonce`.
+fn answer_statement(nonce: ContentHash, json: &str) -> Vec<u8> {
+    [ANSWERED, &nonce.0, json.as_bytes()].concat()
 }
 
 #[cfg(test)]
@@ -172,10 +188,10 @@ mod tests {
     fn a_proof_of_the_secret_holds_for_one_caller_and_an_answer_for_one_greeting() {
         let [secret, other] = [1, 2].map(|seed| NetworkSecret::new([seed; 32]));
         let credential = Credential::of_secret(&secret, node(1));
-        assert!(credential.holds(node(1), secret.network_key()));
+        assert!(credential.is_valid(node(1), secret.network_key()));
         assert!(
-            !credential.holds(node(2), secret.network_key())
-                && !credential.holds(node(1), other.network_key())
+            !credential.is_valid(node(2), secret.network_key())
+                && !credential.is_valid(node(1), other.network_key())
         );
 
         let [nonce, earlier] = [1, 2].map(|byte| ContentHash([byte; 32]));
@@ -188,10 +204,10 @@ mod tests {
             secret.key(),
         )
         .unwrap();
-        assert!(answer.open(nonce, secret.network_key()).is_some());
+        assert!(answer.verify(nonce, secret.network_key()).is_some());
         assert!(
-            answer.open(earlier, secret.network_key()).is_none()
-                && answer.open(nonce, other.network_key()).is_none()
+            answer.verify(earlier, secret.network_key()).is_none()
+                && answer.verify(nonce, other.network_key()).is_none()
         );
     }
 }

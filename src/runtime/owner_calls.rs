@@ -41,7 +41,7 @@ pub enum OwnerCall {
     Probe,
     /// Asks for the statistics of a node.
     Traffic,
-    /// Asks for its latest requests.
+    /// Asks for the latest requests that a node has served.
     Tail,
 }
 
@@ -68,6 +68,7 @@ impl OwnerCall {
         Self::Tail,
     ];
 
+    /// Returns the row of the table for this call.
     pub(crate) fn row(self) -> Row {
         const CACHES: &str = "Only the nodes of one owner share their HTTP caches.";
         const CERTIFICATES: &str =
@@ -120,41 +121,41 @@ impl OwnerCall {
         }
     }
 
-    /// The call that has this path.
+    /// Returns the call that has this `path`.
     pub(crate) fn at(path: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|call| call.row().path == path)
     }
 
-    /// The path and the query with which this node makes the call.
+    /// Returns the path and the query with which this node makes the call.
     pub(crate) fn path_and_query(self) -> String {
         format!("{}?v={VERSION}", self.row().path)
     }
 }
 
-/// Reads the JSON body of a call that has been admitted.
+/// Reads the JSON body of a call that has been admitted. Fails with 400 if the body is too slow,
+/// too large or malformed.
 pub async fn read_question<T: DeserializeOwned>(body: Payload) -> Result<T, Problem> {
-    let json = timeout(QUESTION_TIMEOUT, body.to_bytes_limited(MAX_QUESTION))
-        .await
-        .ok()
-        .and_then(|read| read.ok()?.ok());
-    let question = json.and_then(|json| serde_json::from_slice(&json).ok());
-    question.ok_or_else(|| {
+    let malformed = || {
         Problem::new(
             StatusCode::BAD_REQUEST,
             "malformed",
             "The body is not what this call needs.",
         )
-    })
+    };
+    let reading = timeout(QUESTION_TIMEOUT, body.to_bytes_limited(MAX_QUESTION));
+    let Ok(Ok(Ok(json))) = reading.await else {
+        return Err(malformed());
+    };
+    serde_json::from_slice(&json).map_err(|_| malformed())
 }
 
-/// The protocol version in the query of a call. Other parameters are ignored, so that a later
-/// release can add some.
+/// Returns the protocol version in the `query` of a call. Other parameters are ignored, so that a
+/// later release can add some.
 pub(crate) fn version_in(query: &str) -> Option<u32> {
-    query
+    let version = query
         .split('&')
-        .find_map(|parameter| parameter.strip_prefix("v="))?
-        .parse()
-        .ok()
+        .find_map(|parameter| parameter.strip_prefix("v="))?;
+    version.parse().ok()
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ mod shard_reader;
 mod throttle;
 mod transfers;
 
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
@@ -42,8 +42,9 @@ use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use awc::error::{PayloadError, SendRequestError};
 use awc::http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
 use awc::http::{Method, StatusCode, Uri};
-use awc::{Client, ClientRequest, Connector};
+use awc::{Client, ClientRequest, ClientResponse, Connector};
 use bytes::Bytes;
+use futures_util::Stream;
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
@@ -78,52 +79,51 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an idle connection is kept: shorter than a server keeps it, because awc does not repeat
 /// a request that meets a closing connection. A new one costs both ends half a millisecond, and 800
 /// bytes.
-const KEPT: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a connection is used at most.
-const USED: Duration = Duration::from_hours(1);
+const CONNECTION_LIFETIME: Duration = Duration::from_hours(1);
 /// Most connections in use at once, to all nodes together. A connection is in use until the body of
 /// its answer is read, so a few slow nodes could use up awc's default of 100.
-const MOST: usize = 256;
-/// The same for pins, and for read barriers. A peer that hangs holds one for each upload, or for
-/// each round of reads, until its calls time out. A guess: four times the usual limit of uploads.
-const MOST_FOR_CLIENTS: usize = 1024;
+const MAX_CONNECTIONS: usize = 256;
+/// Most connections in use for pins, and as many for read barriers. A peer that hangs holds one for
+/// each upload, or for each round of reads, until its calls time out. A guess: four times the usual
+/// limit of uploads.
+const MAX_CLIENT_CONNECTIONS: usize = 1024;
+/// Most connections in use for the calls between the nodes of one owner; in effect no limit. A
+/// cached download keeps its connection for as long as its client reads, so only the clients bound
+/// their number.
+const MAX_OWNER_CONNECTIONS: usize = u16::MAX as usize;
+/// Most characters of a peer's explanation of a refusal that are kept.
+const MAX_DETAIL_CHARS: usize = 200;
 
 /// Calls other nodes.
 #[derive(Clone)]
 pub struct Peers {
+    /// For all calls that have no pool of their own.
     nodes: Rc<Clients>,
     pins: Rc<Clients>,
     barriers: Rc<Clients>,
-    homes: Rc<Clients>,
+    owner_calls: Rc<Clients>,
     callbacks: Rc<Clients>,
     bootstraps: Client,
 }
 
 impl Peers {
-    /// Call and use this on a thread with a local task set: an arbiter.
+    /// Creates the connection pools of the node with the key `own`. They must be created and used
+    /// on a thread with a local task set, such as an actix arbiter.
     pub fn new(own: &OwnKey, routes: Routes) -> Self {
-        // A cached download keeps its connection for as long as its client reads, so only the
-        // clients bound their number.
-        let limits = [
-            MOST,
-            MOST_FOR_CLIENTS,
-            MOST_FOR_CLIENTS,
-            usize::from(u16::MAX),
-        ];
-        let [nodes, pins, barriers, homes] =
-            limits.map(|most| Clients::new(own, routes.clone(), most));
-        let callbacks = Clients::new(own, Routes::default(), MOST);
         Self {
-            nodes,
-            pins,
-            barriers,
-            homes,
-            callbacks,
-            bootstraps: built(Connector::new(), MOST),
+            nodes: Clients::new(own, routes.clone(), MAX_CONNECTIONS),
+            pins: Clients::new(own, routes.clone(), MAX_CLIENT_CONNECTIONS),
+            barriers: Clients::new(own, routes.clone(), MAX_CLIENT_CONNECTIONS),
+            owner_calls: Clients::new(own, routes, MAX_OWNER_CONNECTIONS),
+            // A callback tests the direct path, so it must not know of any relay.
+            callbacks: Clients::new(own, Routes::default(), MAX_CONNECTIONS),
+            bootstraps: build_client(Connector::new(), MAX_CONNECTIONS),
         }
     }
 
-    /// Posts a request to a node.
+    /// Posts a request of the protocol core to a node, and returns its answer.
     pub fn call(
         &self,
         target: Target,
@@ -131,35 +131,26 @@ impl Peers {
     ) -> impl Future<Output = Result<Envelope<Answer>, CallError>> + use<> {
         let kind = request.body.kind();
         let clients = self.clients_for(kind);
-        let http = clients.request(
-            Method::POST,
-            request.sender,
-            &target,
-            &["/gossip/", kind.name()].concat(),
-        );
+        let path = ["/gossip/", kind.name()].concat();
+        let mut http_request = clients.request(Method::POST, request.sender, &target, &path);
+        if kind == Kind::Callback {
+            // Each callback tests whether a new connection gets through.
+            http_request = http_request.force_close();
+        }
+
         let routes = clients.routes.clone();
         let begun = Instant::now();
         let json = Bytes::from(request.unnamed().encode());
         async move {
-            let body = post(
-                if kind == Kind::Callback {
-                    http.force_close()
-                } else {
-                    http
-                },
-                json,
-                kind.timeout(),
-            )
-            .await;
-            if body == Err(CallError::Unreachable) {
+            let result = post(http_request, json, kind.timeout()).await;
+            if result == Err(CallError::Unreachable) {
                 routes.on_unanswered(&target, begun);
             }
-            let body = body?;
-            kind.read_answer(&body)
-                .map_err(|fault| CallError::Malformed(fault.to_string()))
+            kind.read_answer(&result?).map_err(malformed)
         }
     }
 
+    /// Returns the connection pool for calls of that `kind`.
     fn clients_for(&self, kind: Kind) -> &Clients {
         if kind == Kind::Pin {
             &self.pins
@@ -172,7 +163,7 @@ impl Peers {
         }
     }
 
-    /// Registers with the bootstrap node at `address`.
+    /// Registers with the bootstrap node at `address`, and returns its introduction of other nodes.
     pub fn join(
         &self,
         address: String,
@@ -184,52 +175,42 @@ impl Peers {
             if is_cut_off {
                 return Err(CallError::Unreachable);
             }
-            let body = post(
-                client.post(format!("{address}/join")),
-                json(&join)?,
-                SMALL_CALL,
-            )
-            .await?;
-            let answer: Envelope<Introduction> = serde_json::from_slice(&body)
-                .map_err(|fault| CallError::Malformed(fault.to_string()))?;
+            let request = client.post(format!("{address}/join"));
+            let body = post(request, json(&join)?, SMALL_CALL).await?;
+
+            let answer: Envelope<Introduction> =
+                serde_json::from_slice(&body).map_err(malformed)?;
             if answer.cluster != join.cluster {
-                return Err(CallError::Refused(format!(
-                    "it belongs to the cluster {:?}",
-                    answer.cluster
-                )));
+                let reason = format!("it belongs to the cluster {:?}", answer.cluster);
+                return Err(CallError::Refused(reason));
             }
             Ok(answer.body)
         }
     }
 
-    /// A client's request, addressed to another node. `Via` keeps that node from taking it for one
-    /// of its own machine. `Expect` is left out: this node has answered it already, and awc refuses
-    /// it for an empty body.
+    /// Builds the request that forwards a client's request with that `head` from this node to
+    /// another one. The caller adds the body.
     pub fn passed_on(
         &self,
         from: NodeId,
         to: &Target,
         head: &actix_web::dev::RequestHead,
     ) -> ClientRequest {
-        let url = url(
-            from,
-            to,
-            head.uri
-                .path_and_query()
-                .map_or("/", |target| target.as_str()),
-        );
+        let path_and_query = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut request = self
             .nodes
-            .to(to)
-            .request_from(url, head)
+            .client_for(to)
+            .request_from(url(from, to, path_and_query), head)
             .no_decompress()
+            // With `Via`, the other node does not take this for a request from its own machine.
             .append_header(("via", "1.1 gossip-cdn"));
+        // This node has already answered `Expect`, and awc refuses that header for an empty body.
         request.headers_mut().remove(EXPECT);
         request
     }
 
-    /// The request for a call to another node of the same owner. The caller adds the headers and
-    /// the body.
+    /// Builds the request for a `call` to another node of the same owner. The caller adds the
+    /// headers and the body.
     pub fn request(
         &self,
         method: Method,
@@ -237,24 +218,26 @@ impl Peers {
         to: &Target,
         call: OwnerCall,
     ) -> ClientRequest {
-        self.homes
+        self.owner_calls
             .request(method, from, to, &call.path_and_query())
             .no_decompress()
     }
 
-    /// Whether a node answers, and is neither about to stop nor catching up after its start.
+    /// Returns whether the node `to` answers, and is neither about to stop nor catching up after
+    /// its start.
     pub async fn is_running(&self, from: NodeId, to: &Target) -> bool {
         let request = self.nodes.request(Method::GET, from, to, "/readyz");
-        let Ok(answer) = send(request, Bytes::new(), SMALL_CALL, MAX_STATUS).await else {
+        let Ok(response) = send(request, Bytes::new(), SMALL_CALL, MAX_STATUS).await else {
             return false;
         };
-        let problem = serde_json::from_slice::<ReadinessProblem>(&answer.body);
-        !problem.is_ok_and(|problem| {
-            matches!(
-                problem.state(),
-                Unreadiness::Stopping | Unreadiness::CatchingUp
-            )
-        })
+        let Ok(problem) = serde_json::from_slice::<ReadinessProblem>(&response.body) else {
+            // The node reports no problem.
+            return true;
+        };
+        !matches!(
+            problem.state(),
+            Unreadiness::Stopping | Unreadiness::CatchingUp
+        )
     }
 
     /// Asks a member for the newest version of a blob whose bytes it has.
@@ -270,16 +253,16 @@ impl Peers {
             "/gossip/surviving",
         );
         let body = post(request, json(&question.unnamed())?, SMALL_CALL).await?;
-        let version = Option::<Version>::decode(&body)
-            .map_err(|error| CallError::Malformed(error.to_string()))?;
-        version
-            .iter()
-            .try_for_each(|version| version.content.validate())
-            .map_err(|error| CallError::Malformed(error.to_string()))?;
+
+        let version = Option::<Version>::decode(&body).map_err(malformed)?;
+        if let Some(version) = &version {
+            version.content.validate().map_err(malformed)?;
+        }
         Ok(version)
     }
 
-    /// Sends so many bytes to a node, and receives them back.
+    /// Sends a text of so many `bytes` to a node, and receives it back. This tests whether large
+    /// packets pass in both directions.
     pub async fn echo(
         &self,
         head: &Envelope<()>,
@@ -289,57 +272,55 @@ impl Peers {
         let request = self
             .nodes
             .request(Method::POST, head.sender, to, "/gossip/echo");
-        post(
-            request,
-            json(&head.saying("x".repeat(bytes)).unnamed())?,
-            SMALL_CALL,
-        )
-        .await
-        .map(drop)
+        let message = head.saying("x".repeat(bytes)).unnamed();
+        post(request, json(&message)?, SMALL_CALL).await?;
+        Ok(())
     }
 
-    /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
+    /// Fetches the status of the node `to`, as JSON. Returns `None` if it does not arrive in time,
+    /// or is too long.
     async fn status(&self, from: NodeId, to: &Target, time_limit: Duration) -> Option<Bytes> {
         let request = self.nodes.request(Method::GET, from, to, "/-/status");
-        let answer = send(request, Bytes::new(), time_limit, MAX_STATUS)
-            .await
-            .ok()?;
-        (answer.status == StatusCode::OK).then_some(answer.body)
+        match send(request, Bytes::new(), time_limit, MAX_STATUS).await {
+            Ok(response) if response.status == StatusCode::OK => Some(response.body),
+            Ok(_) | Err(_) => None,
+        }
     }
 }
 
 /// The status with which a node says that it has only shards of a block.
 pub(crate) const ONLY_SHARDS: StatusCode = StatusCode::NO_CONTENT;
 
-/// Posts a message and returns the body of a 200. See [`send`] for the time limit.
+/// Posts a JSON message, and returns the body of the response. Any status other than 200 is an
+/// error. See [`send`] for the time limit.
 async fn post(
     request: ClientRequest,
     json: Bytes,
     time_limit: Duration,
 ) -> Result<Bytes, CallError> {
-    // Otherwise awc names the encoding that it takes, in 27 bytes of each call.
     let url = request.get_uri().clone();
+    // Without `no_decompress`, awc would add an `Accept-Encoding` of 27 bytes to each call.
     let request = request.content_type("application/json").no_decompress();
-    let Answered {
-        status,
-        content_type,
-        body,
-    } = send(request, json, time_limit, MAX_BODY).await?;
+    let response = send(request, json, time_limit, MAX_BODY).await?;
+
+    let status = response.status;
     if status == StatusCode::OK {
-        return Ok(body);
+        return Ok(response.body);
     }
-    let fault = fault_of(status, content_type.as_ref(), &body);
-    tracing::debug!(%url, %status, "a request to another node was rejected: {fault:?}");
-    Err(fault)
+    let error = call_error_of(status, response.content_type.as_ref(), &response.body);
+    tracing::debug!(%url, %status, "a request to another node was rejected: {error:?}");
+    Err(error)
 }
 
-/// The key of the node with that store.
+/// Returns the TLS key of the node with that `store`. It follows the store if the node takes a new
+/// key.
 pub fn own_key(store: &Store) -> OwnKey {
     let store = store.clone();
     OwnKey::new(move || store.identity().secret)
 }
 
-/// The head of this node's messages.
+/// Returns an empty envelope with this node's id, incarnation and cluster, from which its messages
+/// are made.
 pub fn head(store: &Store, cluster: &str) -> Envelope<()> {
     let Identity {
         id, incarnation, ..
@@ -353,19 +334,21 @@ pub fn head(store: &Store, cluster: &str) -> Envelope<()> {
     }
 }
 
-/// The host in a base URL.
+/// Returns the host in a base URL, without its port.
 pub fn host_of(url: &str) -> Option<String> {
-    let authority = url.split_once("://")?.1;
-    let host = authority
-        .rsplit_once(':')
-        .map_or(authority, |(host, _)| host);
-    Some(host.to_owned())
+    let (_scheme, authority) = url.split_once("://")?;
+    match authority.rsplit_once(':') {
+        Some((host, _port)) => Some(host.to_owned()),
+        None => Some(authority.to_owned()),
+    }
 }
 
-/// The timeout covers the wait for a free connection, connecting, sending, and the head of the
-/// answer. awc has none for the body, so the callers limit that themselves. awc would follow
-/// redirects, but a redirect is no answer of a node.
-fn built<S, T>(connector: Connector<S>, most: usize) -> Client
+/// Builds an HTTP client that uses at most `max_connections` at once. It follows no redirects,
+/// because nodes send none.
+///
+/// Its timeout covers the wait for a free connection, connecting, sending, and the head of the
+/// response. awc has no timeout for the body, so callers must limit that themselves.
+fn build_client<S, T>(connector: Connector<S>, max_connections: usize) -> Client
 where
     S: Service<ConnectInfo<Uri>, Response = Connection<Uri, T>, Error = ConnectError>
         + Clone
@@ -374,9 +357,9 @@ where
 {
     let connector = connector
         .timeout(CONNECT_TIMEOUT)
-        .conn_keep_alive(KEPT)
-        .conn_lifetime(USED)
-        .limit(most);
+        .conn_keep_alive(IDLE_TIMEOUT)
+        .conn_lifetime(CONNECTION_LIFETIME)
+        .limit(max_connections);
     Client::builder()
         .connector(connector)
         .disable_redirects()
@@ -385,15 +368,14 @@ where
         .finish()
 }
 
-/// The answer of the other end.
-struct Answered {
+/// An HTTP response whose body has been read.
+struct Response {
     status: StatusCode,
     content_type: Option<HeaderValue>,
     body: Bytes,
 }
 
-/// Sends a request and reads its answer, whose body has at most `most` bytes. If a refusal has an
-/// unreadable body, its status is enough.
+/// Sends a request, and reads a response whose body has at most `max_length` bytes.
 ///
 /// The time limit grows with the length of both bodies. Otherwise a large call over a slow link
 /// would fail, be repeated, and never get through.
@@ -401,85 +383,100 @@ async fn send(
     request: ClientRequest,
     body: Bytes,
     time_limit: Duration,
-    most: usize,
-) -> Result<Answered, CallError> {
+    max_length: usize,
+) -> Result<Response, CallError> {
     let time_limit = time_limit + transfer_time(body.len());
     let deadline = Instant::now() + time_limit;
-    let sent = timeout_at(deadline, request.timeout(time_limit).send_body(body))
+    let response = timeout_at(deadline, request.timeout(time_limit).send_body(body))
         .await
-        .map_err(|_| CallError::Unreachable)?;
-    let mut answer = sent.map_err(|fault| {
-        tracing::debug!("a request to another node got no response: {fault}");
-        another_node(&fault).map_or(CallError::Unreachable, CallError::AnotherNode)
-    })?;
-    if let Some(error) = incompatibility(answer.status(), answer.headers().get(UPGRADE)) {
+        .map_err(|_| CallError::Unreachable)?
+        .map_err(|error| on_send_error(&error))?;
+
+    if let Some(error) = incompatibility(response.status(), response.headers().get(UPGRADE)) {
         return Err(CallError::Incompatible(error));
     }
-    let status = answer.status();
-    let content_type = answer.headers().get(CONTENT_TYPE).cloned();
-    let length = answer
+    read_response(response, deadline, max_length).await
+}
+
+/// Reads the body of a response, which may have at most `max_length` bytes. The `deadline` is
+/// extended by the time that the announced length needs on a slow link.
+async fn read_response(
+    mut response: ClientResponse<impl Stream<Item = Result<Bytes, PayloadError>>>,
+    deadline: Instant,
+    max_length: usize,
+) -> Result<Response, CallError> {
+    let status = response.status();
+    let content_type = response.headers().get(CONTENT_TYPE).cloned();
+    let announced_length = response
         .headers()
         .get(CONTENT_LENGTH)
         .and_then(|length| length.to_str().ok()?.parse().ok())
         .unwrap_or(0);
-    let reading = timeout_at(
-        deadline + transfer_time(most.min(length)),
-        answer.body().limit(most),
-    );
-    let body = match reading.await.map_err(|_| CallError::Unreachable)? {
+
+    let deadline = deadline + transfer_time(max_length.min(announced_length));
+    let result = timeout_at(deadline, response.body().limit(max_length))
+        .await
+        .map_err(|_| CallError::Unreachable)?;
+    let body = match result {
         Ok(body) => body,
+        // If a refusal has an unreadable body, its status is enough.
         Err(_) if status != StatusCode::OK => Bytes::new(),
         Err(PayloadError::Overflow) => {
-            return Err(CallError::Malformed(format!(
-                "the response is larger than {most} bytes"
-            )));
+            let reason = format!("the response is larger than {max_length} bytes");
+            return Err(CallError::Malformed(reason));
         }
-        Err(fault) => {
-            return Err(CallError::Malformed(format!(
-                "the response was truncated: {fault}"
-            )));
+        Err(error) => {
+            let reason = format!("the response was truncated: {error}");
+            return Err(CallError::Malformed(reason));
         }
     };
-    Ok(Answered {
+    Ok(Response {
         status,
         content_type,
         body,
     })
 }
 
-/// How long so many bytes take on the slowest link that nodes work with.
+/// Returns how long so many `bytes` take on the slowest link that nodes support.
 fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(bytes as u64 * 1000 / transfers::SLOWEST)
 }
 
-/// The version of a node that refuses this node's version.
+/// Returns the mismatch of protocol versions if a response refuses this node's version. Such a
+/// response has the status 426, and names the peer's version in its `upgrade` header.
 fn incompatibility(status: StatusCode, upgrade: Option<&HeaderValue>) -> Option<Incompatible> {
-    let protocol = upgrade
-        .filter(|_| status == StatusCode::UPGRADE_REQUIRED)?
-        .to_str()
-        .ok()?;
-    check_version(protocol.strip_prefix("gossip-cdn/")?.parse().ok()?).err()
-}
-
-/// The node that has answered in place of the expected one, if that is the fault.
-fn another_node(fault: &SendRequestError) -> Option<NodeId> {
-    let SendRequestError::Connect(awc::error::ConnectError::Io(fault)) = fault else {
+    if status != StatusCode::UPGRADE_REQUIRED {
         return None;
-    };
-    fault
-        .get_ref()?
-        .downcast_ref()
-        .map(|AnotherNode(found)| *found)
+    }
+    let protocol = upgrade?.to_str().ok()?;
+    let peer_version = protocol.strip_prefix("gossip-cdn/")?.parse().ok()?;
+    check_version(peer_version).err()
 }
 
+/// Logs why a request got no response, and converts that error. The peer counts as unreachable,
+/// unless the TLS handshake has shown that another node is at its address.
+fn on_send_error(error: &SendRequestError) -> CallError {
+    tracing::debug!("a request to another node got no response: {error}");
+    if let SendRequestError::Connect(awc::error::ConnectError::Io(io_error)) = error
+        && let Some(cause) = io_error.get_ref()
+        && let Some(AnotherNode(id)) = cause.downcast_ref()
+    {
+        return CallError::AnotherNode(*id);
+    }
+    CallError::Unreachable
+}
+
+/// Encodes the body of a call.
 fn json(body: &impl Serialize) -> Result<Bytes, CallError> {
-    serde_json::to_vec(body)
-        .map(Bytes::from)
-        .map_err(|fault| CallError::Malformed(fault.to_string()))
+    serde_json::to_vec(body).map(Bytes::from).map_err(malformed)
 }
 
-/// The problems with which a node or a bootstrap node refuses a message, without the common start
-/// of their types.
+fn malformed(error: impl Display) -> CallError {
+    CallError::Malformed(error.to_string())
+}
+
+/// The types of the problems with which a node or a bootstrap node refuses a message, without their
+/// common prefix.
 const REFUSALS: [&str; 10] = [
     "not-admitted",
     "other-cluster",
@@ -494,37 +491,35 @@ const REFUSALS: [&str; 10] = [
     "media-type",
 ];
 
-/// The fault that an answer with another status than 200 means.
-fn fault_of(status: StatusCode, content_type: Option<&HeaderValue>, body: &[u8]) -> CallError {
+/// Returns the error that a response with a status other than 200 stands for.
+fn call_error_of(status: StatusCode, content_type: Option<&HeaderValue>, body: &[u8]) -> CallError {
     if status == StatusCode::TOO_MANY_REQUESTS || status == StatusCode::SERVICE_UNAVAILABLE {
         return CallError::Busy;
     }
+    let Some(detail) = refusal_detail(content_type, body) else {
+        // This is another server, a proxy, or a node that does not know the route.
+        return CallError::Unreachable;
+    };
+    let detail: String = detail.chars().take(MAX_DETAIL_CHARS).collect();
+    CallError::Refused(format!("{}: {detail}", status.as_u16()))
+}
+
+/// Returns the explanation in a response, if the response is one of the [`REFUSALS`].
+fn refusal_detail(content_type: Option<&HeaderValue>, body: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct Refusal {
         r#type: String,
         #[serde(default)]
         detail: String,
     }
-    let is_problem = content_type
-        .is_some_and(|value| value.as_bytes().starts_with(problem::MEDIA_TYPE.as_bytes()));
-    let refusal = serde_json::from_slice::<Refusal>(body)
-        .ok()
-        .filter(|_| is_problem);
-    match refusal
-        .as_ref()
-        .and_then(|refusal| refusal.r#type.strip_prefix("urn:gossip-cdn:problem:"))
-    {
-        Some(kind) if REFUSALS.contains(&kind) => {
-            let detail = refusal.as_ref().map_or("", |refusal| &refusal.detail);
-            CallError::Refused(format!(
-                "{}: {}",
-                status.as_u16(),
-                detail.chars().take(200).collect::<String>()
-            ))
-        }
-        // Another server, a proxy, or a node that does not know the route.
-        Some(_) | None => CallError::Unreachable,
+
+    let media_type = content_type?.as_bytes();
+    if !media_type.starts_with(problem::MEDIA_TYPE.as_bytes()) {
+        return None;
     }
+    let refusal: Refusal = serde_json::from_slice(body).ok()?;
+    let kind = refusal.r#type.strip_prefix("urn:gossip-cdn:problem:")?;
+    REFUSALS.contains(&kind).then_some(refusal.detail)
 }
 
 #[cfg(test)]
@@ -542,6 +537,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
+    use crate::relays::routes::HiddenMember;
 
     /// The key of the node that calls.
     pub(super) fn own() -> OwnKey {
@@ -618,7 +614,7 @@ mod tests {
     async fn only_a_node_that_speaks_gives_a_sign_of_life() {
         let server = server();
         let peers = Peers::new(&own(), Routes::default());
-        for (status, fault) in [
+        for (status, error) in [
             (404, CallError::Unreachable),
             (502, CallError::Unreachable),
             (500, CallError::Unreachable),
@@ -631,7 +627,7 @@ mod tests {
                 peers
                     .call(anybody(format!("{server}/{status}")), members())
                     .await,
-                Err(fault),
+                Err(error),
                 "{status}"
             );
         }
@@ -699,7 +695,11 @@ mod tests {
             let routes = Routes::default();
             routes.replace(
                 members().sender,
-                [(served(), vec![relay(target).await], true)].into_iter(),
+                [HiddenMember {
+                    key: served(),
+                    relays: vec![relay(target).await],
+                    has_trusted_relay: true,
+                }],
             );
             let hidden = Target::new(Some(served()), "http://127.0.0.1:1/503".into());
             assert_eq!(
@@ -742,7 +742,7 @@ mod tests {
             }))
         };
         let target = anybody(format!("http://{}", hung.local_addr().unwrap()));
-        let mut pins: Vec<_> = (0..MOST)
+        let mut pins: Vec<_> = (0..MAX_CONNECTIONS)
             .map(|_| {
                 Box::pin(tokio::task::unconstrained(
                     peers.call(target.clone(), pin()),
@@ -768,11 +768,12 @@ mod tests {
     fn a_refusal_is_a_problem_of_ours_and_nothing_else() {
         let problem = HeaderValue::from_static("application/problem+json");
         let body = |kind: &str| {
-            format!(r#"{{"type":"urn:gossip-cdn:problem:{kind}","title":"t","status":409,"detail":"why"}}"#).into_bytes()
+            let fields = r#""title":"t","status":409,"detail":"why""#;
+            format!(r#"{{"type":"urn:gossip-cdn:problem:{kind}",{fields}}}"#).into_bytes()
         };
         for kind in REFUSALS {
-            let fault = fault_of(StatusCode::CONFLICT, Some(&problem), &body(kind));
-            assert_eq!(fault, CallError::Refused("409: why".into()));
+            let error = call_error_of(StatusCode::CONFLICT, Some(&problem), &body(kind));
+            assert_eq!(error, CallError::Refused("409: why".into()));
         }
         let text = HeaderValue::from_static("text/html");
         for (kind, body) in [
@@ -783,7 +784,7 @@ mod tests {
             (None, body("malformed")),
         ] {
             assert_eq!(
-                fault_of(StatusCode::NOT_FOUND, kind, &body),
+                call_error_of(StatusCode::NOT_FOUND, kind, &body),
                 CallError::Unreachable
             );
         }

@@ -21,7 +21,7 @@
 //!    nodes share one.
 
 mod relay;
-mod routes;
+pub(crate) mod routes;
 mod standby;
 
 use std::io;
@@ -40,6 +40,10 @@ pub use self::standby::keep_standbys;
 
 /// The name of this protocol in a TLS hello (ALPN).
 pub const PROTOCOL: &[u8] = b"gossip-cdn-relay";
+/// The first byte of a [`RelayRequest::Standby`].
+const STANDBY: u8 = 0;
+/// The first byte of a [`RelayRequest::Connect`].
+const CONNECT: u8 = 1;
 /// The relay's answer to [`RelayRequest::Connect`]. It refuses a request by closing the connection.
 const CONNECTED: u8 = 1;
 /// A relay closes a standby connection that was not used for this long. Routers keep idle
@@ -48,7 +52,7 @@ const STANDBY_LIFETIME: Duration = Duration::from_secs(60);
 /// How soon an idle standby connection is probed. When a router gets a new address, nobody can call
 /// its node until then.
 const STANDBY_KEEPALIVE: Duration = Duration::from_secs(2);
-/// The same for a connection between two ends. A relay has many more of these.
+/// How soon an idle connection between two ends is probed. A relay has many more of these.
 const SPLICE_KEEPALIVE: Duration = Duration::from_secs(30);
 /// How long a request may stay unacknowledged: enough for three retransmissions over a long
 /// distance.
@@ -61,39 +65,49 @@ pub(crate) enum RelayRequest {
     /// Keep this connection for the next caller. There is no answer: the next bytes are the
     /// caller's.
     Standby,
-    /// Join this connection to one of the node that has this key.
+    /// Join this connection to a standby connection of the node that has this key.
     Connect(NodeId),
 }
 
 impl RelayRequest {
-    /// Sends the request, and returns the socket without its TLS session. Neither side sends
-    /// anything that the other does not wait for, so no bytes of the next session are left in the
-    /// buffers of this one.
+    /// Sends the request to a relay, and returns the socket without its TLS session.
+    ///
+    /// Neither side sends anything that the other does not wait for. So no bytes of the next TLS
+    /// session are left in the buffers of this one.
     pub(crate) async fn send(self, mut to_relay: Stream) -> io::Result<TcpStream> {
-        let (variant, id) = match self {
-            Self::Standby => (0, uuid::Uuid::nil()),
-            Self::Connect(target) => (1, target.0),
-        };
-        to_relay
-            .write_all(&[&[variant], &id.as_bytes()[..]].concat())
-            .await?;
+        to_relay.write_all(&self.encode()).await?;
         to_relay.flush().await?;
-        if self != Self::Standby && to_relay.read_u8().await? != CONNECTED {
+
+        if self == Self::Standby {
+            return with_keepalive(to_relay.into_tcp(), STANDBY_KEEPALIVE);
+        }
+        if to_relay.read_u8().await? != CONNECTED {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "the node does not answer as a relay",
             ));
         }
-        match self {
-            Self::Standby => with_keepalive(to_relay.into_tcp(), STANDBY_KEEPALIVE),
-            Self::Connect(_) => towards_target(to_relay.into_tcp()),
-        }
+        prepare_for_requests(to_relay.into_tcp())
     }
 
+    /// Returns the 17 bytes of the request.
+    fn encode(self) -> Vec<u8> {
+        let (variant, id) = match self {
+            Self::Standby => (STANDBY, uuid::Uuid::nil()),
+            Self::Connect(target) => (CONNECT, target.0),
+        };
+        let mut bytes = vec![variant];
+        bytes.extend_from_slice(id.as_bytes());
+        bytes
+    }
+
+    /// Reads the request that a member sends to this relay.
     async fn read(from_member: &mut Stream) -> io::Result<Self> {
-        match (from_member.read_u8().await?, from_member.read_u128().await?) {
-            (0, _) => Ok(Self::Standby),
-            (1, id) => Ok(Self::Connect(NodeId(uuid::Uuid::from_u128(id)))),
+        let variant = from_member.read_u8().await?;
+        let id = uuid::Uuid::from_u128(from_member.read_u128().await?);
+        match variant {
+            STANDBY => Ok(Self::Standby),
+            CONNECT => Ok(Self::Connect(NodeId(id))),
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "unknown request to a relay",
@@ -102,17 +116,18 @@ impl RelayRequest {
     }
 }
 
-/// Prepares a socket that sends requests to a hidden node. It fails soon if they are not
-/// acknowledged, because some calls would wait half a minute for their answer. The other direction
-/// carries blocks, whose reader may pause for longer.
-fn towards_target(tcp: TcpStream) -> io::Result<TcpStream> {
+/// Prepares a socket that sends requests to a hidden node, so that it fails soon if they are not
+/// acknowledged. Otherwise some calls would wait half a minute for their answer.
+///
+/// The other direction gets no such timeout. It carries blocks, whose reader may pause for longer.
+fn prepare_for_requests(tcp: TcpStream) -> io::Result<TcpStream> {
     #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(&tcp, UNACKNOWLEDGED_MILLIS)?;
     with_keepalive(tcp, SPLICE_KEEPALIVE)
 }
 
-/// Makes the system probe a connection that has been idle for so long, and close it if the other
-/// end has vanished.
+/// Enables TCP keepalive. The system probes the connection after it has been `idle` for so long,
+/// and closes it after three unanswered probes.
 fn with_keepalive(tcp: TcpStream, idle: Duration) -> io::Result<TcpStream> {
     sockopt::set_socket_keepalive(&tcp, true)?;
     sockopt::set_tcp_keepidle(&tcp, idle)?;

@@ -4,11 +4,11 @@
 //! 1. A body of up to [`SMALL`] bytes does not count against the budget, so probes and small
 //!    queries keep working under any load.
 //! 2. In a larger body, the remaining bytes count against the budget until the message is answered.
-//!    The budget is [`MOST`] bytes, and one IP address may use at most half of it. When the budget
-//!    is exhausted, the sender is told to retry later (load shedding).
+//!    The budget is [`BUDGET`] bytes, and one IP address may use at most half of it. When the
+//!    budget is exhausted, the sender is told to retry later (load shedding).
 //! 3. A body that takes longer than [`BULK_CALL`] to arrive is abandoned, because its sender has
 //!    timed out by then.
-//! 4. Large messages are parsed off the HTTP worker threads, [`READERS`] at a time, so that they do
+//! 4. Large messages are parsed off the HTTP worker threads, [`PARSERS`] at a time, so that they do
 //!    not block other requests.
 
 use std::collections::BTreeMap;
@@ -27,25 +27,25 @@ use tokio::time::timeout;
 
 use super::errors;
 
-/// The bytes of each body that do not count.
+/// The bytes of each body that do not count against the budget.
 pub(super) const SMALL: usize = 16 << 10;
-/// Most bytes that count, of all bodies together.
-const MOST: usize = 64 << 20;
+/// The memory for all bodies together, in bytes.
+const BUDGET: usize = 64 << 20;
 /// How many large messages are parsed at a time.
-const READERS: usize = 1;
+const PARSERS: usize = 1;
 
 /// Counts the memory of the bodies that are arriving.
 #[derive(Debug, Clone)]
 pub(super) struct Bodies {
-    /// Counted bytes by sender address.
-    taken: Arc<Mutex<BTreeMap<Option<IpAddr>, usize>>>,
-    readers: Arc<Semaphore>,
+    /// The reserved bytes of the budget, by sender address.
+    reserved: Arc<Mutex<BTreeMap<Option<IpAddr>, usize>>>,
+    parsers: Arc<Semaphore>,
 }
 
 /// The memory of one body; released when it is dropped.
 #[derive(Debug)]
 pub(super) struct Share<'a> {
-    of: &'a Bodies,
+    bodies: &'a Bodies,
     from: Option<IpAddr>,
     bytes: usize,
 }
@@ -53,14 +53,15 @@ pub(super) struct Share<'a> {
 impl Default for Bodies {
     fn default() -> Self {
         Self {
-            taken: Arc::default(),
-            readers: Arc::new(Semaphore::new(READERS)),
+            reserved: Arc::default(),
+            parsers: Arc::new(Semaphore::new(PARSERS)),
         }
     }
 }
 
 impl Bodies {
-    /// Receives a whole body. Its memory counts until its share is dropped.
+    /// Receives a whole body, and charges its memory to the address `from`. The memory stays
+    /// reserved until the returned share is dropped.
     pub(super) async fn receive<P>(
         &self,
         from: Option<IpAddr>,
@@ -70,75 +71,85 @@ impl Bodies {
         P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
     {
         let mut share = Share {
-            of: self,
+            bodies: self,
             from,
             bytes: 0,
         };
-        let receiving = async {
-            let mut bytes = Vec::new();
-            while let Some(piece) = body.next().await {
-                let piece = piece.map_err(|fault| errors::no_message(&fault))?;
-                if bytes.len() + piece.len() > MAX_BODY {
-                    return Err(errors::message_too_large(MAX_BODY));
-                }
-                if !share.grow((bytes.len() + piece.len()).saturating_sub(SMALL)) {
-                    return Err(errors::busy(
-                        "this node is receiving too many large messages; retry later",
-                    ));
-                }
-                bytes.extend_from_slice(&piece);
-            }
-            Ok(bytes)
-        };
-        let bytes = timeout(BULK_CALL, receiving)
+        let bytes = timeout(BULK_CALL, receive_all(body, &mut share))
             .await
-            .unwrap_or_else(|_| Err(errors::stalled()))?;
+            .map_err(|_| errors::stalled())??;
         Ok((bytes, share))
     }
 
-    /// Parses a message, on the blocking pool if it is large.
-    pub(super) async fn read<T: Send + 'static>(
+    /// Calls `parse` with a message, on the blocking pool if the message is large.
+    pub(super) async fn parse<T: Send + 'static>(
         &self,
         json: Vec<u8>,
-        read: impl FnOnce(&[u8]) -> T + Send + 'static,
+        parse: impl FnOnce(&[u8]) -> T + Send + 'static,
     ) -> Result<T, Problem> {
         if json.len() <= SMALL {
-            return Ok(read(&json));
+            return Ok(parse(&json));
         }
         // The semaphore is never closed.
-        let _reader = self.readers.acquire().await.map_err(Problem::internal)?;
-        spawn_blocking(move || read(&json))
+        let _permit = self.parsers.acquire().await.map_err(Problem::internal)?;
+        spawn_blocking(move || parse(&json))
             .await
             .map_err(Problem::internal)
     }
 }
 
+/// Receives all chunks of a body, and grows `share` to cover them. Fails if the body is too large,
+/// or the budget is used up.
+async fn receive_all<P>(body: &mut P, share: &mut Share<'_>) -> Result<Vec<u8>, Problem>
+where
+    P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
+{
+    let mut bytes = Vec::new();
+    while let Some(chunk) = body.next().await {
+        let chunk = chunk.map_err(|error| errors::no_message(&error))?;
+        let new_length = bytes.len() + chunk.len();
+        if new_length > MAX_BODY {
+            return Err(errors::message_too_large(MAX_BODY));
+        }
+        if !share.try_grow_to(new_length.saturating_sub(SMALL)) {
+            return Err(errors::busy(
+                "this node is receiving too many large messages; retry later",
+            ));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes)
+}
+
 impl Share<'_> {
-    /// Takes memory for `bytes` bytes in total. False if there is not enough.
-    fn grow(&mut self, bytes: usize) -> bool {
+    /// Grows this share to so many `bytes` in total. Returns `false` if that would exceed the
+    /// budget, or the half of it that one address may use.
+    fn try_grow_to(&mut self, bytes: usize) -> bool {
         if bytes <= self.bytes {
             return true;
         }
-        let mut taken = self.of.taken.lock();
-        let more = bytes - self.bytes;
-        let all = taken.values().sum::<usize>();
-        let own = taken.get(&self.from).copied().unwrap_or(0);
-        let fits = all + more <= MOST && own + more <= MOST / 2;
-        if fits {
-            taken.insert(self.from, own + more);
-            self.bytes = bytes;
+        let growth = bytes - self.bytes;
+
+        let mut reserved = self.bodies.reserved.lock();
+        let new_total = reserved.values().sum::<usize>() + growth;
+        let new_for_address = reserved.get(&self.from).copied().unwrap_or(0) + growth;
+        if new_total > BUDGET || new_for_address > BUDGET / 2 {
+            return false;
         }
-        fits
+        reserved.insert(self.from, new_for_address);
+        self.bytes = bytes;
+        true
     }
 }
 
 impl Drop for Share<'_> {
+    /// Returns the memory to the budget.
     fn drop(&mut self) {
-        let mut taken = self.of.taken.lock();
-        if let Some(own) = taken.get_mut(&self.from) {
-            *own -= self.bytes;
-            if *own == 0 {
-                taken.remove(&self.from);
+        let mut reserved = self.bodies.reserved.lock();
+        if let Some(bytes_of_address) = reserved.get_mut(&self.from) {
+            *bytes_of_address -= self.bytes;
+            if *bytes_of_address == 0 {
+                reserved.remove(&self.from);
             }
         }
     }
@@ -151,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    fn pieces(count: usize) -> impl Stream<Item = Result<Bytes, PayloadError>> + Unpin {
+    fn chunks(count: usize) -> impl Stream<Item = Result<Bytes, PayloadError>> + Unpin {
         stream::iter((0..count).map(|_| Ok(Bytes::from(vec![b' '; 64 << 10]))))
     }
 
@@ -164,7 +175,7 @@ mod tests {
             let from = Some(IpAddr::from([10, 0, 0, from]));
             tokio::spawn(async move {
                 bodies
-                    .receive(from, &mut pieces(63).chain(stream::pending()))
+                    .receive(from, &mut chunks(63).chain(stream::pending()))
                     .await
                     .map(drop)
                     .map_err(|why| why.status_code().as_u16())
@@ -172,15 +183,15 @@ mod tests {
         };
         let calls: Vec<_> = (0..20).map(|n| unfinished(n / 10)).collect();
         tokio::task::yield_now().await;
-        let taken: Vec<usize> = bodies.taken.lock().values().copied().collect();
+        let reserved: Vec<usize> = bodies.reserved.lock().values().copied().collect();
         assert!(
-            taken.len() == 2
-                && taken
+            reserved.len() == 2
+                && reserved
                     .iter()
-                    .all(|taken| (MOST / 2 - MAX_BODY..=MOST / 2).contains(taken)),
-            "{taken:?}"
+                    .all(|reserved| (BUDGET / 2 - MAX_BODY..=BUDGET / 2).contains(reserved)),
+            "{reserved:?}"
         );
-        let large = bodies.receive(None, &mut pieces(63)).await;
+        let large = bodies.receive(None, &mut chunks(63)).await;
         assert_eq!(large.unwrap_err().status_code().as_u16(), 503);
         let mut small = stream::iter([Ok(Bytes::from_static(b"{}"))]);
         assert_eq!(bodies.receive(None, &mut small).await.unwrap().0, b"{}");
@@ -193,13 +204,16 @@ mod tests {
             ended.iter().all(|status| [408, 503].contains(status)) && ended[0] == 408,
             "{ended:?}"
         );
-        assert!(bodies.taken.lock().is_empty(), "everything is given back");
+        assert!(
+            bodies.reserved.lock().is_empty(),
+            "everything is given back"
+        );
     }
 
     #[tokio::test]
     async fn a_body_beyond_the_bound_is_refused() {
         let refused = Bodies::default()
-            .receive(None, &mut pieces((MAX_BODY >> 16) + 1))
+            .receive(None, &mut chunks((MAX_BODY >> 16) + 1))
             .await
             .unwrap_err();
         assert_eq!(refused.status_code().as_u16(), 413);

@@ -6,12 +6,12 @@ use gossip_cdn_protocol::io::Refusal;
 use gossip_cdn_protocol::wire::VERSION;
 use gossip_cdn_server::problem::Problem;
 
-/// Asks a peer to come back, because a limit is reached, which `why` names.
+/// Returns the response that asks a peer to retry later. `why` names the limit that was reached.
 pub(super) fn busy(why: &str) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", why).header("Retry-After", 1)
 }
 
-/// The problem for a message that the core refuses.
+/// Returns the response for a message that the core refuses.
 pub(super) fn refused(refusal: &Refusal) -> Problem {
     let (status, kind) = match refusal {
         Refusal::OtherCluster { .. } => (StatusCode::CONFLICT, "other-cluster"),
@@ -21,6 +21,7 @@ pub(super) fn refused(refusal: &Refusal) -> Problem {
         Refusal::Busy { .. } => (StatusCode::TOO_MANY_REQUESTS, "busy"),
         Refusal::Stopped { .. } => (StatusCode::SERVICE_UNAVAILABLE, "stopping"),
     };
+
     let mut problem = Problem::new(status, kind, refusal.to_string());
     if let Refusal::Busy { retry_after } = refusal {
         problem = problem.header("Retry-After", retry_after);
@@ -28,25 +29,25 @@ pub(super) fn refused(refusal: &Refusal) -> Problem {
     // RFC 9110 section 15.5.22 requires this header, and the caller learns this node's version from
     // it.
     if status == StatusCode::UPGRADE_REQUIRED {
-        problem.header("upgrade", format!("gossip-cdn/{VERSION}"))
-    } else {
-        problem
+        problem = problem.header("upgrade", format!("gossip-cdn/{VERSION}"));
     }
+    problem
 }
 
-/// The caller has not connected with a node's key.
+/// Returns the response for a caller that has not authenticated with a node key.
 pub(super) fn no_node() -> Problem {
     let detail = "This route is only for other nodes, which authenticate with mutual TLS. Use the \
                   HTTP API or the command line instead.";
     Problem::new(StatusCode::FORBIDDEN, "no-node", detail)
 }
 
-/// The caller may not make a call that is only for the nodes of this node's owner.
+/// Returns the response for a caller that may not make a call which is reserved for the nodes of
+/// this node's owner.
 pub(super) fn other_owner(detail: &'static str) -> Problem {
     Problem::new(StatusCode::FORBIDDEN, "other-owner", detail)
 }
 
-/// A node of an open network is greeted.
+/// Returns the response with which a node of an open network refuses a greeting.
 pub(super) fn open_network() -> Problem {
     Problem::new(
         StatusCode::FORBIDDEN,
@@ -55,7 +56,8 @@ pub(super) fn open_network() -> Problem {
     )
 }
 
-/// A greeting comes from a node that has neither this network's secret nor an admission by it.
+/// Returns the response for a greeting from a node that has neither this network's secret nor an
+/// admission signed with it.
 pub(super) fn other_secret() -> Problem {
     Problem::new(
         StatusCode::FORBIDDEN,
@@ -64,7 +66,7 @@ pub(super) fn other_secret() -> Problem {
     )
 }
 
-/// A peer's message whose media type is not JSON.
+/// Returns the response for a message whose media type is not JSON.
 pub(super) fn not_json() -> Problem {
     Problem::new(
         StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -73,25 +75,25 @@ pub(super) fn not_json() -> Problem {
     )
 }
 
-/// A message of a peer of more than `most` bytes.
-pub(super) fn message_too_large(most: usize) -> Problem {
+/// Returns the response for a message of more than `limit` bytes.
+pub(super) fn message_too_large(limit: usize) -> Problem {
     Problem::new(
         StatusCode::PAYLOAD_TOO_LARGE,
         "too-large",
-        format!("peer messages are limited to {most} bytes"),
+        format!("peer messages are limited to {limit} bytes"),
     )
 }
 
-/// A peer sent something that is no message of the protocol.
-pub(super) fn no_message(fault: &dyn std::fmt::Display) -> Problem {
+/// Returns the response for a body that is not a valid message of the protocol.
+pub(super) fn no_message(error: &dyn std::fmt::Display) -> Problem {
     Problem::new(
         StatusCode::BAD_REQUEST,
         "malformed",
-        format!("not a valid protocol message: {fault}"),
+        format!("not a valid protocol message: {error}"),
     )
 }
 
-/// A peer asked for a block that is not here.
+/// Returns the response for a request for a block that is not here.
 pub(super) fn no_block(hash: ContentHash) -> Problem {
     Problem::new(
         StatusCode::NOT_FOUND,
@@ -100,15 +102,15 @@ pub(super) fn no_block(hash: ContentHash) -> Problem {
     )
 }
 
-/// A peer asked for bytes that the block does not have, because it believes a record with another
-/// size.
+/// Returns the response for a request for bytes outside a block. The peer then has a record that
+/// gives the block another size.
 pub(super) fn no_range(offset: u64, end: u64, size: u64) -> Problem {
     let detail =
         format!("the byte range {offset} to {end} is outside the block, which has {size} bytes");
     Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, "no-such-range", detail)
 }
 
-/// The body of a message came too slowly.
+/// Returns the response for a body that arrived too slowly.
 pub(super) fn stalled() -> Problem {
     Problem::new(
         StatusCode::REQUEST_TIMEOUT,
@@ -117,13 +119,14 @@ pub(super) fn stalled() -> Problem {
     )
 }
 
-/// This node is stopping, or its store fails.
-pub(super) fn unable(fault: &dyn std::fmt::Display) -> Problem {
+/// Returns the response of a node that is stopping, or whose store is failing. The peer is not told
+/// of `error`.
+pub(super) fn unable(error: &dyn std::fmt::Display) -> Problem {
     Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "unable",
         "this node is stopping, or its storage is failing",
     )
-    .private(fault)
+    .private(error)
     .header("Retry-After", 5)
 }

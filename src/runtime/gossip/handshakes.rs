@@ -4,8 +4,8 @@
 //! The limit is per address because the caller is identified only at the end of the handshake, when
 //! most of the CPU time has already been spent.
 //!
-//! 1. Each address, or each /64 subnet of IPv6, may start [`MOST`] handshakes per [`SPAN`]. Further
-//!    connections are closed after their TLS hello.
+//! 1. Each address, or each /64 subnet of IPv6, may start [`MAX_HANDSHAKES`] handshakes per
+//!    [`SPAN`]. Further connections are closed after their TLS hello.
 //! 2. An address from which a member of the network has called is exempt. Otherwise an attacker
 //!    behind the same NAT or proxy could use up the limit and lock the member out.
 //! 3. Loopback addresses are exempt too, as are addresses from which the admin key was used. The
@@ -20,9 +20,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A guess: many times what a newcomer opens before its first call is answered.
-const MOST: u32 = 20;
+const MAX_HANDSHAKES: u32 = 20;
 const SPAN: Duration = Duration::from_secs(5);
-/// Most addresses in each table. A full table begins anew.
+/// Most addresses in each table. A full table is cleared.
 const MAX_ADDRESSES: usize = 16_384;
 
 /// Counts the handshakes of each address.
@@ -31,36 +31,40 @@ pub(super) struct Handshakes(Mutex<Callers>);
 
 #[derive(Debug, Default)]
 struct Callers {
-    members: BTreeSet<IpAddr>,
+    /// The addresses to which the limit does not apply.
+    exempt: BTreeSet<IpAddr>,
     /// Handshakes of other addresses, counted from `since`.
     strangers: BTreeMap<IpAddr, u32>,
     since: Option<Instant>,
 }
 
 impl Handshakes {
-    /// Counts a handshake, and returns whether to go on with it.
+    /// Counts a handshake from that address, and returns whether it is within the rate limit.
     pub(super) fn admit(&self, from: IpAddr) -> bool {
         let mut callers = self.0.lock();
-        if from.to_canonical().is_loopback() || callers.members.contains(&from) {
+        if from.to_canonical().is_loopback() || callers.exempt.contains(&from) {
             return true;
         }
-        if callers.since.is_none_or(|since| since.elapsed() >= SPAN)
-            || callers.strangers.len() >= MAX_ADDRESSES
-        {
-            (callers.strangers, callers.since) = (BTreeMap::new(), Some(Instant::now()));
+
+        let is_span_over = callers.since.is_none_or(|since| since.elapsed() >= SPAN);
+        let is_table_full = callers.strangers.len() >= MAX_ADDRESSES;
+        if is_span_over || is_table_full {
+            callers.strangers.clear();
+            callers.since = Some(Instant::now());
         }
+
         let count = callers.strangers.entry(subnet_of(from)).or_default();
         *count = count.saturating_add(1);
-        *count <= MOST
+        *count <= MAX_HANDSHAKES
     }
 
-    /// A member or the operator has called from that address.
-    pub(super) fn on_member(&self, from: IpAddr) {
-        let members = &mut self.0.lock().members;
-        if members.len() >= MAX_ADDRESSES {
-            members.clear();
+    /// Exempts an address from the rate limit, because a member or the operator has called from it.
+    pub(super) fn exempt(&self, address: IpAddr) {
+        let mut callers = self.0.lock();
+        if callers.exempt.len() >= MAX_ADDRESSES {
+            callers.exempt.clear();
         }
-        members.insert(from);
+        callers.exempt.insert(address);
     }
 }
 
@@ -74,7 +78,7 @@ mod tests {
         let [one, other] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
         let admitted = |from| (0..100).filter(|_| handshakes.admit(from)).count();
         assert_eq!([admitted(one), admitted(other), admitted(one)], [20, 20, 0]);
-        handshakes.on_member(other);
+        handshakes.exempt(other);
         assert_eq!([admitted(one), admitted(other)], [0, 100]);
         tokio::time::advance(SPAN).await;
         assert_eq!(

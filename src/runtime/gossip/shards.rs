@@ -17,12 +17,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::{PeerContext, ask, caller, errors, is_trusted, malformed};
+use super::{PeerContext, accept_request, authenticate, errors, is_trusted, refuse_malformed};
 use crate::driver::Handle;
 
-/// Most requests for hashes that are at work. Those for the same block share their work.
+/// Most requests for hashes that run at once. Those for the same block share their work.
 pub(super) const MAX_WITNESSING: usize = 32;
-/// After this time the caller is asked to come back, while the work goes on.
+/// After this time the caller is asked to retry later, while the work goes on.
 const WITNESS_WAIT: Duration = Duration::from_secs(5);
 /// Most bytes in the answer to an [`UnverifiedRequest`]: a whole block without a tree.
 const MAX_UNVERIFIED: u64 = 1 << 20;
@@ -39,155 +39,171 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
+impl Unsent {
+    /// Returns a response with these bytes as its body.
+    fn into_response(self) -> HttpResponse {
+        HttpResponse::Ok()
+            .insert_header(ContentType::octet_stream())
+            .body(Bytes::from_owner(self))
+    }
+}
+
+/// Responds with the list of the pieces of a block that this node has.
 pub(super) async fn on_inventory(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let (hash, _permit) = ask::<ContentHash>(&request, body, &context, |_| 0).await?;
-    Ok(HttpResponse::Ok().json(
-        context
-            .store
-            .inventory(hash)
-            .map_err(|error| errors::unable(&error))?,
-    ))
+    let (hash, _permit) = accept_request::<ContentHash>(&request, body, &context, |_| 0).await?;
+    let inventory = context
+        .store
+        .inventory(hash)
+        .map_err(|error| errors::unable(&error))?;
+    Ok(HttpResponse::Ok().json(inventory))
 }
 
+/// Responds with the bytes that one shard has of a run of stripes.
 pub(super) async fn on_stripes(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let count = |asked: &StripesRequest| asked.stripes.end.saturating_sub(asked.stripes.start);
-    let length = |asked: &StripesRequest| {
-        Stripe::start_of(count(asked).min(MAX_STRIPES)) / asked.shard.code().data() as u64
-    };
-    let (asked, _permit) = ask(&request, body, &context, length).await?;
-    if !(1..=MAX_STRIPES).contains(&count(&asked)) {
-        return Err(malformed(
-            request.head(),
-            &context,
-            &format!("the request must ask for 1 to {MAX_STRIPES} stripes"),
-        ));
+    let (query, permit) = accept_request(&request, body, &context, stripes_length).await?;
+    if !(1..=MAX_STRIPES).contains(&stripe_count(&query)) {
+        let reason = format!("the request must ask for 1 to {MAX_STRIPES} stripes");
+        return Err(refuse_malformed(request.head(), &context, &reason));
     }
+
     let StripesRequest {
         hash,
         size,
         shard,
         stripes,
-    } = asked;
+    } = query;
     let store = context.store.clone();
     store.on_peer_request(hash);
-    let read = spawn_blocking(move || {
-        store
-            .read_shard(Block { hash, size }, shard, stripes)
-            .map(|bytes| Unsent { bytes, _permit })
+    let reading = spawn_blocking(move || {
+        let result = store.read_shard(Block { hash, size }, shard, stripes);
+        result.map(|bytes| Unsent {
+            bytes,
+            _permit: permit,
+        })
     });
-    let read = read
-        .await
-        .map_err(Problem::internal)?
-        .inspect_err(|error| tracing::debug!(%hash, %shard, %error, "cannot send a shard"));
-    Ok(HttpResponse::Ok()
-        .insert_header(ContentType::octet_stream())
-        .body(Bytes::from_owner(read.map_err(|_| errors::no_block(hash))?)))
+
+    match reading.await.map_err(Problem::internal)? {
+        Ok(unsent) => Ok(unsent.into_response()),
+        Err(error) => {
+            tracing::debug!(%hash, %shard, %error, "cannot send a shard");
+            Err(errors::no_block(hash))
+        }
+    }
 }
 
+fn stripe_count(query: &StripesRequest) -> u64 {
+    query.stripes.end.saturating_sub(query.stripes.start)
+}
+
+/// Returns the approximate length in bytes of the response to `query`.
+fn stripes_length(query: &StripesRequest) -> u64 {
+    let bytes_in_stripes = Stripe::start_of(stripe_count(query).min(MAX_STRIPES));
+    let data_shards = query.shard.code().data() as u64;
+    bytes_in_stripes / data_shards
+}
+
+/// Responds with one stripe of a piece that may be damaged, without verifying it. The caller
+/// combines it with the same stripe of other pieces.
 pub(super) async fn on_unverified(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let length = |asked: &UnverifiedRequest| asked.size.min(MAX_UNVERIFIED);
-    let (
-        UnverifiedRequest {
-            hash,
-            size,
-            piece,
-            stripe,
-        },
-        _permit,
-    ) = ask(&request, body, &context, length).await?;
-    // A faulty disk may have put the bytes of any other file into this one.
-    if !is_trusted(caller(&request, &context)?, &context)? {
+    let response_length = |query: &UnverifiedRequest| query.size.min(MAX_UNVERIFIED);
+    let (query, permit) = accept_request(&request, body, &context, response_length).await?;
+
+    // A faulty disk may have put the bytes of any other file into this piece.
+    let caller = authenticate(&request, &context)?;
+    if !is_trusted(caller, &context)? {
         return Err(errors::other_owner(
             "only trusted nodes may read bytes that are not verified",
         ));
     }
+
+    let block = Block {
+        hash: query.hash,
+        size: query.size,
+    };
     let store = context.store.clone();
-    let read = spawn_blocking(move || {
-        store
-            .read_unverified(Block { hash, size }, piece, stripe)
-            .map(|bytes| Unsent { bytes, _permit })
+    let reading = spawn_blocking(move || {
+        let result = store.read_unverified(block, query.piece, query.stripe);
+        result.map(|bytes| Unsent {
+            bytes,
+            _permit: permit,
+        })
     });
-    let part = read
-        .await
-        .map_err(Problem::internal)?
-        .map_err(|_| errors::no_block(hash))?;
-    Ok(HttpResponse::Ok()
-        .insert_header(ContentType::octet_stream())
-        .body(Bytes::from_owner(part)))
+    match reading.await.map_err(Problem::internal)? {
+        Ok(unsent) => Ok(unsent.into_response()),
+        Err(_) => Err(errors::no_block(block.hash)),
+    }
 }
 
+/// Acts as a witness: responds with the hashes of all shards of a block, so that the caller can
+/// check its own shard.
+///
+/// If that takes longer than [`WITNESS_WAIT`], the caller is asked to retry, and the work goes on.
 pub(super) async fn on_witness(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let (
-        HashesRequest {
-            witness,
-            hash,
-            size,
-            code,
-        },
-        _,
-    ) = ask(&request, body, &context, |_| 0).await?;
-    if !is_trusted(caller(&request, &context)?, &context)? {
+    let (query, _) = accept_request::<HashesRequest>(&request, body, &context, |_| 0).await?;
+    let caller = authenticate(&request, &context)?;
+    if !is_trusted(caller, &context)? {
         return Err(errors::other_owner("only the founder's nodes keep shards"));
     }
-    if witness != context.store.identity().id {
-        return Err(errors::no_block(hash));
+    if query.witness != context.store.identity().id {
+        return Err(errors::no_block(query.hash));
     }
+
     let busy = || errors::busy("this node is still computing shards; retry later");
     let permit = Arc::clone(&context.witnessing)
         .try_acquire_owned()
         .map_err(|_| busy())?;
+    let striping = Striping {
+        block: Block {
+            hash: query.hash,
+            size: query.size,
+        },
+        code: query.code,
+    };
     let work = compute_hashes(
         context.store.clone(),
         context.driver.clone(),
-        Striping {
-            block: Block { hash, size },
-            code,
-        },
+        striping,
         permit,
     );
-    let hashes = timeout(WITNESS_WAIT, context.tasks.spawn(work))
-        .await
-        .map_err(|_| busy())?;
-    Ok(HttpResponse::Ok().json(
-        hashes
-            .ok()
-            .flatten()
-            .ok_or_else(|| errors::no_block(hash))?,
-    ))
+
+    match timeout(WITNESS_WAIT, context.tasks.spawn(work)).await {
+        Ok(Ok(Some(hashes))) => Ok(HttpResponse::Ok().json(hashes)),
+        Ok(Ok(None) | Err(_)) => Err(errors::no_block(query.hash)),
+        Err(_) => Err(busy()),
+    }
 }
 
-/// Fetches a block into the cache unless it is here, and computes the hashes of its shards.
+/// Fetches a block into the cache unless it is here, and computes the hashes of its shards. Returns
+/// `None` if no record names the block, or if it cannot be fetched or read.
 async fn compute_hashes(
     store: Store,
     driver: Handle,
     striping: Striping,
     _permit: OwnedSemaphorePermit,
 ) -> Option<Vec<ContentHash>> {
-    let _pin = store.pin_for_reader(striping.block.hash);
-    let key = store
-        .claimants(striping.block.hash, KeyHash(0), 1)
-        .ok()?
-        .pop()?;
-    driver
-        .want(Missing::new(striping.block, key))
-        .await
-        .await
-        .ok()?;
+    let block = striping.block;
+    let _pin = store.pin_for_reader(block.hash);
+
+    // A fetch needs the key of any one record that names the block.
+    let key = store.claimants(block.hash, KeyHash(0), 1).ok()?.pop()?;
+    let transfer = driver.want(Missing::new(block, key)).await;
+    transfer.await.ok()?;
+
     store.shard_hashes(striping).await.ok()
 }

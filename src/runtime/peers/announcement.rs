@@ -19,8 +19,8 @@ pub const MAX_ANNOUNCED: usize = 4096;
 pub type Announcement = AbortOnDropHandle<()>;
 
 impl Peers {
-    /// Announces the blocks to those members. A call that fails is not repeated, because the next
-    /// announcement follows.
+    /// Tells `members` in the background which `blocks` a reader has yet to read. A call that fails
+    /// is not repeated, because the next announcement follows soon.
     pub fn announce_read(
         &self,
         members: Vec<Member>,
@@ -32,15 +32,12 @@ impl Peers {
             let Ok(body) = json(&blocks.unnamed()) else {
                 return;
             };
-            let request = |member: &Member| {
-                nodes.request(Method::POST, sender, &member.target(), "/gossip/reading")
-            };
-            join_all(
-                members
-                    .iter()
-                    .map(|member| post(request(member), body.clone(), SMALL_CALL)),
-            )
-            .await;
+            let calls = members.iter().map(|member| {
+                let request =
+                    nodes.request(Method::POST, sender, &member.target(), "/gossip/reading");
+                post(request, body.clone(), SMALL_CALL)
+            });
+            join_all(calls).await;
         })
     }
 }

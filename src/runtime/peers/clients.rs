@@ -15,7 +15,7 @@ use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
 
-use super::built;
+use super::build_client;
 use super::connector::{Dialer, url};
 use crate::relays::Routes;
 
@@ -24,49 +24,68 @@ pub(super) struct Clients {
     dialer: Dialer,
     pub(super) routes: Routes,
     /// The most connections that one pool has in use.
-    most: usize,
+    max_connections: usize,
     /// For all nodes without relays.
     direct: Client,
-    /// By the key of the hidden node, with the generation of its route.
-    hidden: RefCell<BTreeMap<NodeId, (u64, Client)>>,
+    /// By the key of the hidden node.
+    hidden: RefCell<BTreeMap<NodeId, HiddenPool>>,
+}
+
+/// The connections to one hidden node.
+struct HiddenPool {
+    /// The generation of the route for which this pool was made.
+    generation: u64,
+    client: Client,
 }
 
 impl Clients {
-    pub(super) fn new(own: &OwnKey, routes: Routes, most: usize) -> Rc<Self> {
+    /// Creates the clients of the node with the key `own`. Each of their pools uses at most
+    /// `max_connections` at once.
+    pub(super) fn new(own: &OwnKey, routes: Routes, max_connections: usize) -> Rc<Self> {
         let dialer = Dialer::new(own, routes.clone());
         Rc::new(Self {
-            direct: client(&dialer, most),
+            direct: new_client(&dialer, max_connections),
             dialer,
             routes,
-            most,
+            max_connections,
             hidden: RefCell::default(),
         })
     }
 
-    /// The client for that node.
-    pub(super) fn to(&self, target: &Target) -> Client {
+    /// Returns the client for calls to `target`. A hidden node has a client of its own.
+    pub(super) fn client_for(&self, target: &Target) -> Client {
         if self.routes.uplink.is_cut() {
-            // A new client has no pooled connection, and the dialer opens none.
-            return client(&self.dialer, self.most);
+            // A new client has no pooled connection, and the dialer opens none, so the call fails.
+            return new_client(&self.dialer, self.max_connections);
         }
-        let Some((key, generation)) = target
-            .key
-            .and_then(|key| Some((key, self.routes.generation(key)?)))
-        else {
-            return self.direct.clone();
-        };
-        let mut hidden = self.hidden.borrow_mut();
-        if hidden.get(&key).is_none_or(|(held, _)| *held != generation) {
-            hidden.retain(|key, (held, _)| self.routes.generation(*key) == Some(*held));
+        if let Some(key) = target.key
+            && let Some(generation) = self.routes.generation(key)
+        {
+            return self.hidden_client(key, generation);
         }
-        hidden
-            .entry(key)
-            .or_insert_with(|| (generation, client(&self.dialer, self.most)))
-            .1
-            .clone()
+        self.direct.clone()
     }
 
-    /// A request from the node `from` for a path at that node.
+    /// Returns the client for that `generation` of the route to the hidden node with that `key`.
+    /// Creates it if necessary.
+    fn hidden_client(&self, key: NodeId, generation: u64) -> Client {
+        let mut pools = self.hidden.borrow_mut();
+        if let Some(pool) = pools.get(&key)
+            && pool.generation == generation
+        {
+            return pool.client.clone();
+        }
+
+        // Drop the pools of all routes that have been renewed or removed.
+        pools.retain(|key, pool| self.routes.generation(*key) == Some(pool.generation));
+        let pool = pools.entry(key).or_insert_with(|| HiddenPool {
+            generation,
+            client: new_client(&self.dialer, self.max_connections),
+        });
+        pool.client.clone()
+    }
+
+    /// Builds a request from the node `from` for a `path` at the node `to`.
     pub(super) fn request(
         &self,
         method: Method,
@@ -74,10 +93,12 @@ impl Clients {
         to: &Target,
         path: &str,
     ) -> ClientRequest {
-        self.to(to).request(method, url(from, to, path))
+        self.client_for(to).request(method, url(from, to, path))
     }
 }
 
-fn client(dialer: &Dialer, most: usize) -> Client {
-    built(Connector::new().connector(dialer.clone().connector()), most)
+/// Creates an HTTP client with an empty pool, whose connections `dialer` opens.
+fn new_client(dialer: &Dialer, max_connections: usize) -> Client {
+    let connector = Connector::new().connector(dialer.clone().connector());
+    build_client(connector, max_connections)
 }

@@ -23,47 +23,46 @@ use tokio_rustls::TlsConnector;
 
 use crate::relays::{self, Path, Plan, RelayRequest, Routes};
 
+/// A connection to a node, as the HTTP client takes it.
+type NodeConnection = Connection<Uri, Stream>;
+
 /// Another node than the expected one has answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("node {0} responded instead of the expected node")]
 pub(super) struct AnotherNode(pub(super) NodeId);
 
-/// The URL of a path at a node. A client keeps connections by this URL up to the path. So it names
-/// both ends: `from`, because this node can take a new key, and the key of `to`, if the caller
-/// knows who should answer.
+/// Returns the URL for a `path` at the node `to`.
+///
+/// The HTTP client pools its connections by the URL's authority. So the user name in the URL is the
+/// id `from`, because this node can take a new key, and the password is the key of `to`, if the
+/// caller knows who should answer.
 pub(super) fn url(from: NodeId, to: &Target, path: &str) -> String {
-    let key = to.key.map_or(String::new(), |key| key.to_string());
+    let key = to.key.map(|key| key.to_string()).unwrap_or_default();
     format!("http://{from}:{key}@{}{path}", authority(&to.address))
 }
 
-/// The host and the port of a base URL. Its scheme says how clients connect. Nodes have their own
-/// TLS, whose connector stands in the place of plain HTTP.
+/// Returns the host and the port of a node's base URL.
+///
+/// Calls between nodes always use the scheme `http`, because the connector adds their own TLS. So
+/// the default port of an `https` address must be made explicit.
 fn authority(address: &str) -> String {
     let (scheme, authority) = address.split_once("://").unwrap_or(("http", address));
+    // The last colon may also be one inside the brackets of an IPv6 address.
     let has_port = authority
         .rsplit_once(':')
         .is_some_and(|(_, port)| !port.ends_with(']'));
-    [
-        authority,
-        if scheme == "https" && !has_port {
-            ":443"
-        } else {
-            ""
-        },
-    ]
-    .concat()
+    if scheme == "https" && !has_port {
+        format!("{authority}:443")
+    } else {
+        authority.to_owned()
+    }
 }
 
-/// The node that a URL made by [`url`] expects.
+/// Returns the key of the node that should answer at a URL made by [`url`], if the URL names one.
 fn expected(url: &Uri) -> Option<NodeId> {
-    url.authority()?
-        .as_str()
-        .split_once('@')?
-        .0
-        .split_once(':')?
-        .1
-        .parse()
-        .ok()
+    let (user_info, _host) = url.authority()?.as_str().split_once('@')?;
+    let (_from, key) = user_info.split_once(':')?;
+    key.parse().ok()
 }
 
 /// Opens connections with this node's key.
@@ -76,46 +75,48 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
+    /// Creates a dialer that authenticates with the key `own`, and finds hidden nodes in `routes`.
     pub(crate) fn new(own: &OwnKey, routes: Routes) -> Self {
-        let mut to_relays = own.client();
-        to_relays.alpn_protocols = vec![relays::PROTOCOL.to_vec()];
-        let [to_nodes, to_relays] =
-            [own.client(), to_relays].map(|config| TlsConnector::from(Arc::new(config)));
+        let mut relay_config = own.client();
+        relay_config.alpn_protocols = vec![relays::PROTOCOL.to_vec()];
         Self {
             tcp: connect::Connector::default().service(),
-            to_nodes,
-            to_relays,
+            to_nodes: TlsConnector::from(Arc::new(own.client())),
+            to_relays: TlsConnector::from(Arc::new(relay_config)),
             routes,
         }
     }
 
-    /// Connects to the nodes of URLs made by [`url`]. If another node answers in place of one
-    /// without relays, the error holds [`AnotherNode`].
+    /// Turns this dialer into the connector of an HTTP client, for URLs made by [`url`].
     pub(super) fn connector(
         self,
-    ) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone
+    ) -> impl Service<ConnectInfo<Uri>, Response = NodeConnection, Error = ConnectError> + Clone
     {
         fn_service(move |to: ConnectInfo<Uri>| {
             let dialer = self.clone();
             let url = to.request().clone();
             Box::pin(async move {
-                let stream =
-                    match expected(&url).and_then(|key| Some((key, dialer.routes.plan(key)?))) {
-                        Some((key, plan)) => dialer.race(&url, key, plan).await,
-                        None => {
-                            dialer
-                                .direct(&dialer.to_nodes, url.clone(), expected(&url))
-                                .await
-                        }
-                    };
-                stream
-                    .map(|stream| Connection::new(url, stream))
-                    .map_err(ConnectError::Io)
+                let stream = dialer.connect(&url).await.map_err(ConnectError::Io)?;
+                Ok(Connection::new(url, stream))
             })
         })
     }
 
-    /// Opens a connection to a relay, and sends a request.
+    /// Connects to the node at a URL made by [`url`]. If a different node answers in place of one
+    /// that has no relays, the error holds [`AnotherNode`].
+    async fn connect(&self, url: &Uri) -> io::Result<Stream> {
+        let expected_key = expected(url);
+        if let Some(key) = expected_key
+            && let Some(plan) = self.routes.plan(key)
+        {
+            return self.race(url, key, plan).await;
+        }
+        self.connect_directly(&self.to_nodes, url.clone(), expected_key)
+            .await
+    }
+
+    /// Opens a connection to a relay, and sends `request`. Returns the socket without the TLS
+    /// session with the relay.
     pub(crate) async fn ask_relay(
         &self,
         relay: &Target,
@@ -124,12 +125,15 @@ impl Dialer {
         let url = format!("http://{}", authority(&relay.address))
             .parse()
             .map_err(io::Error::other)?;
-        request
-            .send(self.direct(&self.to_relays, url, relay.key).await?)
-            .await
+        let stream = self
+            .connect_directly(&self.to_relays, url, relay.key)
+            .await?;
+        request.send(stream).await
     }
 
-    async fn direct(
+    /// Opens a TLS connection to the host of `url`, without a relay. Fails if a node other than the
+    /// `expected` one answers.
+    async fn connect_directly(
         &self,
         tls: &TlsConnector,
         url: Uri,
@@ -138,73 +142,66 @@ impl Dialer {
         if self.routes.uplink.is_cut() {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
-        let (tcp, _) = self
+        let connection = self
             .tcp
             .call(ConnectInfo::new(url))
             .await
-            .map_err(|error| io::Error::other(error.to_string()))?
-            .into_parts();
+            .map_err(|error| io::Error::other(error.to_string()))?;
+        let (tcp, _) = connection.into_parts();
+
         // Nagle's algorithm would hold a request back until the end of the handshake is
         // acknowledged.
         tcp.set_nodelay(true)?;
-        secure(tls, tcp, expected).await
+        handshake(tls, tcp, expected).await
     }
 
-    /// Tries all paths to a hidden node, and remembers the one that got through.
-    async fn race(
-        &self,
-        url: &Uri,
-        key: NodeId,
-        Plan {
-            first,
-            head_start,
-            others,
-        }: Plan,
-    ) -> io::Result<Stream> {
-        let attempt = |path| Box::pin(self.attempt(url, key, path));
-        let mut first = attempt(first);
-        let ended = timeout(head_start, &mut first).await;
-        let running = ended.is_err().then_some(first);
-        if let Ok(Ok(stream)) = ended {
+    /// Connects to the hidden node with that `key`, over whichever path of the `plan` gets through
+    /// first. The first path has a head start.
+    async fn race(&self, url: &Uri, key: NodeId, plan: Plan) -> io::Result<Stream> {
+        let mut first_attempt = Box::pin(self.connect_over(url, key, plan.first));
+        let early_result = timeout(plan.head_start, &mut first_attempt).await;
+
+        let mut attempts = Vec::new();
+        match early_result {
+            Ok(Ok(stream)) => return Ok(stream),
+            // The first path has failed.
+            Ok(Err(_)) => drop(first_attempt),
+            // The first path is slow, but it stays in the race.
+            Err(_) => attempts.push(first_attempt),
+        }
+        for path in plan.others {
+            attempts.push(Box::pin(self.connect_over(url, key, path)));
+        }
+
+        if !attempts.is_empty()
+            && let Ok((stream, _losers)) = select_ok(attempts).await
+        {
             return Ok(stream);
         }
-        let mut attempts = running
-            .into_iter()
-            .chain(others.into_iter().map(attempt))
-            .peekable();
-        // The last error may be `AnotherNode`, which says nothing about a hidden node.
-        let no_path = || {
-            io::Error::new(
-                io::ErrorKind::HostUnreachable,
-                "the node answers neither directly nor through a relay",
-            )
-        };
-        attempts.peek().ok_or_else(no_path)?;
-        select_ok(attempts)
-            .await
-            .map(|(stream, _)| stream)
-            .map_err(|_| no_path())
+        // The last error is not passed on. It may be `AnotherNode`, which says nothing about a
+        // hidden node.
+        Err(io::Error::new(
+            io::ErrorKind::HostUnreachable,
+            "the node answers neither directly nor through a relay",
+        ))
     }
 
-    async fn attempt(&self, url: &Uri, key: NodeId, path: Path) -> io::Result<Stream> {
+    /// Connects to the hidden node with that `key` over one `path`, and records a success in the
+    /// routing table.
+    async fn connect_over(&self, url: &Uri, key: NodeId, path: Path) -> io::Result<Stream> {
         let begun = Instant::now();
         let stream = match &path {
-            Path::Direct => self.direct(&self.to_nodes, url.clone(), Some(key)).await?,
+            Path::Direct => {
+                self.connect_directly(&self.to_nodes, url.clone(), Some(key))
+                    .await?
+            }
             Path::Relay(relay) => {
-                secure(
-                    &self.to_nodes,
-                    self.ask_relay(relay, RelayRequest::Connect(key)).await?,
-                    Some(key),
-                )
-                .await?
+                let tcp = self.ask_relay(relay, RelayRequest::Connect(key)).await?;
+                handshake(&self.to_nodes, tcp, Some(key)).await?
             }
             Path::Standby => {
-                secure(
-                    &self.to_nodes,
-                    self.routes.standbys.take(key).await?,
-                    Some(key),
-                )
-                .await?
+                let tcp = self.routes.standbys.take(key).await?;
+                handshake(&self.to_nodes, tcp, Some(key)).await?
             }
         };
         self.routes.on_connected(key, path, begun.elapsed());
@@ -212,21 +209,25 @@ impl Dialer {
     }
 }
 
-/// Runs the TLS handshake, and checks who has answered.
-async fn secure(
+/// Runs the TLS handshake on `tcp`. Fails with [`AnotherNode`] if a node other than the `expected`
+/// one answers.
+async fn handshake(
     tls: &TlsConnector,
     tcp: TcpStream,
     expected: Option<NodeId>,
 ) -> io::Result<Stream> {
-    // There is no name to check: the key tells who answers.
-    let nobody = ServerName::try_from("node").map_err(io::Error::other)?;
-    let stream = Stream::Tls(Box::new(tls.connect(nobody, tcp).await?.into()));
-    match (expected, tls::peer(&stream)) {
-        (Some(expected), Some(found)) if expected != found => {
-            Err(io::Error::other(AnotherNode(found)))
-        }
-        _ => Ok(stream),
+    // TLS needs a server name, but it is not checked: the key identifies the peer.
+    let server_name = ServerName::try_from("node").map_err(io::Error::other)?;
+    let session = tls.connect(server_name, tcp).await?;
+    let stream = Stream::Tls(Box::new(session.into()));
+
+    if let Some(expected) = expected
+        && let Some(actual) = tls::peer(&stream)
+        && actual != expected
+    {
+        return Err(io::Error::other(AnotherNode(actual)));
     }
+    Ok(stream)
 }
 
 #[cfg(test)]

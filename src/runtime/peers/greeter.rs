@@ -12,11 +12,11 @@ use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::wire::{Envelope, SMALL_CALL};
 use gossip_cdn_protocol::{ContentHash, PublicKey};
 
-use super::{Clients, MOST, json, post};
+use super::{Clients, MAX_CONNECTIONS, json, malformed, post};
 use crate::greeting::{Credential, Greeting, ROUTE, SignedStanding, Standing};
 use crate::relays::Routes;
 
-/// Greets peers. Use it on a thread with a local task set: an arbiter.
+/// Greets peers. Use it on a thread with a local task set, such as an actix arbiter.
 pub struct Greeter {
     clients: Rc<Clients>,
     head: Envelope<()>,
@@ -25,17 +25,18 @@ pub struct Greeter {
 }
 
 impl Greeter {
-    /// A greeter for the node with that key and that head of its messages.
+    /// Creates a greeter for the node with the key `own`. `head` is the envelope of its messages,
+    /// and `network_key` verifies the answers.
     pub fn new(own: &OwnKey, head: Envelope<()>, network_key: PublicKey) -> Self {
         Self {
-            clients: Clients::new(own, Routes::default(), MOST),
+            clients: Clients::new(own, Routes::default(), MAX_CONNECTIONS),
             head,
             network_key,
             wants_health: false,
         }
     }
 
-    /// The same, and members are asked for the health of their network.
+    /// Makes this greeter also ask members for the health of their network.
     #[must_use]
     pub fn wanting_health(self) -> Self {
         Self {
@@ -44,7 +45,7 @@ impl Greeter {
         }
     }
 
-    /// Greets the node at that address.
+    /// Greets the node at `address`, and returns its answer.
     pub fn greet<'a>(
         &'a self,
         address: SocketAddr,
@@ -53,6 +54,7 @@ impl Greeter {
         Box::pin(self.greet_unboxed(address, credential))
     }
 
+    /// Sends a greeting with a new nonce to `address`, and verifies the signature of the answer.
     async fn greet_unboxed(
         &self,
         address: SocketAddr,
@@ -64,23 +66,18 @@ impl Greeter {
             credential: credential.clone(),
             wants_health: self.wants_health,
         };
+
         let target = Target::new(None, format!("http://{address}"));
-        let request = self.clients.request(
-            Method::POST,
-            self.head.sender,
-            &target,
-            &format!("/gossip/{ROUTE}"),
-        );
-        let answer = post(
-            request,
-            json(&self.head.saying(greeting).unnamed())?,
-            SMALL_CALL,
-        )
-        .await?;
-        let signed = serde_json::from_slice::<SignedStanding>(&answer)
-            .map_err(|error| CallError::Malformed(error.to_string()))?;
+        let path = format!("/gossip/{ROUTE}");
+        let request = self
+            .clients
+            .request(Method::POST, self.head.sender, &target, &path);
+        let body = json(&self.head.saying(greeting).unnamed())?;
+        let answer = post(request, body, SMALL_CALL).await?;
+
+        let signed: SignedStanding = serde_json::from_slice(&answer).map_err(malformed)?;
         signed
-            .open(nonce, self.network_key)
-            .ok_or_else(|| CallError::Malformed("the answer has a wrong signature".to_owned()))
+            .verify(nonce, self.network_key)
+            .ok_or_else(|| malformed("the answer has a wrong signature"))
     }
 }

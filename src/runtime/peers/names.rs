@@ -41,27 +41,37 @@ struct Entry {
     attempts_left: u8,
 }
 
+impl Entry {
+    /// Takes over the present address and incarnation of `member`. A new incarnation may be a
+    /// restart under another name, so it gets new attempts.
+    fn update(&mut self, member: &Member) {
+        self.address.clone_from(&member.address);
+        if self.incarnation != member.incarnation {
+            self.incarnation = member.incarnation;
+            self.attempts_left = ATTEMPTS;
+        }
+    }
+}
+
 impl Names {
-    /// What people call a node: its name if no other member has the same one, or else its address.
-    /// A node that is not a member is called by its id.
+    /// Returns what to call a node in text for people: its name if that is known and unique, and
+    /// otherwise its address. A node that is not a member is called by its id.
     pub fn label(&self, id: NodeId) -> String {
         let entries = self.0.read();
         let Some(entry) = entries.get(&id) else {
             return id.to_string();
         };
-        let is_unique = entries
+        let members_with_that_name = entries
             .values()
             .filter(|other| other.name == entry.name)
-            .count()
-            == 1;
-        entry
-            .name
-            .clone()
-            .filter(|_| is_unique)
-            .unwrap_or_else(|| entry.address.clone())
+            .count();
+        match &entry.name {
+            Some(name) if members_with_that_name == 1 => name.clone(),
+            Some(_) | None => entry.address.clone(),
+        }
     }
 
-    /// Whether the name of a member is known.
+    /// Returns whether the name of a member is known.
     pub(crate) fn knows(&self, id: NodeId) -> bool {
         self.0
             .read()
@@ -69,54 +79,62 @@ impl Names {
             .is_some_and(|entry| entry.name.is_some())
     }
 
-    /// Asks the members whose names may be new, and logs the first meeting with each. `own` and
-    /// `own_name` are this node's, and `peers` belongs to the calling thread.
-    pub async fn learn(&self, own: NodeId, own_name: &str, peers: &Peers, members: &[MemberView]) {
-        let due = self.due(own_name, members);
-        let statuses = join_all(
-            due.iter()
-                .map(async |member| peers.status(own, &member.target(), TIMEOUT).await),
-        )
-        .await;
-        for (member, status) in due.into_iter().zip(statuses) {
-            if let Some(name) = status.and_then(|body| report_of(member.id, &body)?.name) {
+    /// Asks `members` for their names, where these may be new, and logs the first meeting with
+    /// each. `peers` must belong to the calling thread.
+    pub async fn learn(
+        &self,
+        own_id: NodeId,
+        own_name: &str,
+        peers: &Peers,
+        members: &[MemberView],
+    ) {
+        let members_to_ask = self.begin_round(own_name, members);
+        let requests = members_to_ask
+            .iter()
+            .map(async |member| peers.status(own_id, &member.target(), TIMEOUT).await);
+        let statuses = join_all(requests).await;
+
+        for (member, status) in members_to_ask.into_iter().zip(statuses) {
+            if let Some(status) = status
+                && let Some(report) = report_of(member.id, &status)
+                && let Some(name) = report.name
+            {
                 self.on_answer(member, name);
             }
         }
     }
 
-    /// Updates the entries from the member list, and returns the members to ask now.
-    fn due<'a>(&self, own_name: &str, members: &'a [MemberView]) -> Vec<&'a Member> {
+    /// Updates the entries from the member list, and returns the members to ask for their names
+    /// now. Each of them uses up one attempt.
+    fn begin_round<'a>(&self, own_name: &str, members: &'a [MemberView]) -> Vec<&'a Member> {
         let mut entries = self.0.write();
         let ids: BTreeSet<NodeId> = members.iter().map(|view| view.member.id).collect();
         entries.retain(|id, _| ids.contains(id));
-        let mut due = Vec::new();
-        for MemberView {
-            member,
-            is_self,
-            last_heard,
-        } in members
-        {
+
+        let mut members_to_ask = Vec::new();
+        for view in members {
+            let member = &view.member;
             let entry = entries.entry(member.id).or_insert_with(|| Entry {
                 attempts_left: ATTEMPTS,
                 ..Entry::default()
             });
-            entry.address.clone_from(&member.address);
-            if entry.incarnation != member.incarnation {
-                entry.incarnation = member.incarnation;
-                entry.attempts_left = ATTEMPTS;
-            }
-            let is_answering = member.state == MemberState::Alive && last_heard.is_some();
-            if *is_self {
+            entry.update(member);
+            if view.is_self {
                 entry.name = Some(own_name.to_owned());
-            } else if is_answering && entry.attempts_left > 0 && due.len() < AT_ONCE {
+                continue;
+            }
+
+            let is_answering = member.state == MemberState::Alive && view.last_heard.is_some();
+            if is_answering && entry.attempts_left > 0 && members_to_ask.len() < AT_ONCE {
                 entry.attempts_left -= 1;
-                due.push(member);
+                members_to_ask.push(member);
             }
         }
-        due
+        members_to_ask
     }
 
+    /// Stores the name that a member has reported, and stops asking it. Logs the meeting if this is
+    /// its first name.
     fn on_answer(&self, member: &Member, name: String) {
         let mut entries = self.0.write();
         let Some(entry) = entries.get_mut(&member.id) else {
@@ -160,7 +178,7 @@ mod tests {
     fn a_node_is_called_by_its_name_unless_that_is_unknown_or_ambiguous() {
         let names = Names::default();
         let members = [1, 2, 3, 4].map(view);
-        names.due("laptop", &members);
+        names.begin_round("laptop", &members);
         names.on_answer(&members[1].member, "attic".into());
         names.on_answer(&members[2].member, "laptop".into());
         let labels = members.each_ref().map(|view| names.label(view.member.id));
@@ -174,7 +192,7 @@ mod tests {
             ]
         );
 
-        names.due("laptop", &members[..1]);
+        names.begin_round("laptop", &members[..1]);
         assert_eq!(names.label(members[0].member.id), "laptop");
         assert_eq!(
             names.label(members[1].member.id),
@@ -194,7 +212,7 @@ mod tests {
         ];
         let requests = |members: &[MemberView]| {
             (0..10)
-                .map(|_| names.due("a", members).len())
+                .map(|_| names.begin_round("a", members).len())
                 .sum::<usize>()
         };
         assert_eq!(requests(&members), 0);
@@ -202,7 +220,7 @@ mod tests {
         assert_eq!(requests(&members), usize::from(ATTEMPTS));
 
         members[1].member.incarnation += 1;
-        assert_eq!(names.due("a", &members).len(), 1);
+        assert_eq!(names.begin_round("a", &members).len(), 1);
         names.on_answer(&members[1].member, "b".into());
         assert_eq!(requests(&members), 0);
     }

@@ -4,8 +4,8 @@
 //! 2. A read that has begun outlasts the restart of a holder or a relay, because its client can no
 //!    longer be told to try again.
 //! 3. If a holder has only shards, the block is read from those of all holders.
-//! 4. If a read has begun and no holder can continue it, the good parts of their suspect pieces are
-//!    combined.
+//! 4. If a read has begun and no holder can continue it, the undamaged bytes of their suspect
+//!    pieces are combined.
 
 use std::cell::Cell;
 use std::io;
@@ -23,15 +23,15 @@ use gossip_cdn_store::{ReceiveError, Store, Stripe, decode, groups};
 use tokio::time::Instant;
 
 use super::shard_reader::ShardReader;
-use super::{Answered, Combiner, ONLY_SHARDS, Peers, fault_of, json, send};
+use super::{Combiner, ONLY_SHARDS, Peers, call_error_of, json, send};
 
 /// How long a holder may take for one range.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long the holders are asked again while one of them is busy.
-const WHILE_BUSY: Duration = Duration::from_secs(2);
-/// The same after any failure, once bytes have arrived. It outlasts a [`TIMEOUT`] and the change of
-/// a relay.
-const ONCE_BEGUN: Duration = Duration::from_secs(15);
+const RETRY_WHILE_BUSY: Duration = Duration::from_secs(2);
+/// For how long the holders are asked again after any failure, once bytes have arrived. This
+/// outlasts a [`TIMEOUT`] and the change of a relay.
+const RETRY_ONCE_BEGUN: Duration = Duration::from_secs(15);
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -42,14 +42,31 @@ pub struct RemoteBlock {
     /// The head of this node's messages.
     head: Envelope<()>,
     holders: Vec<Member>,
-    /// The place among them of the one that sent the last range. It is asked first.
-    sender: Rc<Cell<Option<usize>>>,
+    /// The index of the holder that sent the last range. It is asked first.
+    last_holder: Rc<Cell<Option<usize>>>,
     block: Block,
     shards: Rc<ShardReader>,
 }
 
+/// What a holder answers to the request for a range.
+enum HolderAnswer {
+    /// The bytes of the range with their Merkle proof.
+    Encoded(Bytes),
+    /// The holder has shards of the block, but no whole copy.
+    OnlyShards,
+}
+
+/// Why no holder has sent a range.
+enum RoundError {
+    /// At least one holder is busy, and may send it later.
+    Busy,
+    /// Every holder is unreachable, lacks the range, or has sent corrupt bytes.
+    Unavailable,
+}
+
 impl RemoteBlock {
-    /// A block of which nothing has been read yet.
+    /// Creates a reader for a `block` that `holders` may have. `head` is the envelope of this
+    /// node's messages.
     pub fn new(
         peers: Peers,
         head: Envelope<()>,
@@ -68,13 +85,13 @@ impl RemoteBlock {
             peers,
             head,
             holders,
-            sender: Rc::default(),
+            last_holder: Rc::default(),
             block,
             shards: Rc::new(shards),
         }
     }
 
-    /// A reader that also uses the suspect pieces of this node and of the holders.
+    /// Returns a reader that also uses the suspect pieces of this node and of the holders.
     pub fn combiner(&self) -> Combiner {
         Combiner::new(Rc::clone(&self.shards))
     }
@@ -84,121 +101,157 @@ impl RemoteBlock {
         Box::pin(self.read_unboxed(range))
     }
 
+    /// Reads and verifies `range`. Asks the holders again for as long as that may help.
     async fn read_unboxed(&self, range: Range<u64>) -> io::Result<Bytes> {
+        // Only whole groups of 16 KiB can be verified.
         let groups = groups(&range, self.block.size);
-        let place = |at: u64| usize::try_from(at - groups.start).map_err(io::Error::other);
-        let wanted = place(range.start)?..place(range.end)?;
+        let start = usize::try_from(range.start - groups.start).map_err(io::Error::other)?;
+        let end = usize::try_from(range.end - groups.start).map_err(io::Error::other)?;
+
         let began = Instant::now();
         loop {
-            match self.ask_each(&groups).await {
-                Ok(bytes) => return Ok(bytes.slice(wanted)),
-                Err(patience) if began.elapsed() < patience => tokio::time::sleep(PAUSE).await,
-                Err(_) => {
-                    return Err(io::Error::other(
-                        "cannot fetch the block from any node that holds it",
-                    ));
-                }
+            let retry_period = match self.try_read(&groups).await {
+                Ok(bytes) => return Ok(bytes.slice(start..end)),
+                Err(retry_period) => retry_period,
+            };
+            if began.elapsed() >= retry_period {
+                return Err(io::Error::other(
+                    "cannot fetch the block from any node that holds it",
+                ));
             }
+            tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Asks one holder after the other. The error is for how long it is worth asking again.
-    async fn ask_each(&self, groups: &Range<u64>) -> Result<Bytes, Duration> {
-        let mut has_tried_shards = self.shards.is_located();
-        if has_tried_shards && let Some(bytes) = Box::pin(self.read_shards(groups)).await {
-            return Ok(bytes);
+    /// Makes one attempt to read `groups`. The error says for how long it is worth trying again.
+    ///
+    /// A read that has already returned bytes tries harder, because its client can no longer be
+    /// told to retry.
+    async fn try_read(&self, groups: &Range<u64>) -> Result<Bytes, Duration> {
+        let result = self.ask_each_holder(groups).await;
+        let has_begun = self.last_holder.get().is_some();
+        match result {
+            Ok(bytes) => Ok(bytes),
+            Err(RoundError::Busy) if has_begun => Err(RETRY_ONCE_BEGUN),
+            Err(RoundError::Busy) => Err(RETRY_WHILE_BUSY),
+            Err(RoundError::Unavailable) if has_begun => {
+                // The last resort is to combine the damaged pieces.
+                let combiner = self.combiner();
+                let combined = Box::pin(combiner.read(groups.clone())).await;
+                combined.map_err(|_| RETRY_ONCE_BEGUN)
+            }
+            Err(RoundError::Unavailable) => Err(Duration::ZERO),
         }
-        let mut patience = Duration::ZERO;
-        let holders = self
-            .holders
-            .iter()
-            .enumerate()
-            .cycle()
-            .skip(self.sender.get().unwrap_or(0));
-        for (place, holder) in holders.take(self.holders.len()) {
-            match self
-                .ask(holder, groups)
-                .await
-                .map(|encoded| Some(decode(self.block.hash, self.block.size, groups, &encoded?)))
-            {
-                Ok(None) => {
-                    if !std::mem::replace(&mut has_tried_shards, true)
-                        && let Some(bytes) = Box::pin(self.read_shards(groups)).await
-                    {
-                        self.sender.set(Some(place));
-                        return Ok(bytes);
+    }
+
+    /// Asks one holder after the other for `groups`, beginning with the one that sent the last
+    /// range. If the block is stored as shards, tries once to read it from those.
+    async fn ask_each_holder(&self, groups: &Range<u64>) -> Result<Bytes, RoundError> {
+        let mut has_tried_shards = false;
+        if self.shards.is_located() {
+            has_tried_shards = true;
+            if let Some(bytes) = Box::pin(self.read_shards(groups)).await {
+                return Ok(bytes);
+            }
+        }
+
+        let mut round_error = RoundError::Unavailable;
+        let first = self.last_holder.get().unwrap_or(0);
+        for index in (first..self.holders.len()).chain(0..first) {
+            let holder = &self.holders[index];
+            let bytes = match self.request(holder, groups).await {
+                Ok(HolderAnswer::Encoded(encoded)) => self.verify(holder, groups, &encoded),
+                Ok(HolderAnswer::OnlyShards) if has_tried_shards => None,
+                Ok(HolderAnswer::OnlyShards) => {
+                    has_tried_shards = true;
+                    Box::pin(self.read_shards(groups)).await
+                }
+                Err(error) => {
+                    tracing::debug!(
+                        holder = %holder.id,
+                        "cannot fetch part of a block from a peer: {error:?}"
+                    );
+                    if error == CallError::Busy {
+                        round_error = RoundError::Busy;
                     }
+                    None
                 }
-                Ok(Some(Ok(bytes))) => {
-                    self.sender.set(Some(place));
-                    return Ok(bytes.into());
-                }
-                Ok(Some(Err(fault))) => {
-                    tracing::warn!(holder = %holder.id, hash = %self.block.hash, "a node sent corrupt data: {fault}")
-                }
-                Err(fault) => {
-                    tracing::debug!(holder = %holder.id, "cannot fetch part of a block from a peer: {fault:?}");
-                    patience = patience.max(if fault == CallError::Busy {
-                        WHILE_BUSY
-                    } else {
-                        Duration::ZERO
-                    });
-                }
+            };
+            if let Some(bytes) = bytes {
+                self.last_holder.set(Some(index));
+                return Ok(bytes);
             }
         }
-        if self.sender.get().is_none() {
-            return Err(patience);
-        }
-        let is_any_busy = !patience.is_zero();
-        if is_any_busy {
-            return Err(ONCE_BEGUN);
-        }
-        Box::pin(self.combiner().read(groups.clone()))
-            .await
-            .map_err(|_| ONCE_BEGUN)
+        Err(round_error)
     }
 
+    /// Verifies the `encoded` bytes of `groups` against the hash of the block, and returns them
+    /// without their Merkle proof. Logs a warning and returns `None` if they are corrupt.
+    fn verify(&self, holder: &Member, groups: &Range<u64>, encoded: &[u8]) -> Option<Bytes> {
+        match decode(self.block.hash, self.block.size, groups, encoded) {
+            Ok(bytes) => Some(bytes.into()),
+            Err(error) => {
+                tracing::warn!(
+                    holder = %holder.id,
+                    hash = %self.block.hash,
+                    "a node sent corrupt data: {error}"
+                );
+                None
+            }
+        }
+    }
+
+    /// Reads and verifies `groups` from the shards of all holders. Returns `None` if too few intact
+    /// shards can be reached.
     async fn read_shards(&self, groups: &Range<u64>) -> Option<Bytes> {
         if groups.is_empty() {
             return Some(Bytes::new());
         }
+        // Shards can only be read in whole stripes.
         let stripes = Stripe::covering(groups);
-        let place = |at: u64| usize::try_from(at - Stripe::start_of(stripes.start)).ok();
-        let wanted = place(groups.start)?..place(groups.end)?;
+        let stripes_start = Stripe::start_of(stripes.start);
+        let start = usize::try_from(groups.start - stripes_start).ok()?;
+        let end = usize::try_from(groups.end - stripes_start).ok()?;
+
         let block = self.block;
-        let verified = self
-            .shards
-            .read(stripes, move |stripe| {
-                stripe.verified(block).map_err(|_| ReceiveError::WrongBytes)
-            })
-            .await
-            .ok()?;
-        Some(Bytes::from(verified.concat()).slice(wanted))
+        let verify =
+            move |stripe: Stripe| stripe.verified(block).map_err(|_| ReceiveError::WrongBytes);
+        let verified_stripes = self.shards.read(stripes, verify).await.ok()?;
+        Some(Bytes::from(verified_stripes.concat()).slice(start..end))
     }
 
-    /// The encoding of a range; `None` if the holder has only shards.
-    async fn ask(&self, holder: &Member, range: &Range<u64>) -> Result<Option<Bytes>, CallError> {
-        let request = self.head.saying(BlockRequest {
+    /// Requests a `range` of the block from one `holder`.
+    async fn request(
+        &self,
+        holder: &Member,
+        range: &Range<u64>,
+    ) -> Result<HolderAnswer, CallError> {
+        let message = self.head.saying(BlockRequest {
             hash: self.block.hash,
             offset: range.start,
             end: range.end,
         });
-        let http = self.peers.nodes.request(
-            Method::POST,
-            self.head.sender,
-            &holder.target(),
-            "/gossip/block",
-        );
-        let http = http.content_type("application/json").no_decompress();
-        let Answered {
-            status,
-            content_type,
-            body,
-        } = send(http, json(&request.unnamed())?, TIMEOUT, MAX_BODY).await?;
-        match status {
-            StatusCode::OK => Ok(Some(body)),
-            ONLY_SHARDS => Ok(None),
-            _ => Err(fault_of(status, content_type.as_ref(), &body)),
+        let request = self
+            .peers
+            .nodes
+            .request(
+                Method::POST,
+                self.head.sender,
+                &holder.target(),
+                "/gossip/block",
+            )
+            .content_type("application/json")
+            .no_decompress();
+
+        let response = send(request, json(&message.unnamed())?, TIMEOUT, MAX_BODY).await?;
+        match response.status {
+            StatusCode::OK => Ok(HolderAnswer::Encoded(response.body)),
+            ONLY_SHARDS => Ok(HolderAnswer::OnlyShards),
+            status => Err(call_error_of(
+                status,
+                response.content_type.as_ref(),
+                &response.body,
+            )),
         }
     }
 }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -33,7 +33,7 @@ const MAX_WINDOW: u64 = 8 * CHUNK;
 /// A chunk that takes longer is slow: a tenth of its timeout.
 const SLOW: Duration = Duration::from_secs(1);
 /// How long a chunk that has arrived waits for its client.
-const MAX_UNCLAIMED: Duration = Duration::from_secs(2);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The chunks that all readers may have in flight besides their first. They use half of what one
 /// holder sends at once.
@@ -52,12 +52,20 @@ pub struct RemoteReader {
     max_window: u64,
 }
 
+/// A chunk that has been requested.
 struct Chunk {
     end: u64,
     /// Dropping this tells the task that the client is ready for the bytes.
-    claim: oneshot::Sender<()>,
-    /// Gives the bytes, and how long they took; `None` if they were not claimed in time.
-    task: AbortOnDropHandle<Option<(io::Result<Bytes>, Duration)>>,
+    ready_signal: oneshot::Sender<()>,
+    /// Fetches the chunk. Returns `None` if the client was not ready for it in time.
+    task: AbortOnDropHandle<Option<Fetched>>,
+}
+
+/// The result of the request for a chunk.
+struct Fetched {
+    bytes: io::Result<Bytes>,
+    /// How long the request took.
+    duration: Duration,
 }
 
 /// A clone has no chunks in flight, so it can read another range.
@@ -73,15 +81,18 @@ impl Clone for RemoteReader {
 }
 
 impl RemoteReader {
-    /// Reads the first chunk of a range. Fails if no holder sends it.
+    /// Opens a reader, and reads the first chunk of `range`. Fails if no holder sends it.
     pub async fn open(block: RemoteBlock, range: &Range<u64>) -> io::Result<Self> {
-        let end = if range.end - range.start <= CHUNK {
+        // A longer range begins with a small chunk, because the client's response waits for it.
+        let fits_in_one_chunk = range.end - range.start <= CHUNK;
+        let end = if fits_in_one_chunk {
             range.end
         } else {
             range.start + FIRST_CHUNK
         };
         let began = Instant::now();
         let first = block.read(range.start..end).await?;
+
         let window = if began.elapsed() < SLOW {
             2 * CHUNK
         } else {
@@ -96,7 +107,7 @@ impl RemoteReader {
         })
     }
 
-    /// The same, but it begins at once, before its result is awaited.
+    /// Opens a reader in a background task, which starts before the returned future is awaited.
     pub fn open_ahead(
         block: RemoteBlock,
         range: Range<u64>,
@@ -105,65 +116,103 @@ impl RemoteReader {
         async { task.await? }
     }
 
-    /// The first bytes of `rest`, which is not empty. The next call must be for the bytes of `rest`
-    /// after those.
+    /// Returns the next chunk of `rest`, the range that is still to be read, which must not be
+    /// empty. In the next call, `rest` must begin where this chunk ends.
     pub async fn next(&mut self, rest: Range<u64>) -> io::Result<Bytes> {
-        let fits = |(offset, bytes): &(u64, Bytes)| {
-            *offset == rest.start && (1..=rest.end - rest.start).contains(&(bytes.len() as u64))
-        };
-        if let Some((_, first)) = self.first.take().filter(fits) {
-            return Ok(first);
+        if let Some(bytes) = self.take_first_chunk(&rest) {
+            return Ok(bytes);
         }
         loop {
             self.request_more(&rest);
-            let Chunk { claim, task, .. } =
-                self.ahead.pop_front().ok_or(io::ErrorKind::UnexpectedEof)?;
-            drop(claim);
-            if let Some((bytes, took)) = task.await? {
-                let window = if took < SLOW {
-                    self.window + self.window.min(CHUNK)
-                } else {
-                    self.window / 2
-                };
-                self.window = window.clamp(MIN_WINDOW, self.max_window);
-                return bytes;
+            let chunk = self.ahead.pop_front().ok_or(io::ErrorKind::UnexpectedEof)?;
+            drop(chunk.ready_signal);
+            if let Some(fetched) = chunk.task.await? {
+                self.adjust_window(fetched.duration);
+                return fetched.bytes;
             }
+
+            // The chunk was dropped because the client is slow. Start again with less read-ahead.
             self.ahead.clear();
             self.max_window = CHUNK.max(self.max_window / 4);
             self.window = self.window.min(self.max_window);
         }
     }
 
+    /// Takes the chunk that was read at the opening. Returns it only if `rest` begins with it.
+    fn take_first_chunk(&mut self, rest: &Range<u64>) -> Option<Bytes> {
+        let (offset, bytes) = self.first.take()?;
+        let end = offset + bytes.len() as u64;
+        if bytes.is_empty() || offset != rest.start || end > rest.end {
+            return None;
+        }
+        Some(bytes)
+    }
+
+    /// Grows the window after a chunk that took a short `duration`, and halves it after a slow one.
+    fn adjust_window(&mut self, duration: Duration) {
+        let window = if duration < SLOW {
+            // A small window doubles, and a large one grows by one chunk.
+            self.window + self.window.min(CHUNK)
+        } else {
+            self.window / 2
+        };
+        self.window = window.clamp(MIN_WINDOW, self.max_window);
+    }
+
+    /// Requests further chunks of `rest`, until the window is full or the budget is used up.
     fn request_more(&mut self, rest: &Range<u64>) {
+        let chunk_size = self.window.min(CHUNK);
         let mut start = self.ahead.back().map_or(rest.start, |last| last.end);
         loop {
-            let end = rest.end.min(start + self.window.min(CHUNK));
-            if start == end || end - rest.start > self.window {
+            let end = rest.end.min(start + chunk_size);
+            let is_all_requested = start == end;
+            if is_all_requested || end - rest.start > self.window {
                 return;
             }
-            let Ok(permit) = (!self.ahead.is_empty())
-                .then(|| BUDGET.try_acquire())
-                .transpose()
-            else {
+
+            // The first chunk in flight needs no permit, so every reader makes progress.
+            let permit = if self.ahead.is_empty() {
+                None
+            } else if let Ok(permit) = BUDGET.try_acquire() {
+                Some(permit)
+            } else {
                 return;
             };
-            let block = self.block.clone();
-            let (claim, claimed) = oneshot::channel();
-            let task = spawn(async move {
-                let _permit = permit;
-                let began = Instant::now();
-                let fetched = (block.read(start..end).await, began.elapsed());
-                timeout(MAX_UNCLAIMED, claimed)
-                    .await
-                    .is_ok()
-                    .then_some(fetched)
-            });
-            self.ahead.push_back(Chunk { end, claim, task });
+            self.ahead
+                .push_back(Chunk::request(self.block.clone(), start..end, permit));
             start = end;
         }
     }
 }
 
+impl Chunk {
+    /// Starts a task that fetches `range`, and then keeps the bytes for at most [`CLIENT_TIMEOUT`].
+    /// The task holds `permit` until it ends.
+    fn request(
+        block: RemoteBlock,
+        range: Range<u64>,
+        permit: Option<SemaphorePermit<'static>>,
+    ) -> Self {
+        let end = range.end;
+        let (ready_signal, client_is_ready) = oneshot::channel();
+        let task = spawn(async move {
+            let _permit = permit;
+            let began = Instant::now();
+            let bytes = block.read(range).await;
+            let duration = began.elapsed();
+
+            let is_in_time = timeout(CLIENT_TIMEOUT, client_is_ready).await.is_ok();
+            is_in_time.then_some(Fetched { bytes, duration })
+        });
+        Self {
+            end,
+            ready_signal,
+            task,
+        }
+    }
+}
+
+/// Runs `work` as a task on this thread, until it ends or the returned handle is dropped.
 #[expect(
     clippy::disallowed_methods,
     reason = "the task ends when its handle is dropped"

@@ -19,7 +19,7 @@ use gossip_cdn_protocol::io::MemberView;
 use gossip_cdn_protocol::model::member::is_node_name;
 use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::wire::Program;
-use gossip_cdn_protocol::{MemberState, NodeId};
+use gossip_cdn_protocol::{Member, MemberState, NodeId};
 use gossip_cdn_schema::map::Report;
 use gossip_cdn_schema::status::readiness::Unreadiness;
 use parking_lot::Mutex;
@@ -31,8 +31,8 @@ use super::Peers;
 
 /// How long after a round the next one may begin: half the interval at which a page asks.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Most members asked in a round: in a network of 200, a page gets each report anew every half a
-/// minute.
+/// Most members asked in a round: in a network of 200, a page gets a new report of each every half
+/// a minute.
 const AT_ONCE: usize = 32;
 /// How long a round may take.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,128 +42,130 @@ pub type Said = (Report, Instant);
 
 /// The reports of the members.
 #[derive(Debug, Default)]
-pub struct Reports(Mutex<Heard>);
+pub struct Reports(Mutex<PollState>);
 
 #[derive(Debug, Default)]
-struct Heard {
-    round: Option<Instant>,
-    members: BTreeMap<NodeId, Known>,
+struct PollState {
+    /// When the latest round began.
+    last_round: Option<Instant>,
+    members: BTreeMap<NodeId, PolledMember>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    asked: Option<Instant>,
-    said: Option<Said>,
+struct PolledMember {
+    last_polled: Option<Instant>,
+    last_report: Option<Said>,
 }
 
 impl Reports {
-    /// Asks living members if a round is due, and returns the reports of all members. `own` is this
-    /// node's id, and `peers` belongs to the calling thread.
+    /// Polls some live members if a round is due, and returns the latest report of each member.
+    /// `peers` must belong to the calling thread.
     pub async fn survey(
         &self,
-        own: NodeId,
+        own_id: NodeId,
         peers: &Peers,
         members: &[MemberView],
     ) -> BTreeMap<NodeId, Said> {
-        let due = self.due(members);
-        let asked = due
+        let requests = self
+            .begin_round(members)
             .into_iter()
-            .map(async |(id, target)| (id, peers.status(own, &target, TIMEOUT).await));
-        for (id, answer) in join_all(asked).await {
-            if let Some(report) = answer.as_deref().and_then(|body| report_of(id, body)) {
-                self.0.lock().members.entry(id).or_default().said = Some((report, Instant::now()));
+            .map(async |(id, target)| (id, peers.status(own_id, &target, TIMEOUT).await));
+        for (id, status) in join_all(requests).await {
+            if let Some(status) = status
+                && let Some(report) = report_of(id, &status)
+            {
+                let mut state = self.0.lock();
+                state.members.entry(id).or_default().last_report = Some((report, Instant::now()));
             }
         }
-        let heard = self.0.lock();
-        heard
+
+        let state = self.0.lock();
+        state
             .members
             .iter()
-            .filter_map(|(id, known)| Some((*id, known.said.clone()?)))
+            .filter_map(|(id, member)| Some((*id, member.last_report.clone()?)))
             .collect()
     }
 
-    /// Begins a round if one is due. Returns the members to ask, with their addresses.
-    fn due(&self, members: &[MemberView]) -> Vec<(NodeId, Target)> {
+    /// Begins a round of polling, and returns the members to poll with their addresses. Returns
+    /// none if the last round began less than [`PAUSE`] ago.
+    fn begin_round(&self, members: &[MemberView]) -> Vec<(NodeId, Target)> {
         let now = Instant::now();
-        let mut heard = self.0.lock();
-        heard
+        let mut state = self.0.lock();
+        // Forget the nodes that are no longer members.
+        state
             .members
             .retain(|id, _| members.iter().any(|view| view.member.id == *id));
-        if heard
-            .round
-            .is_some_and(|round| now.duration_since(round) < PAUSE)
+
+        if let Some(last_round) = state.last_round
+            && now.duration_since(last_round) < PAUSE
         {
             return Vec::new();
         }
-        heard.round = Some(now);
-        let alive = members
+        state.last_round = Some(now);
+
+        // Members that were never polled come first, and then the least recently polled.
+        let mut candidates: Vec<&Member> = members
             .iter()
-            .filter(|view| !view.is_self && view.member.state == MemberState::Alive);
-        let mut due: Vec<&MemberView> = alive.collect();
-        due.sort_by_key(|view| {
-            heard
-                .members
-                .get(&view.member.id)
-                .and_then(|known| known.asked)
-        });
-        due.truncate(AT_ONCE);
-        for view in &due {
-            heard.members.entry(view.member.id).or_default().asked = Some(now);
+            .filter(|view| !view.is_self && view.member.state == MemberState::Alive)
+            .map(|view| &view.member)
+            .collect();
+        candidates.sort_by_key(|member| state.members.get(&member.id)?.last_polled);
+
+        let mut targets = Vec::new();
+        for member in candidates.into_iter().take(AT_ONCE) {
+            state.members.entry(member.id).or_default().last_polled = Some(now);
+            targets.push((member.id, member.target()));
         }
-        due.into_iter()
-            .map(|view| (view.member.id, view.member.target()))
-            .collect()
+        targets
     }
 }
 
-/// The report in an answer, if the answer is from that node.
-pub(super) fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
-    #[derive(Deserialize)]
-    struct Status {
-        id: NodeId,
-        name: Option<String>,
-        #[serde(flatten)]
-        program: Program,
-        protocol: Option<u32>,
-        block_bytes: u64,
-        root: Root,
-        wanted: u64,
-        history: Messages,
-        epoch: Epoch,
-        unready: Option<Unreadiness>,
+/// The fields of a node's `/-/status` from which its report is made.
+#[derive(Deserialize)]
+struct Status {
+    id: NodeId,
+    name: Option<String>,
+    #[serde(flatten)]
+    program: Program,
+    protocol: Option<u32>,
+    block_bytes: u64,
+    root: Root,
+    wanted: u64,
+    history: HistoryStatus,
+    epoch: EpochStatus,
+    unready: Option<Unreadiness>,
+}
+
+#[derive(Deserialize)]
+struct HistoryStatus {
+    messages: u64,
+}
+
+#[derive(Deserialize)]
+struct EpochStatus {
+    history: Option<Uuid>,
+}
+
+/// Extracts the report from the JSON status of the node `id`. Returns `None` if the status is
+/// malformed, describes another node, or has a version that is not safe to show.
+pub(super) fn report_of(id: NodeId, json: &[u8]) -> Option<Report> {
+    let status: Status = serde_json::from_slice(json).ok()?;
+    if status.id != id || !status.program.is_plain() {
+        return None;
     }
-    #[derive(Deserialize)]
-    struct Messages {
-        messages: u64,
-    }
-    #[derive(Deserialize)]
-    struct Epoch {
-        history: Option<Uuid>,
-    }
-    let Status {
-        id: said,
-        name,
-        program,
-        protocol,
-        block_bytes,
-        root,
-        wanted,
-        history,
-        epoch,
-        unready,
-    } = serde_json::from_slice(body).ok()?;
-    (said == id && program.is_plain()).then(|| Report {
-        name: name.filter(|name| is_node_name(name)),
-        version: Some(program.version),
-        protocol,
-        blobs: Some(program.blobs),
-        records: Some(root.count),
-        block_bytes: Some(block_bytes),
-        wanted: Some(wanted),
-        messages: Some(history.messages),
-        history: epoch.history,
-        root: Some(root.to_string()),
-        unready,
+    Some(Report {
+        name: status.name.filter(|name| is_node_name(name)),
+        version: Some(status.program.version),
+        protocol: status.protocol,
+        blobs: Some(status.program.blobs),
+        records: Some(status.root.count),
+        block_bytes: Some(status.block_bytes),
+        wanted: Some(status.wanted),
+        messages: Some(status.history.messages),
+        history: status.epoch.history,
+        root: Some(status.root.to_string()),
+        unready: status.unready,
         reported: None,
     })
 }
@@ -171,7 +173,7 @@ pub(super) fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
 #[cfg(test)]
 mod tests {
     use actix_web::{App, HttpResponse, web};
-    use gossip_cdn_protocol::{Member, PublicKey};
+    use gossip_cdn_protocol::PublicKey;
 
     use super::super::tests::{own, serve, served};
     use super::*;
@@ -196,8 +198,16 @@ mod tests {
 
     fn status(id: NodeId) -> serde_json::Value {
         serde_json::json!({
-            "id": id, "version": "1.2.3", "blobs": 7, "records": 9, "block_bytes": 4096, "wanted": 2, "root": Root { sum: 5, count: 9 },
-            "history": { "messages": 3, "slot": 1 }, "epoch": { "history": Uuid::from_u128(1), "number": 1 }, "counters": { "x": 1 },
+            "id": id,
+            "version": "1.2.3",
+            "blobs": 7,
+            "records": 9,
+            "block_bytes": 4096,
+            "wanted": 2,
+            "root": Root { sum: 5, count: 9 },
+            "history": { "messages": 3, "slot": 1 },
+            "epoch": { "history": Uuid::from_u128(1), "number": 1 },
+            "counters": { "x": 1 },
         })
     }
 
@@ -271,12 +281,13 @@ mod tests {
             .collect();
         let mut asked = BTreeMap::new();
         for _ in 0..4 {
-            let due = reports.due(&members);
+            let due = reports.begin_round(&members);
             assert_eq!(due.len(), AT_ONCE);
-            due.into_iter()
-                .for_each(|(id, _)| *asked.entry(id).or_insert(0) += 1);
+            for (id, _) in due {
+                *asked.entry(id).or_insert(0) += 1;
+            }
             assert_eq!(
-                reports.due(&members),
+                reports.begin_round(&members),
                 [],
                 "another reader, at the same time"
             );
@@ -290,7 +301,11 @@ mod tests {
         assert!(asked.values().all(|times| *times <= 2));
         members.truncate(3);
         members[2].member.state = MemberState::Dead;
-        assert_eq!(reports.due(&members).len(), 1, "the dead are not asked");
+        assert_eq!(
+            reports.begin_round(&members).len(),
+            1,
+            "the dead are not asked"
+        );
         assert_eq!(
             reports.0.lock().members.len(),
             2,

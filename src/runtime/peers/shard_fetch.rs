@@ -18,89 +18,95 @@ use super::shard_reader::{ShardReader, TIMEOUT, runs};
 /// How many requests for one shard are under way.
 const IN_FLIGHT: usize = 2;
 
-/// Returns when the shard is durable here.
+/// Gets a shard, checks it against the hashes from witnesses, and stores it. Returns when the shard
+/// is durable here.
 pub(super) async fn fetch_shard(
     reader: &ShardReader,
-    &ShardFetch {
-        block,
-        shard,
-        ref holders,
-        ..
-    }: &ShardFetch,
+    fetch: &ShardFetch,
 ) -> Result<(), FetchError> {
-    let unstored = |error: &dyn std::fmt::Display| {
-        tracing::warn!(hash = %block.hash, %shard, "cannot store a shard: {error}");
-        FetchError::Local
-    };
-    if !reader
-        .store
-        .room_for(shard.code().shard_size(block.size))
-        .unwrap_or(true)
-    {
+    let store = &reader.store;
+    let shard = fetch.shard;
+    let hash = fetch.block.hash;
+    let shard_size = shard.code().shard_size(fetch.block.size);
+    if matches!(store.room_for(shard_size), Ok(false)) {
         return Err(FetchError::Local);
     }
+
+    // Put this node first, and the others in the order in which the core has listed them.
     let mut inventories: Vec<_> = reader.inventories().collect().await;
-    inventories.sort_by_key(|(node, _)| holders.iter().position(|holder| holder.id == Some(*node)));
+    inventories.sort_by_key(|(node, _)| {
+        fetch
+            .holders
+            .iter()
+            .position(|holder| holder.id == Some(*node))
+    });
+
     let mut recipe = Recipe::new(reader.head.sender, shard, &inventories);
     loop {
         match recipe.next_step().ok_or(FetchError::Absent)? {
             RecipeStep::Ask(witness) => {
-                recipe.on_hashes(witness, ask(reader, witness, shard).await?)
+                let hashes = ask_witness(reader, witness, shard).await?;
+                recipe.on_hashes(witness, hashes);
             }
             RecipeStep::Fetch(source, hashes) => {
-                let Some(file) = download(reader, source, shard)
+                let file = download(reader, source, shard)
                     .await
-                    .map_err(|error| unstored(&error))?
-                else {
+                    .map_err(|error| on_store_error(fetch, &error))?;
+                let Some(file) = file else {
                     continue;
                 };
-                if reader
-                    .store
-                    .keep_shard(block.hash, shard, file, hashes)
+                let matches_hashes = store
+                    .keep_shard(hash, shard, file, hashes)
                     .await
-                    .map_err(|error| unstored(&error))?
-                {
+                    .map_err(|error| on_store_error(fetch, &error))?;
+                if matches_hashes {
                     if !matches!(source, ShardSource::Copy(_)) {
-                        reader.store.count_computed_shard();
+                        store.count_computed_shard();
                     }
                     return Ok(());
                 }
-                tracing::error!(hash = %block.hash, %shard, ?source, "a node has computed a wrong shard; its memory may be faulty");
+                tracing::error!(
+                    %hash,
+                    %shard,
+                    ?source,
+                    "a node has computed a wrong shard; its memory may be faulty"
+                );
             }
         }
     }
 }
 
-/// The hashes that a witness computes; none if it cannot. Fails while it is still at work, because
-/// the next witness would have to fetch the block too.
-async fn ask(
+/// Logs that this node cannot store a shard, and returns the error of the fetch.
+fn on_store_error(fetch: &ShardFetch, error: &dyn std::fmt::Display) -> FetchError {
+    tracing::warn!(hash = %fetch.block.hash, shard = %fetch.shard, "cannot store a shard: {error}");
+    FetchError::Local
+}
+
+/// Asks a `witness`, which may be this node, for the hashes of all shards of the block. Returns an
+/// empty list if it cannot compute them.
+///
+/// Fails while the witness is still at work, because the next one would have to fetch the block
+/// too.
+async fn ask_witness(
     reader: &ShardReader,
     witness: NodeId,
     shard: Shard,
 ) -> Result<Vec<ContentHash>, FetchError> {
-    let striping @ Striping { block, code } = Striping {
-        block: reader.block,
-        code: shard.code(),
-    };
+    let block = reader.block;
+    let code = shard.code();
     if witness == reader.head.sender {
-        return Ok(reader
-            .store
-            .shard_hashes(striping)
-            .await
-            .unwrap_or_default());
+        let hashes = reader.store.shard_hashes(Striping { block, code }).await;
+        return Ok(hashes.unwrap_or_default());
     }
+
+    let request = HashesRequest {
+        witness,
+        hash: block.hash,
+        size: block.size,
+        code,
+    };
     match reader
-        .call(
-            witness,
-            "/gossip/witness",
-            HashesRequest {
-                witness,
-                hash: block.hash,
-                size: block.size,
-                code,
-            },
-            TIMEOUT,
-        )
+        .call(witness, "/gossip/witness", request, TIMEOUT)
         .await
     {
         Ok(answer) => Ok(serde_json::from_slice(&answer).unwrap_or_default()),
@@ -109,7 +115,8 @@ async fn ask(
     }
 }
 
-/// Writes the shard to a file. `None` if the source fails.
+/// Downloads a shard from `source` into a new file, and appends its label. Returns `None` if the
+/// source fails.
 async fn download(
     reader: &ShardReader,
     source: ShardSource,
@@ -120,9 +127,10 @@ async fn download(
         code: shard.code(),
     };
     let mut upload = reader.store.upload();
-    let requests =
-        runs(0..striping.count(), MAX_STRIPES).map(|stripes| span(reader, source, shard, stripes));
+    let requests = runs(0..striping.count(), MAX_STRIPES)
+        .map(|stripes| read_span(reader, source, shard, stripes));
     let mut spans = pin!(stream::iter(requests).buffered(IN_FLIGHT));
+
     while let Some(span) = upload.wait_for(spans.next()).await? {
         let Some(span) = span else { return Ok(None) };
         upload.write(span).await?;
@@ -131,26 +139,28 @@ async fn download(
     upload.finish().await.map(Some)
 }
 
-async fn span(
+/// Returns the bytes that `shard` has of a run of `stripes`, or `None` if the `source` fails. They
+/// come from one node, or are computed here from the other shards.
+async fn read_span(
     reader: &ShardReader,
     source: ShardSource,
     shard: Shard,
     stripes: Range<u64>,
 ) -> Option<Bytes> {
+    if let ShardSource::Copy(node) | ShardSource::Whole(node) = source {
+        return reader.span(node, shard, stripes).await;
+    }
+
     let striping = Striping {
         block: reader.block,
         code: shard.code(),
     };
-    let compute = move |stripe: Stripe| {
+    let verify_and_encode = move |stripe: Stripe| {
         stripe
             .verified(striping.block)
             .map_err(|_| ReceiveError::WrongBytes)?;
         striping.unit(shard, stripe).map_err(ReceiveError::Local)
     };
-    match source {
-        ShardSource::Copy(node) | ShardSource::Whole(node) => {
-            reader.span(node, shard, stripes).await
-        }
-        ShardSource::OtherShards => Some(reader.read(stripes, compute).await.ok()?.concat().into()),
-    }
+    let units = reader.read(stripes, verify_and_encode).await.ok()?;
+    Some(units.concat().into())
 }

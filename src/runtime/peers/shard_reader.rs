@@ -36,7 +36,7 @@ use super::{Clients, json, post};
 const ASKED_AT_ONCE: usize = 20;
 /// A holder is slow if it takes this much longer than the one before it, and twice as long.
 const SLOW: Duration = Duration::from_millis(200);
-/// The same while no other node has answered.
+/// A holder is slow after this time while no other node has answered yet.
 const SILENT: Duration = Duration::from_secs(1);
 /// How long a search that has found enough shards waits for another one.
 const LINGER: Duration = Duration::from_millis(20);
@@ -83,14 +83,15 @@ impl ShardReader {
         }
     }
 
-    /// Whether enough shards were found at the last search.
+    /// Returns whether the last search has found enough shards.
     pub(super) fn is_located(&self) -> bool {
         !self.locations.borrow().is_empty()
     }
 
-    /// Reads stripes, and gives each to `verify` on the blocking pool. That must fail with
-    /// [`ReceiveError::WrongBytes`] for a wrong one. Fails with [`ReceiveError::Ended`] if too few
-    /// intact shards can be reached.
+    /// Reads a run of `stripes`, and passes each to `verify` on the blocking pool. Returns the
+    /// results of `verify`, which must fail with [`ReceiveError::WrongBytes`] for a corrupt stripe.
+    ///
+    /// Fails with [`ReceiveError::Ended`] if too few intact shards can be reached.
     pub(super) async fn read<T, V>(
         &self,
         stripes: Range<u64>,
@@ -101,11 +102,13 @@ impl ShardReader {
         V: Fn(Stripe) -> Result<T, ReceiveError> + Send + Sync + 'static,
     {
         let verify = Arc::new(verify);
-        let turn = self.searching.lock().await;
+        let search_lock = self.searching.lock().await;
         if !self.is_located() {
             self.locate(LINGER).await?;
         }
-        drop(turn);
+        drop(search_lock);
+
+        // If the known shards no longer suffice, search again and retry once.
         match self.read_located(&stripes, &verify).await {
             Err(ReceiveError::Ended) => self.locate(SMALL_CALL).await?,
             result => return result,
@@ -113,7 +116,8 @@ impl ShardReader {
         self.read_located(&stripes, &verify).await
     }
 
-    /// The inventories of this node and of the peers, as they arrive.
+    /// Streams the inventories of this node and of the peers, as they arrive. Nodes that do not
+    /// answer are skipped.
     pub(super) fn inventories(&self) -> impl Stream<Item = (NodeId, Inventory)> + Unpin {
         let ask = async |peer: &Target| {
             let answer = self
@@ -139,18 +143,22 @@ impl ShardReader {
         )
     }
 
-    /// Finds the shards. Once there are enough, it waits only for `linger` for each further answer.
+    /// Asks all nodes for their shards, and remembers where they are. Once enough are known, waits
+    /// at most `linger` for each further answer. Fails if there are too few.
     async fn locate(&self, linger: Duration) -> Result<(), ReceiveError> {
         let mut holdings = Holdings::default();
         let mut inventories = self.inventories();
-        while let Ok(Some((node, has))) = timeout(
+        while let Ok(Some((node, inventory))) = timeout(
             holdings.readable_code().map_or(TIMEOUT, |_| linger),
             inventories.next(),
         )
         .await
         {
-            holdings.0.extend(has.pieces().map(|piece| (node, piece)));
+            holdings
+                .0
+                .extend(inventory.pieces().map(|piece| (node, piece)));
         }
+
         let code = holdings.readable_code();
         let shards = holdings.0.iter().filter_map(|(node, piece)| {
             Some((
@@ -159,6 +167,8 @@ impl ShardReader {
             ))
         });
         let mut locations = Vec::from_iter(shards);
+
+        // Prefer the shards at this node, and then data shards to parity shards.
         locations.sort_by_key(|(node, shard)| (*node != self.head.sender, *shard));
         // The second holder of a shard is a spare, like parity.
         let mut seen = BTreeSet::new();
@@ -169,6 +179,8 @@ impl ShardReader {
         code.map(drop).ok_or(ReceiveError::Ended)
     }
 
+    /// Reads a run of `stripes` from the known shards. Asks as many holders as the code has data
+    /// shards, and a further one whenever a holder fails or is slow.
     async fn read_located<T, V>(
         &self,
         stripes: &Range<u64>,
@@ -178,28 +190,28 @@ impl ShardReader {
         T: Send + 'static,
         V: Fn(Stripe) -> Result<T, ReceiveError> + Send + Sync + 'static,
     {
-        let mut unasked = self.locations.borrow().clone().into_iter();
+        let locations = self.locations.borrow().clone();
+        let (_, first_shard) = locations.first().ok_or(ReceiveError::Ended)?;
         let striping = Striping {
             block: self.block,
-            code: unasked
-                .as_slice()
-                .first()
-                .ok_or(ReceiveError::Ended)?
-                .1
-                .code(),
+            code: first_shard.code(),
         };
+
+        let mut unasked = locations.into_iter();
         let ask = |(node, shard): Location| async move {
             ((node, shard), self.span(node, shard, stripes.clone()).await)
         };
         let mut running =
             FuturesUnordered::from_iter(unasked.by_ref().take(striping.code.data()).map(ask));
+
         let mut spans = Vec::new();
         let began = Instant::now();
         let mut slow_at = began + SILENT;
         loop {
-            let (location, span) = tokio::select! {
+            let ((node, shard), span) = tokio::select! {
                 biased;
                 answer = running.next() => answer.ok_or(ReceiveError::Ended)?,
+                // A holder is slow, so ask a further one.
                 () = sleep_until(slow_at) => {
                     slow_at = Instant::now() + SLOW.max(began.elapsed());
                     running.extend(unasked.next().map(ask));
@@ -207,13 +219,14 @@ impl ShardReader {
                 }
             };
             if let Some(span) = span {
-                spans.push((location, span));
-                if location.0 != self.head.sender {
+                spans.push(((node, shard), span));
+                if node != self.head.sender {
                     slow_at = Instant::now() + SLOW.max(began.elapsed());
                 }
                 if spans.len() < striping.code.data() {
                     continue;
                 }
+
                 let stripes = stripes.clone();
                 let spans = spans.clone();
                 let verify = Arc::clone(verify);
@@ -223,18 +236,21 @@ impl ShardReader {
                     .await
                     .map_err(|error| ReceiveError::Local(error.into()))??
                 {
+                    // Ask the holders of these shards first the next time.
                     self.locations
                         .borrow_mut()
                         .sort_by_key(|location| !used.contains(location));
                     return Ok(verified);
                 }
             }
+
+            // The holder has failed, or the spans so far do not match the block.
             running.extend(unasked.next().map(ask));
         }
     }
 
-    /// What a shard has of some stripes, according to one node. It has the right length, but is not
-    /// verified.
+    /// Reads the bytes that `shard` has of a run of `stripes` from one `node`, which may be this
+    /// one. They have the right length, but are not verified.
     pub(super) async fn span(
         &self,
         node: NodeId,
@@ -249,11 +265,12 @@ impl ShardReader {
                 .ok()?
                 .ok();
         }
-        let (_, length) = Striping {
+
+        let striping = Striping {
             block,
             code: shard.code(),
-        }
-        .span(&stripes)?;
+        };
+        let (_, length) = striping.span(&stripes)?;
         let span = self
             .call(
                 node,
@@ -272,7 +289,8 @@ impl ShardReader {
         (span.len() == length).then_some(span)
     }
 
-    /// Calls one of the peers, and again while it is busy.
+    /// Posts `body` to `path` at one of the peers. Retries for at most `limit` while that peer is
+    /// busy.
     pub(super) async fn call(
         &self,
         node: NodeId,
@@ -306,14 +324,15 @@ impl ShardReader {
 /// The shards that gave the right stripes, and what was made of those.
 type Combined<T> = (Vec<Location>, Vec<T>);
 
-/// Tries the combinations of enough spans that include the last one. `None` if all of them are
-/// wrong. Blocks.
+/// Decodes `stripes` from each sufficient combination of `spans` that includes the last span, until
+/// `verify` accepts one. Returns `None` if all are corrupt. This function blocks.
 fn combine<T>(
     striping: Striping,
     stripes: Range<u64>,
     spans: &[(Location, Bytes)],
     verify: impl Fn(Stripe) -> Result<T, ReceiveError>,
 ) -> Result<Option<Combined<T>>, ReceiveError> {
+    // Each bit of a mask selects one span. The highest bit, that of the last span, is always set.
     let with_last = (1_u32 << (spans.len() - 1)..1 << spans.len()).rev();
     for mask in with_last
         .filter(|mask| mask.count_ones() as usize == striping.code.data())
@@ -347,7 +366,7 @@ fn combine<T>(
     Ok(None)
 }
 
-/// Divides stripes into runs of at most `most`.
+/// Divides `stripes` into consecutive runs of at most `most` stripes.
 pub(super) fn runs(stripes: Range<u64>, most: u64) -> impl Iterator<Item = Range<u64>> {
     let starts = std::iter::successors(Some(stripes.start), move |start| Some(start + most));
     starts

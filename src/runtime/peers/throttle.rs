@@ -1,9 +1,9 @@
 //! Limits the total bandwidth of repairs, the background downloads that restore missing replicas.
 //! This rate limit is called the repair rate.
 //!
-//! The limiter is a leaky bucket. A download requests one part of a file at a time. Before each
-//! request, it waits until the bucket is empty and then adds the part's size to the bucket. So a
-//! burst is at most one part, and no connection is held while a download waits.
+//! The limiter is a leaky bucket. A download requests one chunk of a file at a time. Before each
+//! request, it waits until the bucket is empty and then adds the chunk's size to the bucket. So a
+//! burst is at most one chunk, and no connection is held while a download waits.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// A part may begin this much too early. Otherwise timers, which fire late, would lower the rate of
-/// small parts.
+/// A chunk may begin this much too early. Otherwise timers, which fire late, would lower the rate
+/// of small chunks.
 const TOLERANCE: Duration = Duration::from_millis(10);
 
 /// Bytes a second; `None` for full speed.
@@ -26,6 +26,7 @@ impl LeakyBucket {
         Self(watch::Sender::new(Instant::now()))
     }
 
+    /// Returns the throttle for one transfer, which follows the changes of `rate`.
     pub(super) fn throttle(&self, rate: watch::Receiver<Rate>) -> Throttle {
         Throttle {
             empty_at: self.0.clone(),
@@ -45,37 +46,43 @@ impl Throttle {
         self.rate.borrow().is_some()
     }
 
-    /// Waits until the next part may begin.
-    pub(super) async fn turn(&mut self) {
-        let mut empty_at = self.empty_at.subscribe();
+    /// Waits until the bucket is empty, so that the next chunk may be requested. Returns early if
+    /// the transfer's rate limit is lifted.
+    pub(super) async fn wait_for_turn(&mut self) {
+        let mut bucket = self.empty_at.subscribe();
         loop {
-            let at = *empty_at.borrow();
-            if self.rate.borrow().is_none() || at <= Instant::now() + TOLERANCE {
+            let empty_at = *bucket.borrow();
+            if !self.has_rate() || empty_at <= Instant::now() + TOLERANCE {
                 return;
             }
             tokio::select! {
-                () = sleep_until(at) => {}
-                Ok(()) = empty_at.changed() => {}
+                () = sleep_until(empty_at) => {}
+                Ok(()) = bucket.changed() => {}
                 Ok(()) = self.rate.changed() => {}
             }
         }
     }
 
-    /// Fetches a part of that many bytes, and counts it. A part that fails does not count, because
-    /// its size may be a lie.
+    /// Adds so many `bytes` to the bucket, and runs their `download`. If the download fails, the
+    /// bytes are taken out again, because a dishonest record may have overstated their number.
     pub(super) async fn count<E>(
         &self,
         bytes: u64,
-        part: impl Future<Output = Result<(), E>>,
+        download: impl Future<Output = Result<(), E>>,
     ) -> Result<(), E> {
         let Some(rate) = *self.rate.borrow() else {
-            return part.await;
+            return download.await;
         };
-        let worth = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        let drain_time = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
         self.empty_at
-            .send_modify(|at| *at = Instant::now().max(*at) + worth);
-        part.await
-            .inspect_err(|_| self.empty_at.send_modify(|at| *at -= worth))
+            .send_modify(|empty_at| *empty_at = Instant::now().max(*empty_at) + drain_time);
+
+        let result = download.await;
+        if result.is_err() {
+            self.empty_at
+                .send_modify(|empty_at| *empty_at -= drain_time);
+        }
+        result
     }
 }
 
@@ -86,13 +93,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn transfers_share_the_rate_and_neither_failed_nor_hurried_parts_count() {
+    async fn transfers_share_the_rate_and_neither_failed_nor_hurried_chunks_count() {
         let bucket = LeakyBucket::new();
         let start = Instant::now();
         let transfer = async |rate, result: Result<(), ()>| {
             let mut throttle = bucket.throttle(watch::channel(NonZeroU64::new(rate)).1);
             for _ in 0..5 {
-                throttle.turn().await;
+                throttle.wait_for_turn().await;
                 assert_eq!(
                     throttle
                         .count(2000, tokio::time::sleep(TOLERANCE).map(|()| result))
@@ -100,7 +107,7 @@ mod tests {
                     result
                 );
             }
-            throttle.turn().await;
+            throttle.wait_for_turn().await;
             start.elapsed().as_secs()
         };
         let (_, one, other, hurried) = tokio::join!(

@@ -1,4 +1,4 @@
-//! Downloads blocks (blob contents) from other nodes into the store. A *holder* is a node that
+//! Downloads blocks from other nodes into the store. A *holder* is a node that
 //! has the block, and a *transfer* is a download from one holder. The protocol core decides what
 //! to fetch from which holder.
 //!
@@ -11,7 +11,7 @@
 //! failure of the holder, and is logged periodically rather than each time.
 //!
 //! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A
-//! background repair pauses between its parts to stay within its rate limit ([`Throttle`]). The
+//! background repair pauses between its chunks to stay within its rate limit ([`Throttle`]). The
 //! core lifts this limit when, for example, a client needs the block.
 
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ use tokio::time::{Instant, timeout_at};
 use super::shard_fetch::fetch_shard;
 use super::shard_reader::{ShardReader, runs};
 use super::throttle::{LeakyBucket, Rate, Throttle};
-use super::{Clients, MOST, ONLY_SHARDS, head, own_key};
+use super::{Clients, MAX_CONNECTIONS, ONLY_SHARDS, head, own_key};
 use crate::relays::Routes;
 
 /// How long a holder may send nothing.
@@ -55,9 +55,9 @@ pub(super) const SLOWEST: u64 = 64 << 10;
 /// first.
 const GRACE: Duration = Duration::from_secs(30);
 /// How often to log that there is no room.
-const SAID: Duration = Duration::from_secs(600);
-/// Most pieces of a body that wait between the network and the disk.
-const PIECES: usize = 16;
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+/// Most chunks of a body that wait between the network and the disk.
+const MAX_BUFFERED_CHUNKS: usize = 16;
 /// Bytes of the length that stands before each small block, big-endian.
 const FRAME_HEAD: usize = 4;
 /// The length that stands for a block that is not here.
@@ -102,7 +102,7 @@ enum Cargo {
     Shard(ShardFetch),
 }
 
-/// Passes the driver's fetches to the courier.
+/// Passes the driver's fetches to the [`TransferWorker`].
 #[derive(Debug)]
 pub struct Transfers {
     /// The rates of the transfers under way.
@@ -120,36 +120,39 @@ pub struct TransferWorker {
 }
 
 impl Transfers {
-    /// Makes the handle and its courier, for a node of that cluster.
+    /// Makes the handle and its worker, for a node of that cluster.
     pub fn new(store: Store, cluster: String, routes: Routes) -> (Self, TransferWorker) {
         let (sender, receiver) =
             mpsc::channel(gossip_cdn_protocol::placement::transfer::MAX_RUNNING);
-        (
-            Self {
-                rates: BTreeMap::new(),
-                orders: sender,
-            },
-            TransferWorker {
-                orders: receiver,
-                store,
-                cluster,
-                routes,
-            },
-        )
+        let transfers = Self {
+            rates: BTreeMap::new(),
+            orders: sender,
+        };
+        let worker = TransferWorker {
+            orders: receiver,
+            store,
+            cluster,
+            routes,
+        };
+        (transfers, worker)
     }
 
-    /// Fetches blocks; resolves when each is durable here or has failed.
+    /// Fetches blocks. Resolves when each of them is durable here or has failed.
     pub fn fetch(&mut self, fetch: Fetch) -> impl Future<Output = Results> + use<> {
+        // The channel of a transfer's rate closes when that transfer ends.
         self.rates.retain(|_, rate| !rate.is_closed());
+        // Keep the sender, so that `hurry` can lift the rate limit later.
         let rate = self
             .rates
             .entry(fetch.transfer)
             .or_insert(watch::Sender::new(fetch.rate))
             .subscribe();
-        self.order(refused(&fetch), Cargo::Blocks(fetch, rate))
+
+        let failed = refused(&fetch);
+        self.order(failed, Cargo::Blocks(fetch, rate))
     }
 
-    /// The same for a shard.
+    /// Fetches a shard; resolves when it is durable here or has failed.
     pub fn fetch_shard(&self, fetch: ShardFetch) -> impl Future<Output = Results> + use<> {
         self.order(
             vec![(fetch.block.hash, Err(FetchError::Local))],
@@ -157,6 +160,8 @@ impl Transfers {
         )
     }
 
+    /// Sends an order to the worker, and waits for its results. Returns `failed` if the worker is
+    /// gone.
     fn order(&self, failed: Results, cargo: Cargo) -> impl Future<Output = Results> + use<> {
         let orders = self.orders.clone();
         async move {
@@ -177,8 +182,8 @@ impl Transfers {
 }
 
 impl TransferWorker {
-    /// Whether there is room for the blocks. If the disk's room is unknown, says yes; a write
-    /// then shows whether it is full.
+    /// Returns whether there is room for the blocks of `fetch`. If the disk's free space is
+    /// unknown, returns `true`; a write then shows whether it is full.
     fn has_room(&self, fetch: &Fetch) -> bool {
         self.store.room_to_fetch(&fetch.wants).unwrap_or(true)
     }
@@ -188,39 +193,68 @@ impl TransferWorker {
         Box::pin(self.run_unboxed())
     }
 
+    /// Starts a transfer for each order that arrives, and polls the running transfers.
     async fn run_unboxed(mut self) {
-        let clients = Clients::new(&own_key(&self.store), self.routes.clone(), MOST);
-        let mut said = None;
+        let clients = Clients::new(&own_key(&self.store), self.routes.clone(), MAX_CONNECTIONS);
+        let mut last_warning = None;
         let bucket = LeakyBucket::new();
         let mut running: FuturesUnordered<LocalBoxFuture<'static, ()>> = FuturesUnordered::new();
         loop {
-            tokio::select! {
-                order = self.orders.recv() => match order {
-                    Some((Cargo::Blocks(fetch, _), done)) if !self.has_room(&fetch) => {
-                        if said.is_none_or(|said: Instant| said.elapsed() > SAID) {
-                            said = Some(Instant::now());
-                            tracing::warn!("not enough disk space to fetch data from peers; free space, or check --space and --reserve");
-                        }
-                        drop(done.send(unless_offloading(&self.store, &fetch, refused(&fetch))));
-                    }
-                    Some((Cargo::Blocks(fetch, rate), done)) => {
-                        let route = Route { clients: Rc::clone(&clients), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
-                        running.push(Box::pin(carry(route, self.store.clone(), bucket.throttle(rate), fetch, done)));
-                    }
-                    Some((Cargo::Shard(fetch), done)) => {
-                        let head = head(&self.store, &self.cluster);
-                        let reader = ShardReader::new(Rc::clone(&clients), head, self.store.clone(), fetch.block, fetch.holders.clone());
-                        running.push(Box::pin(carry_shard(reader, fetch, done)));
-                    }
-                    None => return,
-                },
-                Some(()) = running.next() => {}
+            let order = tokio::select! {
+                order = self.orders.recv() => order,
+                Some(()) = running.next() => continue,
+            };
+            let Some((cargo, done)) = order else {
+                return;
+            };
+
+            match cargo {
+                Cargo::Blocks(fetch, _) if !self.has_room(&fetch) => {
+                    warn_of_full_disk(&mut last_warning);
+                    drop(done.send(unless_offloading(&self.store, &fetch, refused(&fetch))));
+                }
+                Cargo::Blocks(fetch, rate) => {
+                    let route = Route {
+                        clients: Rc::clone(&clients),
+                        head: head(&self.store, &self.cluster),
+                        holder: fetch.from.clone(),
+                    };
+                    let throttle = bucket.throttle(rate);
+                    running.push(Box::pin(carry(
+                        route,
+                        self.store.clone(),
+                        throttle,
+                        fetch,
+                        done,
+                    )));
+                }
+                Cargo::Shard(fetch) => {
+                    let reader = ShardReader::new(
+                        Rc::clone(&clients),
+                        head(&self.store, &self.cluster),
+                        self.store.clone(),
+                        fetch.block,
+                        fetch.holders.clone(),
+                    );
+                    running.push(Box::pin(carry_shard(reader, fetch, done)));
+                }
             }
         }
     }
 }
 
-/// The results if this node can store nothing.
+/// Warns that there is no room for transfers, at most once in each [`WARNING_INTERVAL`].
+fn warn_of_full_disk(last_warning: &mut Option<Instant>) {
+    if last_warning.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
+        *last_warning = Some(Instant::now());
+        tracing::warn!(
+            "not enough disk space to fetch data from peers; free space, or check --space and \
+             --reserve"
+        );
+    }
+}
+
+/// Returns the results of a fetch of which this node can store nothing.
 fn refused(fetch: &Fetch) -> Results {
     fetch
         .wants
@@ -229,19 +263,18 @@ fn refused(fetch: &Fetch) -> Results {
         .collect()
 }
 
-/// A disk that the remote tier is about to empty makes this node busy, not full. Then a writer
-/// waits for it.
+/// Turns the local errors in `results` into [`FetchError::Busy`] if the remote tier is about to
+/// make room for the blocks. A writer then waits for this node.
 fn unless_offloading(store: &Store, fetch: &Fetch, mut results: Results) -> Results {
     let bytes = fetch
         .wants
         .iter()
         .map(|missing| missing.size)
         .fold(0, u64::saturating_add);
-    for (_, result) in results
-        .iter_mut()
-        .filter(|(_, result)| *result == Err(FetchError::Local) && store.expects_room_for(bytes))
-    {
-        *result = Err(FetchError::Busy);
+    for (_, result) in &mut results {
+        if *result == Err(FetchError::Local) && store.expects_room_for(bytes) {
+            *result = Err(FetchError::Busy);
+        }
     }
     results
 }
@@ -253,6 +286,8 @@ struct Route {
     holder: Target,
 }
 
+/// Runs one transfer of blocks, and sends its results to `done`. Stops early if the driver no
+/// longer waits for them.
 async fn carry(
     route: Route,
     store: Store,
@@ -277,6 +312,7 @@ async fn carry(
                 bookings.push(booking);
             }
         }
+
         match &wants[..] {
             [] => refused(&fetch),
             [missing] if missing.size > SMALL => {
@@ -308,6 +344,7 @@ async fn carry(
             },
         }
     };
+
     tokio::select! {
         // The driver no longer waits for the results.
         () = done.closed() => {}
@@ -315,6 +352,8 @@ async fn carry(
     }
 }
 
+/// Runs the transfer of one shard, and sends its result to `done`. Stops early if the driver no
+/// longer waits for it.
 async fn carry_shard(reader: ShardReader, fetch: ShardFetch, mut done: oneshot::Sender<Results>) {
     tokio::select! {
         () = done.closed() => {}
@@ -322,15 +361,17 @@ async fn carry_shard(reader: ShardReader, fetch: ShardFetch, mut done: oneshot::
     }
 }
 
+/// Posts `body` to `path` at the holder, and returns the response without reading its body.
 async fn post(
-    Route {
-        clients,
-        head,
-        holder,
-    }: &Route,
+    route: &Route,
     path: &str,
     body: impl Serialize,
 ) -> Result<ClientResponse, FetchError> {
+    let Route {
+        clients,
+        head,
+        holder,
+    } = route;
     let json = serde_json::to_vec(&head.saying(body).unnamed()).map_err(|_| FetchError::Local)?;
     let begun = Instant::now();
     let request = clients
@@ -339,10 +380,11 @@ async fn post(
         .no_decompress()
         .timeout(IDLE)
         .send_body(json);
-    let response = request
-        .await
-        .inspect_err(|_| clients.routes.on_unanswered(holder, begun))
-        .map_err(|_| FetchError::Unreachable)?;
+    let Ok(response) = request.await else {
+        clients.routes.on_unanswered(holder, begun);
+        return Err(FetchError::Unreachable);
+    };
+
     match response.status() {
         StatusCode::OK | ONLY_SHARDS => Ok(response),
         StatusCode::NOT_FOUND => Err(FetchError::Absent),
@@ -351,9 +393,11 @@ async fn post(
     }
 }
 
-/// The next piece of a body; `None` at its end, even if that comes too early: if the holder closes
-/// the connection, awc ends the body without an error. [`FetchError::Unreachable`] if no piece
-/// comes for [`IDLE`], or the pace is not kept.
+/// Returns the next chunk of a body, or `None` at its end. That end may come too early: if the
+/// holder closes the connection, awc ends the body without an error.
+///
+/// Fails with [`FetchError::Unreachable`] if no chunk comes for [`IDLE`], or the `pace` is not
+/// kept.
 async fn next<S>(body: &mut S, pace: &mut Pace) -> Result<Option<Bytes>, FetchError>
 where
     S: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
@@ -368,18 +412,20 @@ where
         .await
         .map_err(|_| FetchError::Unreachable)?
     {
-        Some(Err(fault)) => {
-            tracing::debug!("a download from another node was interrupted: {fault}");
+        Some(Err(error)) => {
+            tracing::debug!("a download from another node was interrupted: {error}");
             Ok(None)
         }
-        Some(Ok(piece)) => {
-            pace.passed(piece.len());
-            Ok(Some(piece))
+        Some(Ok(chunk)) => {
+            pace.passed(chunk.len());
+            Ok(Some(chunk))
         }
         None => Ok(None),
     }
 }
 
+/// Downloads a large block range by range, within the limit of `throttle`. Continues where an
+/// earlier transfer has stopped.
 async fn fetch_large(
     route: &Route,
     shards: &ShardReader,
@@ -393,8 +439,9 @@ async fn fetch_large(
     let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else {
         return Ok(());
     };
-    let incoming = incoming.map_err(|fault| local(missing, &fault))?;
+    let incoming = incoming.map_err(|error| local(missing, &error))?;
     incoming.comes_from(route.holder.id);
+
     loop {
         let part = match incoming.next() {
             Next::Part(part) if throttle.has_rate() => part.shortened(),
@@ -413,8 +460,9 @@ async fn fetch_large(
             // The block came another way, or is no longer needed. The holder is not at fault.
             Next::Over => return incoming.finish().await.map_err(|_| FetchError::Busy),
         };
+
         let fetching = async {
-            throttle.turn().await;
+            throttle.wait_for_turn().await;
             throttle
                 .count(
                     part.range().end - part.range().start,
@@ -429,6 +477,8 @@ async fn fetch_large(
     }
 }
 
+/// Downloads, verifies and writes one range of a large block. If the holder has only shards, reads
+/// the shards of all holders.
 async fn fetch_part(
     route: &Route,
     shards: &ShardReader,
@@ -448,9 +498,10 @@ async fn fetch_part(
     if response.status() == ONLY_SHARDS {
         return join_part(shards, missing, part).await;
     }
-    let (pieces, received) = mpsc::channel(PIECES);
+
+    let (chunks, received) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     let receiving = spawn_blocking(move || {
-        part.receive(Pieces {
+        part.receive(ChunkReader {
             received,
             rest: Bytes::new(),
         })
@@ -459,23 +510,24 @@ async fn fetch_part(
         match next(&mut response, &mut pace).await {
             Err(silent) => break silent,
             Ok(None) => break FetchError::ShortBody,
-            Ok(Some(piece)) => {
-                shards.store.received(piece.len());
+            Ok(Some(chunk)) => {
+                shards.store.received(chunk.len());
                 // The receiver stops at the last byte or the first wrong one.
-                if pieces.send(piece).await.is_err() {
+                if chunks.send(chunk).await.is_err() {
                     break FetchError::ShortBody;
                 }
             }
         }
     };
-    drop(pieces);
+    drop(chunks);
+
     receiving
         .await
         .map_err(|_| FetchError::Local)?
         .map_err(|error| failure_of(missing, error, cut))
 }
 
-/// Puts the beginning of a part together from shards.
+/// Decodes the beginning of a range of a large block from shards, and writes it.
 async fn join_part(shards: &ShardReader, missing: &Missing, part: Part) -> Result<(), FetchError> {
     let part = Arc::new(part.shortened());
     let reads = runs(Stripe::covering(&part.range()), MAX_STRIPES).map(|stripes| {
@@ -488,32 +540,34 @@ async fn join_part(shards: &ShardReader, missing: &Missing, part: Part) -> Resul
         .map_err(|error| failure_of(missing, error, FetchError::Absent))
 }
 
-/// `cut` is why the bytes have ended, if they have.
+/// Converts an error of receiving a block into the error of its fetch. `cut` is the error to report
+/// if the bytes have ended too early.
 fn failure_of(missing: &Missing, error: ReceiveError, cut: FetchError) -> FetchError {
     match error {
         ReceiveError::WrongBytes => FetchError::WrongBytes,
         ReceiveError::Ended => cut,
         ReceiveError::DiskLost => FetchError::Busy,
-        ReceiveError::Local(fault) => local(missing, &fault),
+        ReceiveError::Local(error) => local(missing, &error),
     }
 }
 
-fn local(missing: &Missing, fault: &dyn std::fmt::Display) -> FetchError {
-    tracing::error!(hash = %missing.hash, "cannot store a block from another node: {fault}");
+/// Logs that this node cannot store a block, and returns the error of its fetch.
+fn local(missing: &Missing, error: &dyn std::fmt::Display) -> FetchError {
+    tracing::error!(hash = %missing.hash, "cannot store a block from another node: {error}");
     FetchError::Local
 }
 
-/// The pieces of a body as a blocking reader.
-struct Pieces {
+/// The chunks of a body as a blocking reader.
+struct ChunkReader {
     received: mpsc::Receiver<Bytes>,
     rest: Bytes,
 }
 
-impl io::Read for Pieces {
+impl io::Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             match self.received.blocking_recv() {
-                Some(piece) => self.rest = piece,
+                Some(chunk) => self.rest = chunk,
                 None => return Ok(0),
             }
         }
@@ -523,50 +577,63 @@ impl io::Read for Pieces {
     }
 }
 
+/// Downloads a batch of small blocks in one request, and stores them.
 async fn fetch_small(route: &Route, store: &Store, wants: &[Missing]) -> Results {
     let hashes: Vec<ContentHash> = wants.iter().map(|missing| missing.hash).collect();
-    let all = |fault| hashes.iter().map(|hash| (*hash, Err(fault))).collect();
+    let all = |error| hashes.iter().map(|hash| (*hash, Err(error))).collect();
     let request = BlocksRequest {
         hashes: hashes.clone(),
     };
     let pace = Pace::start();
     let mut response = match post(route, "/gossip/blocks", request).await {
         Ok(response) => response,
-        Err(fault) => return all(fault),
+        Err(error) => return all(error),
     };
     let (body, cut) = read_batch(&mut response, pace).await;
     store.received(body.len());
     store_small(store, wants, frames(body), cut).await
 }
 
-/// Verifies and stores what a holder has sent for each of `wants`. `cut` is why the last ones have
-/// no frame.
+/// Verifies and stores the `frames` that a holder has sent, one for each of `wants`. A frame of
+/// `None` means that the holder lacks the block. If the last blocks have no frame, `cut` is their
+/// error.
 async fn store_small(
     store: &Store,
     wants: &[Missing],
     frames: Vec<Option<Bytes>>,
     cut: FetchError,
 ) -> Results {
-    let found = frames.into_iter().map(Some).chain(std::iter::repeat(None));
-    let puts = wants.iter().zip(found).map(|(Missing { hash, .. }, frame)| async move {
-        let result = match frame {
-            None => Err(cut),
-            Some(None) => Err(FetchError::Absent),
-            Some(Some(bytes)) => store.put_verified(*hash, bytes).await.map_err(|fault| match fault {
-                PutError::WrongBytes => FetchError::WrongBytes,
-                fault @ (PutError::TooLarge | PutError::Incomplete | PutError::Local(_) | PutError::Store(_)) => {
-                    tracing::error!(%hash, "cannot store a block from another node: {fault}");
-                    FetchError::Local
-                }
-            }),
-        };
-        (*hash, result)
-    });
+    let mut frames = frames.into_iter();
+    let mut puts = Vec::new();
+    for missing in wants {
+        let frame = frames.next();
+        puts.push(async move {
+            let result = match frame {
+                Some(Some(bytes)) => store_verified(store, missing, bytes).await,
+                Some(None) => Err(FetchError::Absent),
+                None => Err(cut),
+            };
+            (missing.hash, result)
+        });
+    }
     // Store them together, so that they share commits.
-    join_all(puts.collect::<Vec<_>>()).await
+    join_all(puts).await
 }
 
-/// Reads the answer to a [`BlocksRequest`] to its end or its limit. Also returns the fault for
+/// Stores a small block, if `bytes` match its hash.
+async fn store_verified(store: &Store, missing: &Missing, bytes: Bytes) -> Result<(), FetchError> {
+    let Err(error) = store.put_verified(missing.hash, bytes).await else {
+        return Ok(());
+    };
+    match error {
+        PutError::WrongBytes => Err(FetchError::WrongBytes),
+        PutError::TooLarge | PutError::Incomplete | PutError::Local(_) | PutError::Store(_) => {
+            Err(local(missing, &error))
+        }
+    }
+}
+
+/// Reads the answer to a [`BlocksRequest`] to its end or its limit. Also returns the error for
 /// the blocks that are not in it.
 async fn read_batch<S>(response: &mut S, mut pace: Pace) -> (Bytes, FetchError)
 where
@@ -576,9 +643,9 @@ where
     let mut body = BytesMut::new();
     let cut = loop {
         match next(response, &mut pace).await {
-            Err(fault) => break fault,
+            Err(error) => break error,
             Ok(None) => break FetchError::ShortBody,
-            Ok(Some(piece)) => body.extend_from_slice(&piece[..piece.len().min(most - body.len())]),
+            Ok(Some(chunk)) => body.extend_from_slice(&chunk[..chunk.len().min(most - body.len())]),
         }
         if body.len() == most {
             break FetchError::ShortBody;
@@ -603,8 +670,8 @@ fn frames(mut body: Bytes) -> Vec<Option<Bytes>> {
     frames
 }
 
-/// The head of a block's frame; `None` is for a block that is not here. A block too long for
-/// a frame counts as not here.
+/// Returns the length field that precedes a small block in a batch. `None` stands for a block that
+/// is not here. A block that is too long for the field counts as not here.
 pub fn frame_head(bytes: Option<&Bytes>) -> [u8; FRAME_HEAD] {
     bytes
         .and_then(|bytes| u32::try_from(bytes.len()).ok())
@@ -632,23 +699,27 @@ mod tests {
         assert_eq!(frames(Bytes::from(vec![0xfe; 100])), []);
     }
 
-    /// A body of pieces of that size, one at each interval.
+    /// A body of chunks of that size, one at each interval.
     fn body(
-        piece: usize,
+        chunk: usize,
         every: Duration,
         count: usize,
     ) -> impl Stream<Item = Result<Bytes, PayloadError>> + Unpin {
-        let pieces = futures_util::stream::unfold(0, move |n| async move {
+        let chunks = futures_util::stream::unfold(0, move |n| async move {
             tokio::time::sleep(every).await;
-            (n < count).then(|| (Ok(Bytes::from(vec![0; piece])), n + 1))
+            (n < count).then(|| (Ok(Bytes::from(vec![0; chunk])), n + 1))
         });
-        Box::pin(pieces)
+        Box::pin(chunks)
     }
 
     #[actix_web::test]
     async fn a_holder_that_refuses_is_busy_and_one_that_is_silent_unreachable() {
         let server = super::super::tests::server();
-        let clients = Clients::new(&super::super::tests::own(), Routes::default(), MOST);
+        let clients = Clients::new(
+            &super::super::tests::own(),
+            Routes::default(),
+            MAX_CONNECTIONS,
+        );
         let sender = NodeId::from_public_key(&[1; 32]);
         let head = Envelope {
             version: 1,
@@ -663,7 +734,7 @@ mod tests {
             holder: Target::new(None, address),
         };
         let ask = async |address: String| post(&route(address), "/gossip/block", ()).await.err();
-        for (status, fault) in [
+        for (status, error) in [
             (404, FetchError::Absent),
             (429, FetchError::Busy),
             (503, FetchError::Busy),
@@ -671,7 +742,7 @@ mod tests {
         ] {
             assert_eq!(
                 ask(format!("{server}/{status}")).await,
-                Some(fault),
+                Some(error),
                 "{status}"
             );
         }
@@ -686,20 +757,20 @@ mod tests {
         let mut pace = Pace::start();
         let mut dribble = body(1, IDLE / 2, usize::MAX);
         let start = Instant::now();
-        let fault = loop {
+        let error = loop {
             match next(&mut dribble, &mut pace).await {
-                Ok(piece) => assert!(piece.is_some()),
-                Err(fault) => break fault,
+                Ok(chunk) => assert!(chunk.is_some()),
+                Err(error) => break error,
             }
         };
-        assert_eq!(fault, FetchError::Unreachable);
+        assert_eq!(error, FetchError::Unreachable);
         assert_eq!(start.elapsed().as_secs(), GRACE.as_secs());
 
         let mut pace = Pace::start();
         let mut slow = body(64 << 10, Duration::from_secs(1), 1000);
         let mut bytes = 0;
-        while let Some(piece) = next(&mut slow, &mut pace).await.unwrap() {
-            bytes += piece.len();
+        while let Some(chunk) = next(&mut slow, &mut pace).await.unwrap() {
+            bytes += chunk.len();
         }
         assert_eq!(bytes, 1000 * (64 << 10));
     }

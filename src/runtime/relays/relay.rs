@@ -19,8 +19,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    CONNECTED, RelayRequest, SPLICE_KEEPALIVE, STANDBY_KEEPALIVE, STANDBY_LIFETIME, towards_target,
-    with_keepalive,
+    CONNECTED, RelayRequest, SPLICE_KEEPALIVE, STANDBY_KEEPALIVE, STANDBY_LIFETIME,
+    prepare_for_requests, with_keepalive,
 };
 use crate::driver::Handle;
 use crate::peers::CONNECT_TIMEOUT;
@@ -40,58 +40,68 @@ const SMALL_BURST: Duration = Duration::from_secs(2);
 /// The standby connections at this node, by the key of the member that has opened them.
 #[derive(Debug, Default)]
 pub(crate) struct Standbys {
-    /// The newest last. No list is empty.
+    /// In each list, the newest connection is last.
     waiting: Mutex<BTreeMap<NodeId, Vec<Standby>>>,
     arrived: Notify,
 }
 
 #[derive(Debug)]
 struct Standby {
-    /// It belongs to no runtime, because any thread may take it.
+    /// The socket belongs to no runtime, because any thread may take it.
     tcp: std::net::TcpStream,
-    /// Its receiver lives until the connection expires.
+    /// Dropping this ends the wait in [`Standbys::keep`]. It is closed once that wait has timed
+    /// out.
     lease: oneshot::Sender<()>,
 }
 
+impl Standby {
+    /// Returns whether the connection is still open. A node sends nothing on a standby connection,
+    /// so a read would block unless it is closed.
+    fn is_open(&self) -> bool {
+        let result = self.tcp.peek(&mut [0]);
+        result.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+}
+
 impl Standbys {
-    /// Keeps a connection until it is taken or expires.
+    /// Keeps a standby connection of the node with that `key`. Returns when a caller has taken it,
+    /// or when it has expired.
     async fn keep(&self, key: NodeId, tcp: std::net::TcpStream) {
         let (lease, taken) = oneshot::channel();
-        self.waiting
-            .lock()
-            .entry(key)
-            .or_default()
-            .push(Standby { tcp, lease });
+        let standby = Standby { tcp, lease };
+        self.waiting.lock().entry(key).or_default().push(standby);
         self.arrived.notify_waiters();
+
+        // A timeout drops `taken`, which closes the lease and so marks the connection as expired.
         drop(timeout(STANDBY_LIFETIME, taken).await);
+        self.remove_expired(key);
+    }
+
+    /// Closes the expired standby connections of the node with that `key`.
+    fn remove_expired(&self, key: NodeId) {
         let mut waiting = self.waiting.lock();
-        waiting
-            .entry(key)
-            .or_default()
-            .retain(|standby| !standby.lease.is_closed());
-        if waiting.get(&key).is_some_and(Vec::is_empty) {
+        let Some(standbys) = waiting.get_mut(&key) else {
+            return;
+        };
+        standbys.retain(|standby| !standby.lease.is_closed());
+        if standbys.is_empty() {
             waiting.remove(&key);
         }
     }
 
-    /// Waits for a connection to the node that has this key. The newest is the most likely to be
-    /// intact.
+    /// Takes an open standby connection to the node with that `key`, and waits if there is none.
+    /// The newest one goes first, because it is the most likely to be intact.
     pub(crate) async fn take(&self, key: NodeId) -> io::Result<TcpStream> {
         loop {
-            let arrived = self.arrived.notified();
+            // Subscribe before looking, so that no arrival is missed.
+            let arrival = self.arrived.notified();
             let newest = self.waiting.lock().get_mut(&key).and_then(Vec::pop);
-            match newest {
-                // A node sends nothing on a standby connection, so there is something to read only
-                // if it is closed.
-                Some(Standby { tcp, .. })
-                    if tcp
-                        .peek(&mut [0])
-                        .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) =>
-                {
-                    return towards_target(TcpStream::from_std(tcp)?);
-                }
-                Some(_) => {}
-                None => arrived.await,
+            let Some(standby) = newest else {
+                arrival.await;
+                continue;
+            };
+            if standby.is_open() {
+                return prepare_for_requests(TcpStream::from_std(standby.tcp)?);
             }
         }
     }
@@ -112,8 +122,8 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// A relay that passes at most `rate` bytes a second for each calling member, or any amount if
-    /// that is 0.
+    /// Creates a relay that passes at most `rate` bytes a second for each calling member. A `rate`
+    /// of 0 means no limit.
     pub fn new(driver: Handle, rate: u64) -> Arc<Self> {
         let connections = Pool::new(MAX_CONNECTIONS);
         Arc::new(Self {
@@ -138,60 +148,58 @@ impl Relay {
         }
     }
 
+    /// Admits the member at the other end of `stream`, and carries out its request: keeps the
+    /// connection as a standby, or joins it to a standby connection of a hidden node.
     async fn try_serve(&self, mut stream: Stream) -> io::Result<()> {
         let key = tls::peer(&stream).ok_or(io::ErrorKind::PermissionDenied)?;
         let (account, _permit) = self.admit(key)?;
         let standbys = &self.driver.routes().standbys;
+
         match timeout(CONNECT_TIMEOUT, RelayRequest::read(&mut stream)).await?? {
             RelayRequest::Standby => {
-                standbys
-                    .keep(
-                        key,
-                        with_keepalive(stream.into_tcp(), STANDBY_KEEPALIVE)?.into_std()?,
-                    )
-                    .await
+                let tcp = with_keepalive(stream.into_tcp(), STANDBY_KEEPALIVE)?;
+                standbys.keep(key, tcp.into_std()?).await;
+                Ok(())
             }
-            RelayRequest::Connect(target) => {
-                let target = timeout(CONNECT_TIMEOUT, standbys.take(target)).await??;
+            RelayRequest::Connect(target_key) => {
+                let target = timeout(CONNECT_TIMEOUT, standbys.take(target_key)).await??;
                 stream.write_u8(CONNECTED).await?;
                 stream.flush().await?;
-                self.splice(
-                    account,
-                    with_keepalive(stream.into_tcp(), SPLICE_KEEPALIVE)?,
-                    target,
-                )
-                .await?;
+                let caller = with_keepalive(stream.into_tcp(), SPLICE_KEEPALIVE)?;
+                self.splice(account, caller, target).await
             }
         }
-        Ok(())
     }
 
-    /// The account of the member that has this key, and a permit for one of its connections.
+    /// Admits a connection of the member with that `key`. Returns the account that is charged for
+    /// it, and a permit to hold while it is open. All nodes of a guest share one account.
     fn admit(&self, key: NodeId) -> io::Result<(NodeId, Permit)> {
         let access = self.driver.access().map_err(io::Error::other)?;
         let account = access
             .account_of(key)
             .ok_or_else(|| io::Error::other("the caller is not a member of this closed network"))?;
-        let permit = self.connections.take(Client::Node(account), 1);
-        Ok((
-            account,
-            permit.ok_or_else(|| {
+        let permit = self
+            .connections
+            .take(Client::Node(account), 1)
+            .ok_or_else(|| {
                 io::Error::other("the caller has used up its share of the connections")
-            })?,
-        ))
+            })?;
+        Ok((account, permit))
     }
 
-    /// Copies bytes both ways until either end closes. An idle connection in a caller's pool would
-    /// never close its half.
+    /// Copies bytes in both directions, at the expense of `account`, until either end closes. It
+    /// does not wait for the other end, because an idle connection in a caller's pool would never
+    /// close its half.
     async fn splice(
         &self,
         account: NodeId,
         mut caller: TcpStream,
         mut target: TcpStream,
     ) -> io::Result<()> {
-        self.buckets
-            .lock()
-            .retain(|_, empty_at| empty_at.elapsed().is_zero());
+        // Forget the buckets that have run empty.
+        let now = Instant::now();
+        self.buckets.lock().retain(|_, empty_at| *empty_at >= now);
+
         let (from_caller, to_caller) = caller.split();
         let (from_target, to_target) = target.split();
         tokio::select! {
@@ -200,6 +208,7 @@ impl Relay {
         }
     }
 
+    /// Copies bytes in one direction until `from` is closed, within the rate limit of `account`.
     async fn copy(
         &self,
         account: NodeId,
@@ -207,6 +216,7 @@ impl Relay {
         mut to: WriteHalf<'_>,
     ) -> io::Result<()> {
         loop {
+            // Allocate the buffer only when there are bytes, so that an idle connection has none.
             from.readable().await?;
             let mut chunk = Vec::with_capacity(CHUNK);
             match from.try_read_buf(&mut chunk) {
@@ -215,6 +225,7 @@ impl Relay {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
                 Err(error) => return Err(error),
             }
+
             let delay = self.charge(account, chunk.len());
             if !delay.is_zero() {
                 sleep(delay).await;
@@ -223,17 +234,24 @@ impl Relay {
         }
     }
 
-    /// Counts bytes, and returns how long they must wait.
+    /// Adds `bytes` to the leaky bucket of `account`, and returns how long to wait before they are
+    /// sent.
     fn charge(&self, account: NodeId, bytes: usize) -> Duration {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let Some(rate) = self.rate else {
             return Duration::ZERO;
         };
+
         let now = Instant::now();
+        let drain_time = Duration::from_nanos(bytes as u64 * 1_000_000_000 / rate);
         let mut buckets = self.buckets.lock();
         let empty_at = buckets.entry(account).or_insert(now);
-        *empty_at = now.max(*empty_at) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / rate);
-        (*empty_at - now).saturating_sub(if bytes <= SMALL { SMALL_BURST } else { BURST })
+        *empty_at = now.max(*empty_at) + drain_time;
+
+        // Small messages may run further ahead of the rate, so that probes overtake transfers.
+        let backlog = *empty_at - now;
+        let allowed_burst = if bytes <= SMALL { SMALL_BURST } else { BURST };
+        backlog.saturating_sub(allowed_burst)
     }
 }
 

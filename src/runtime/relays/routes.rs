@@ -50,6 +50,7 @@ pub(crate) struct Plan {
     pub(crate) others: Vec<Path>,
 }
 
+/// How to reach one hidden member.
 #[derive(Debug)]
 struct Route {
     relays: Vec<Path>,
@@ -66,7 +67,27 @@ struct Generation {
     since: Instant,
 }
 
+impl Route {
+    /// Returns the relay that has won the latest race, while it is still preferred.
+    fn preferred_relay(&self) -> Option<&Winner> {
+        let winner = self.winner.as_ref()?;
+        (winner.since.elapsed() < RELAY_PREFERENCE).then_some(winner)
+    }
+}
+
+impl Path {
+    /// Returns the path through `relay`, as seen from the node `own_id`.
+    fn through(relay: Target, own_id: NodeId) -> Self {
+        if relay.id == Some(own_id) {
+            Self::Standby
+        } else {
+            Self::Relay(relay)
+        }
+    }
+}
+
 impl Generation {
+    /// Begins a new generation now.
     fn next() -> Self {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
         Self {
@@ -76,15 +97,32 @@ impl Generation {
     }
 }
 
+/// The relay through which the latest connection to a member got through.
 #[derive(Debug, Clone)]
 struct Winner {
     path: Path,
+    /// When the preference for a relay began.
     since: Instant,
+    /// How long it took to connect.
     took: Duration,
 }
 
-/// This node's key, and the relays to which it keeps standby connections.
-pub(super) type OwnRelays = (Option<NodeId>, Vec<Target>);
+/// The relays to which this node keeps standby connections.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct OwnRelays {
+    /// This node's key. When it changes, the standby connections must be opened again.
+    key: Option<NodeId>,
+    pub(super) relays: Vec<Target>,
+}
+
+/// Another member that has relays.
+pub(crate) struct HiddenMember {
+    pub(crate) key: NodeId,
+    /// Its relays, which may include this node.
+    pub(crate) relays: Vec<Target>,
+    /// Whether one of its relays belongs to the founder, or to its own owner.
+    pub(crate) has_trusted_relay: bool,
+}
 
 /// The routes to hidden members. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -98,63 +136,59 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Takes the routes from the member list.
+    /// Updates the routes to other members, and this node's own relays, from the member list.
     pub(crate) fn update(&self, members: &Membership) {
         let me = members.me();
-        let hidden = members
+        let hidden_members = members
             .others()
-            .map(|(member, _)| member)
-            .filter(|member| !member.relays().is_empty());
-        self.replace(
-            me.id,
-            hidden.map(|member| {
-                (
-                    member.key_id(),
-                    members.relays_to(member),
-                    members.is_hidden(member.id),
-                )
-            }),
-        );
-        let own = (Some(me.key_id()), members.own_relays());
-        self.own
-            .send_if_modified(|held| std::mem::replace(held, own) != *held);
+            .filter(|(member, _)| !member.relays().is_empty())
+            .map(|(member, _)| HiddenMember {
+                key: member.key_id(),
+                relays: members.relays_to(member),
+                has_trusted_relay: members.is_hidden(member.id),
+            });
+        self.replace(me.id, hidden_members);
+
+        let own_relays = OwnRelays {
+            key: Some(me.key_id()),
+            relays: members.own_relays(),
+        };
+        self.own.send_if_modified(|current| {
+            let has_changed = *current != own_relays;
+            *current = own_relays;
+            has_changed
+        });
     }
 
-    pub(crate) fn replace(
-        &self,
-        me: NodeId,
-        routes: impl Iterator<Item = (NodeId, Vec<Target>, bool)>,
-    ) {
+    /// Replaces the table with routes to `members`. A route that has lost none of its relays keeps
+    /// its generation, and so its pooled connections.
+    pub(crate) fn replace(&self, own_id: NodeId, members: impl IntoIterator<Item = HiddenMember>) {
         let mut table = self.table.write();
-        let mut before = std::mem::take(&mut *table);
-        for (key, relays, has_trusted_relay) in routes {
-            let relays = Vec::from_iter(relays.into_iter().map(|relay| {
-                if relay.id == Some(me) {
-                    Path::Standby
-                } else {
-                    Path::Relay(relay)
+        let mut old_table = std::mem::take(&mut *table);
+        for member in members {
+            let relays: Vec<Path> = member
+                .relays
+                .into_iter()
+                .map(|relay| Path::through(relay, own_id))
+                .collect();
+            let (generation, winner) = match old_table.remove(&member.key) {
+                Some(old) if old.relays.iter().all(|relay| relays.contains(relay)) => {
+                    (old.generation, old.winner)
                 }
-            }));
-            let kept = before
-                .remove(&key)
-                .filter(|route| route.relays.iter().all(|relay| relays.contains(relay)));
-            let (generation, winner) = kept.map_or_else(
-                || (Generation::next(), None),
-                |route| (route.generation, route.winner),
-            );
-            table.insert(
-                key,
-                Route {
-                    relays,
-                    generation,
-                    has_trusted_relay,
-                    winner,
-                },
-            );
+                Some(_) | None => (Generation::next(), None),
+            };
+            let route = Route {
+                relays,
+                generation,
+                has_trusted_relay: member.has_trusted_relay,
+                winner,
+            };
+            table.insert(member.key, route);
         }
     }
 
-    /// The generation of the route to the node that has this key; `None` if it has no relays.
+    /// Returns the generation of the route to the node with that `key`, or `None` if it has no
+    /// relays.
     pub(crate) fn generation(&self, key: NodeId) -> Option<u64> {
         self.table
             .read()
@@ -162,35 +196,36 @@ impl Routes {
             .map(|route| route.generation.number)
     }
 
-    /// A call to that node, which has begun at that time, has got no answer.
+    /// Renews the route to `target`, because a call that began at `begun` has got no answer.
+    ///
+    /// A call from before the last renewal is ignored, so calls that fail together renew the route
+    /// only once.
     pub(crate) fn on_unanswered(&self, target: &Target, begun: Instant) {
         let mut table = self.table.write();
-        if let Some(route) = target
-            .key
-            .and_then(|key| table.get_mut(&key))
-            .filter(|route| route.generation.since <= begun)
+        if let Some(key) = target.key
+            && let Some(route) = table.get_mut(&key)
+            && route.generation.since <= begun
         {
-            (route.generation, route.winner) = (Generation::next(), None);
+            route.generation = Generation::next();
+            route.winner = None;
         }
     }
 
-    /// The paths to the node that has this key; `None` if it has no relays.
+    /// Returns the paths to try for a connection to the node with that `key`, or `None` if it has
+    /// no relays. The direct path goes first, unless a relay has won recently.
     pub(crate) fn plan(&self, key: NodeId) -> Option<Plan> {
         let table = self.table.read();
-        let Route { relays, winner, .. } = table.get(&key)?;
-        let winner = winner
-            .as_ref()
-            .filter(|winner| winner.since.elapsed() < RELAY_PREFERENCE);
-        let first = winner.map_or(Path::Direct, |winner| winner.path.clone());
-        let head_start = winner.map_or(HEAD_START, |winner| {
-            (winner.took * 2).clamp(HEAD_START, MAX_HEAD_START)
-        });
-        let others = relays
-            .iter()
-            .chain([&Path::Direct])
-            .filter(|path| **path != first)
-            .cloned()
-            .collect();
+        let route = table.get(&key)?;
+        let (first, head_start) = match route.preferred_relay() {
+            Some(winner) => {
+                let head_start = (winner.took * 2).clamp(HEAD_START, MAX_HEAD_START);
+                (winner.path.clone(), head_start)
+            }
+            None => (Path::Direct, HEAD_START),
+        };
+
+        let all_paths = route.relays.iter().chain([&Path::Direct]);
+        let others = all_paths.filter(|path| **path != first).cloned().collect();
         Some(Plan {
             first,
             head_start,
@@ -198,20 +233,24 @@ impl Routes {
         })
     }
 
-    /// That path has led to the node first, and took so long.
+    /// Records that `path` has won the race to the node with that `key`, and how long it `took`.
     pub(crate) fn on_connected(&self, key: NodeId, path: Path, took: Duration) {
-        if let Some(route) = self.table.write().get_mut(&key) {
-            let since = route
-                .winner
-                .as_ref()
-                .map(|winner| winner.since)
-                .filter(|since| since.elapsed() < RELAY_PREFERENCE);
-            route.winner = (path != Path::Direct && route.has_trusted_relay).then(|| Winner {
-                path,
-                since: since.unwrap_or_else(Instant::now),
-                took,
-            });
+        let mut table = self.table.write();
+        let Some(route) = table.get_mut(&key) else {
+            return;
+        };
+        // If only guests relay for the node, the direct path always goes first.
+        if path == Path::Direct || !route.has_trusted_relay {
+            route.winner = None;
+            return;
         }
+
+        // Another win does not extend the preference, so the direct path regularly gets its turn.
+        let since = match route.preferred_relay() {
+            Some(previous) => previous.since,
+            None => Instant::now(),
+        };
+        route.winner = Some(Winner { path, since, took });
     }
 }
 
@@ -230,7 +269,11 @@ mod tests {
 
         routes.replace(
             me,
-            [(hidden, vec![relay(me), relay(other)], true)].into_iter(),
+            [HiddenMember {
+                key: hidden,
+                relays: vec![relay(me), relay(other)],
+                has_trusted_relay: true,
+            }],
         );
         assert_eq!(
             routes.plan(hidden),
@@ -248,7 +291,14 @@ mod tests {
 
         routes.on_connected(hidden, through, HEAD_START);
         let generation = routes.generation(hidden);
-        routes.replace(me, [(hidden, vec![relay(me)], false)].into_iter());
+        routes.replace(
+            me,
+            [HiddenMember {
+                key: hidden,
+                relays: vec![relay(me)],
+                has_trusted_relay: false,
+            }],
+        );
         assert_eq!(first(), Some(Path::Direct));
         routes.on_connected(hidden, Path::Standby, HEAD_START);
         assert_eq!(
@@ -270,7 +320,14 @@ mod tests {
         let routes = Routes::default();
         let key = hidden.key.unwrap();
         let begun = Instant::now();
-        routes.replace(me.id.unwrap(), [(key, vec![me], true)].into_iter());
+        routes.replace(
+            me.id.unwrap(),
+            [HiddenMember {
+                key,
+                relays: vec![me],
+                has_trusted_relay: true,
+            }],
+        );
         let first = routes.generation(key);
         tokio::time::advance(HEAD_START).await;
         let [second, third] = [(); 2].map(|()| {

@@ -20,76 +20,90 @@ use crate::peers::{CONNECT_TIMEOUT, Dialer};
 
 /// The fewest standby connections to one relay.
 const MIN_STANDBYS: usize = 2;
-/// The most.
+/// The most standby connections to one relay.
 const MAX_STANDBYS: usize = 32;
 /// The pause after the first failure. It doubles up to [`MAX_PAUSE`].
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// Keeps standby connections to the relays of this node, whichever they are at the time. Sends to
-/// `server` each connection on which a caller has arrived. Ends with the server. Must run on a
-/// thread with a local task set.
+/// Keeps standby connections open to the current relays of this node, and sends each connection on
+/// which a caller has arrived to `server`.
+///
+/// Runs until the server is gone. Must run on a thread with a local task set.
 pub async fn keep_standbys(own: OwnKey, routes: Routes, server: mpsc::Sender<std::net::TcpStream>) {
-    let mut changes = routes.own.subscribe();
+    let mut own_relays = routes.own.subscribe();
     let dialer = Dialer::new(&own, routes);
     loop {
-        let (_, relays) = changes.borrow_and_update().clone();
+        let relays = own_relays.borrow_and_update().relays.clone();
+        let standing_by = join_all(relays.iter().map(|relay| stand_by(&dialer, relay, &server)));
         tokio::select! {
-            _ = join_all(relays.iter().map(|relay| stand_by(&dialer, relay, &server))), if !relays.is_empty() => {}
-            _ = changes.changed() => {}
+            _ = standing_by, if !relays.is_empty() => {}
+            // Close all standby connections, and start again with the new relays.
+            _ = own_relays.changed() => {}
             () = server.closed() => return,
         }
     }
 }
 
+/// Keeps standby connections open to one `relay`, and sends those that get a caller to `server`.
+/// Their number grows with each caller, and shrinks when they expire unused. Never returns.
 async fn stand_by(dialer: &Dialer, relay: &Target, server: &mpsc::Sender<std::net::TcpStream>) {
-    let mut open = FuturesUnordered::new();
-    let mut wanted = MIN_STANDBYS;
+    let mut standbys = FuturesUnordered::new();
+    let mut wanted_count = MIN_STANDBYS;
     let mut pause = Duration::ZERO;
     loop {
-        while open.len() < wanted {
-            open.push(wait_for_caller(dialer, relay, pause));
+        while standbys.len() < wanted_count {
+            standbys.push(wait_for_caller(dialer, relay, pause));
         }
-        match open.next().await {
-            Some(Ok(Some(called))) => {
+        match standbys.next().await {
+            Some(Ok(Some(connection))) => {
                 // The server is gone if the node is stopping.
-                drop(server.send(called).await);
-                (wanted, pause) = (MAX_STANDBYS.min(wanted + 1), Duration::ZERO);
+                drop(server.send(connection).await);
+                wanted_count = MAX_STANDBYS.min(wanted_count + 1);
+                pause = Duration::ZERO;
             }
+            // A connection has expired unused.
             Some(Ok(None)) | None => {
-                (wanted, pause) = (MIN_STANDBYS.max(wanted - 1), Duration::ZERO)
+                wanted_count = MIN_STANDBYS.max(wanted_count - 1);
+                pause = Duration::ZERO;
             }
             Some(Err(error)) => {
                 tracing::debug!(
                     relay = relay.address,
                     "cannot keep a connection to a relay: {error}"
                 );
-                (wanted, pause) = (MIN_STANDBYS, (pause * 2).clamp(MIN_PAUSE, MAX_PAUSE));
+                wanted_count = MIN_STANDBYS;
+                pause = (pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
             }
         }
     }
 }
 
 /// Opens a standby connection after `pause`, and returns it when the first byte of a caller
-/// arrives. `None` if it expires.
+/// arrives. Returns `None` if the connection expires unused.
 async fn wait_for_caller(
     dialer: &Dialer,
     relay: &Target,
     pause: Duration,
 ) -> io::Result<Option<std::net::TcpStream>> {
     sleep(pause).await;
-    let tcp = timeout(
-        CONNECT_TIMEOUT,
-        dialer.ask_relay(relay, RelayRequest::Standby),
-    )
-    .await??;
-    let opened = Instant::now();
-    match timeout(STANDBY_LIFETIME + CONNECT_TIMEOUT, tcp.peek(&mut [0])).await {
-        Ok(Ok(1..)) => with_keepalive(tcp, SPLICE_KEEPALIVE)?.into_std().map(Some),
-        _ if opened.elapsed() >= STANDBY_LIFETIME / 2 => Ok(None),
-        _ => Err(io::Error::new(
-            io::ErrorKind::ConnectionRefused,
-            "the relay has closed the connection",
-        )),
+    let connecting = dialer.ask_relay(relay, RelayRequest::Standby);
+    let tcp = timeout(CONNECT_TIMEOUT, connecting).await??;
+    let opened_at = Instant::now();
+
+    let peeked = timeout(STANDBY_LIFETIME + CONNECT_TIMEOUT, tcp.peek(&mut [0])).await;
+    let has_caller = matches!(peeked, Ok(Ok(length)) if length > 0);
+    if has_caller {
+        let tcp = with_keepalive(tcp, SPLICE_KEEPALIVE)?;
+        return Ok(Some(tcp.into_std()?));
     }
+
+    // A relay closes a connection both to refuse it and when it expires. Only the time tells which.
+    if opened_at.elapsed() >= STANDBY_LIFETIME / 2 {
+        return Ok(None);
+    }
+    Err(io::Error::new(
+        io::ErrorKind::ConnectionRefused,
+        "the relay has closed the connection",
+    ))
 }
