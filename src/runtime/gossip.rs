@@ -31,7 +31,7 @@ use actix_web::error::PayloadError;
 use actix_web::http::Method;
 use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ContentType, TRANSFER_ENCODING};
 use actix_web::web::{self, Bytes, Data, Payload, ServiceConfig};
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{HttpRequest, HttpResponse, Route};
 use bodies::{Bodies, Share};
 use futures_util::{Stream, stream};
 use gossip_cdn_platform::stream::Stream as Connection;
@@ -222,25 +222,31 @@ pub fn on_connect(connection: &Connection, data: &mut Extensions) {
     }
 }
 
+/// Adds a handler to a route.
+type AddHandler = fn(Route) -> Route;
+
+/// The routes that the runtime answers without the protocol core, by their names.
+const RUNTIME_ROUTES: [(&str, AddHandler); 10] = [
+    ("block", |route| route.to(on_block)),
+    ("blocks", |route| route.to(on_blocks)),
+    ("surviving", |route| route.to(on_surviving)),
+    ("echo", |route| route.to(on_echo)),
+    ("reading", |route| route.to(on_reading)),
+    ("inventory", |route| route.to(shards::on_inventory)),
+    ("stripes", |route| route.to(shards::on_stripes)),
+    ("witness", |route| route.to(shards::on_witness)),
+    ("unverified", |route| route.to(shards::on_unverified)),
+    (GREETING, |route| route.to(greeting::on_greeting)),
+];
+
 /// Mounts the routes.
 pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     config.app_data(context);
     // With a scope, other requests skip all these routes by one comparison.
-    let mut scope = web::scope("/gossip")
-        .guard(actix_web::guard::Post())
-        .route("/block", web::post().to(on_block))
-        .route("/blocks", web::post().to(on_blocks))
-        .route("/surviving", web::post().to(on_surviving))
-        .route("/echo", web::post().to(on_echo))
-        .route("/reading", web::post().to(on_reading))
-        .route("/inventory", web::post().to(shards::on_inventory))
-        .route("/stripes", web::post().to(shards::on_stripes))
-        .route("/witness", web::post().to(shards::on_witness))
-        .route("/unverified", web::post().to(shards::on_unverified))
-        .route(
-            &format!("/{GREETING}"),
-            web::post().to(greeting::on_greeting),
-        );
+    let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
+    for (name, add_handler) in RUNTIME_ROUTES {
+        scope = scope.route(&format!("/{name}"), add_handler(web::post()));
+    }
 
     // Each call of the protocol core has a route of its own.
     for &kind in Kind::ALL {
@@ -261,17 +267,8 @@ pub fn routes() -> Vec<(String, Vec<Method>)> {
 
 /// Returns the paths of the peer routes below `/gossip/`.
 pub fn route_names() -> impl Iterator<Item = &'static str> {
-    Kind::ALL.iter().map(|kind| kind.name()).chain([
-        "block",
-        "blocks",
-        "surviving",
-        "inventory",
-        "stripes",
-        "witness",
-        "unverified",
-        "echo",
-        GREETING,
-    ])
+    let core_routes = Kind::ALL.iter().map(|kind| kind.name());
+    core_routes.chain(RUNTIME_ROUTES.map(|(name, _)| name))
 }
 
 /// Returns the node that has sent `request`. Refuses and counts the request if its sender has not

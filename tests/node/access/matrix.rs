@@ -657,6 +657,9 @@ fn every_route_admits_exactly_the_clients_in_its_row() {
                 .status
         });
         assert_eq!(statuses, [403; 2], "/gossip/{name}");
+        // Relays, metrics and this status all use one list of the routes.
+        let wrong_method = matrix.node.ask(ROOT, "GET", &format!("/gossip/{name}"));
+        assert_eq!(wrong_method.status, 405, "/gossip/{name}");
     }
     for target in &TARGETS {
         let guid = target.store(&matrix.node);
