@@ -30,7 +30,7 @@ pub fn respond(cluster: &str, map: &Map) -> HttpResponse {
     let body = content(&map.nodes);
     Page {
         title: "Network · Gossip CDN",
-        whose: &subtitle,
+        label: &subtitle,
         script: Some("bootstrap.js"),
         body: &body,
         foot: FOOTER,

@@ -12,7 +12,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use bytes::BytesMut;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::purge::PurgeTarget;
-use gossip_cdn_server::body::{Body, GivenUp};
+use gossip_cdn_server::body::{Body, RefusedBody};
 use gossip_cdn_server::timeout::ClientTimeout;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -85,7 +85,7 @@ impl Request {
         let is_accepted = matches!(&response, Ok(response) if response.head.status.is_success());
         if is_http1_upload
             && !is_accepted
-            && let Some(given_up) = client.conn_data::<GivenUp>()
+            && let Some(given_up) = client.conn_data::<RefusedBody>()
         {
             given_up.hold(body);
         }

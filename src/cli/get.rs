@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf, is_separator};
 
 use clap::Args;
-use gossip_cdn_client::get::{self, Break, Progress, WantedBlob, describe, holds};
+use gossip_cdn_client::get::{self, DownloadError, Progress, WantedBlob, describe, holds};
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use serde_json::json;
 
@@ -19,7 +19,7 @@ use super::credentials::Staleness;
 use super::credentials::clients_at;
 use super::error::{CommandError, Tally};
 use super::files::Operand;
-use super::screen::{Screen, is_watched, printable};
+use super::screen::{Screen, printable, stdout_is_terminal};
 use super::{Connection, NodeUrl, Outcome};
 
 /// Most attempts, if the blob is replaced during each of them.
@@ -167,8 +167,8 @@ async fn download_blob(
     for _ in 0..MAX_ATTEMPTS {
         match try_download(screen, &nodes, &blob, destination).await {
             Ok(()) => return Ok(()),
-            Err(Break::Failed(error)) => return Err(error),
-            Err(Break::Changed) => screen.note(&format!(
+            Err(DownloadError::Failed(error)) => return Err(error),
+            Err(DownloadError::Changed) => screen.note(&format!(
                 "{} was replaced during the download; starting over",
                 blob.id
             )),
@@ -187,7 +187,7 @@ async fn try_download(
     nodes: &[Client],
     blob: &BlobRef,
     destination: &Destination,
-) -> Result<(), Break> {
+) -> Result<(), DownloadError> {
     let wanted = describe(nodes, blob).await?;
     match destination {
         Destination::StandardOutput => {
@@ -225,7 +225,7 @@ fn check_standard_output(
             "--json needs -o, because standard output would carry the file".into(),
         ));
     }
-    if is_watched() && !media_type.starts_with("text/") {
+    if stdout_is_terminal() && !media_type.starts_with("text/") {
         return Err(CommandError::Usage(format!(
             "{} is not text and would garble the terminal: use -o FILE, or -o . to save it under \
              its own name",
@@ -275,7 +275,7 @@ async fn download_to_writer(
     nodes: &[Client],
     wanted: &WantedBlob,
     output: Box<dyn io::Write>,
-) -> Result<(), Break> {
+) -> Result<(), DownloadError> {
     with_progress_bar(screen, wanted, async |progress| {
         get::through(nodes, wanted, output, progress).await
     })
@@ -288,7 +288,7 @@ async fn download_to_file(
     nodes: &[Client],
     wanted: &WantedBlob,
     target: &Path,
-) -> Result<(), Break> {
+) -> Result<(), DownloadError> {
     with_progress_bar(screen, wanted, async |progress| {
         get::into_file(nodes, wanted, target, progress).await
     })

@@ -15,7 +15,7 @@ use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::files::remove::delete;
 use super::health;
-use super::screen::{Screen, header_row, is_watched, printable, table};
+use super::screen::{Screen, header_row, printable, stdout_is_terminal, table};
 use super::{Connection, Outcome};
 
 /// How often `--watch` refreshes the list.
@@ -187,7 +187,7 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
         connection,
     } = arguments;
     let client = connection.admin().await?;
-    let clear_screen = if watch && is_watched() {
+    let clear_screen = if watch && stdout_is_terminal() {
         CLEAR_SCREEN
     } else {
         ""

@@ -38,7 +38,7 @@ use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
 use super::files::deletion::Consent;
 use super::files::key_ref::KeyRef;
-use super::screen::{Screen, is_watched, printable};
+use super::screen::{Screen, printable, stdout_is_terminal};
 use super::{Connection, Outcome};
 
 /// The maximum number of uploads in progress.
@@ -325,7 +325,7 @@ async fn upload_as_blobs(
 fn print_link(screen: &Screen, upload: &FinishedUpload) -> Result<(), CommandError> {
     let mut line = printable(&upload.blob.url);
     if let Some(path) = &upload.path
-        && is_watched()
+        && stdout_is_terminal()
     {
         line += &format!("  {}", printable(path));
     }

@@ -187,14 +187,14 @@ impl S3Error {
     }
 
     /// Returns whether the response had one of these HTTP statuses.
-    pub(crate) fn is_any(&self, statuses: &[u16]) -> bool {
+    pub(crate) fn has_any_status(&self, statuses: &[u16]) -> bool {
         self.status
             .is_some_and(|status| statuses.contains(&status.as_u16()))
     }
 
     /// Returns whether the same request may succeed if it is retried.
     pub(crate) fn is_transient(&self) -> bool {
-        self.status.is_none() || self.is_any(&[408, 429, 500, 502, 503, 504])
+        self.status.is_none() || self.has_any_status(&[408, 429, 500, 502, 503, 504])
     }
 }
 

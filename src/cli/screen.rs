@@ -111,7 +111,7 @@ impl Screen {
 }
 
 /// Returns whether standard output is a terminal.
-pub(crate) fn is_watched() -> bool {
+pub(crate) fn stdout_is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 

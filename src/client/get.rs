@@ -19,7 +19,7 @@ use gossip_cdn_model::{BlobId, Block, ContentHash, VersionId};
 use gossip_cdn_schema::keys::base_name;
 use serde::Deserialize;
 
-pub use self::fetch::Break;
+pub use self::fetch::DownloadError;
 use self::hasher::BlockHasher;
 use self::partial::{HashingWriter, PartialFile};
 use crate::address::BlobRef;
@@ -212,7 +212,7 @@ pub async fn through(
     wanted: &WantedBlob,
     output: Box<dyn io::Write + '_>,
     progress: &dyn Fn(Progress),
-) -> Result<(), Break> {
+) -> Result<(), DownloadError> {
     let id = wanted.id;
     let mut writer = HashingWriter::new(output, &wanted.extent);
     let fetched = fetch::fetch(nodes, wanted, &mut writer, progress).await;
@@ -221,7 +221,7 @@ pub async fn through(
     let finished = writer.finish();
 
     // The caller cannot start again with the new version once the output has bytes of the old one.
-    if has_output && matches!(fetched, Err(Break::Changed)) {
+    if has_output && matches!(fetched, Err(DownloadError::Changed)) {
         let why = format!("{id} was replaced during the download: discard the output");
         return Err(Error::Conflict(why).into());
     }
@@ -244,7 +244,7 @@ pub async fn into_file(
     wanted: &WantedBlob,
     target: &Path,
     progress: &dyn Fn(Progress),
-) -> Result<(), Break> {
+) -> Result<(), DownloadError> {
     if holds(target, wanted)? {
         progress(Progress::AlreadyComplete(target.into()));
         return Ok(());
@@ -257,8 +257,8 @@ pub async fn into_file(
         let fetched = fetch::fetch(nodes, wanted, &mut writer, progress).await;
         if let Err(error) = fetched {
             match &error {
-                Break::Changed => partial.remove()?,
-                Break::Failed(_) => partial.keep_unless_empty()?,
+                DownloadError::Changed => partial.remove()?,
+                DownloadError::Failed(_) => partial.keep_unless_empty()?,
             }
             return Err(error);
         }

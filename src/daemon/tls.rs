@@ -79,7 +79,7 @@ pub(super) fn chooser(
             return Some(config);
         }
 
-        if !peers.shakes_hands(client_address) {
+        if !peers.allows_handshake(client_address) {
             return None;
         }
         let config = if offers(hello, admin_key::PROTOCOL) {

@@ -517,7 +517,7 @@ fn describe(
         created: rfc3339(bucket.created),
         consistency,
         public: config.is_public(""),
-        listable: config.is_listable || config.may_all_list(""),
+        listable: config.is_listable || config.is_publicly_listable(""),
         public_uploads: config.allows_public_uploads,
         ignore_acls: config.ignores_acls,
         compression: !config.is_uncompressed,

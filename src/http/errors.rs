@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_schema::links::is_content_path;
-use gossip_cdn_server::body::{Body, GivenUp};
+use gossip_cdn_server::body::{Body, RefusedBody};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::{Error, ErrorKind};
 
@@ -106,7 +106,7 @@ pub(crate) fn refuse_upload(request: &HttpRequest, error: Error, body: Body) -> 
     {
         state.bodies_stalled.inc();
     }
-    if let Some(given_up) = request.conn_data::<GivenUp>() {
+    if let Some(given_up) = request.conn_data::<RefusedBody>() {
         given_up.hold(body);
     }
     HttpResponse::from_error(problem(&error))

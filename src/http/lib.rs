@@ -48,7 +48,7 @@ use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::{self, Strangers};
 use gossip_cdn_runtime::relays::Relay;
 use gossip_cdn_schema::links::{blob_in, is_content_path};
-use gossip_cdn_server::body::{Body, GivenUp};
+use gossip_cdn_server::body::{Body, RefusedBody};
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::preconditions::preconditions_of;
 use gossip_cdn_server::request::metrics::RequestMetrics;
@@ -353,15 +353,15 @@ impl Routes<'_> {
 }
 
 /// Returns the hook that sets up each client connection. The hook records whether the connection is
-/// encrypted and local, makes room for an abandoned request body ([`GivenUp`]), and disconnects a
-/// client that reads nothing for `idle`.
+/// encrypted and local, makes room for an abandoned request body ([`RefusedBody`]), and disconnects
+/// a client that reads nothing for `idle`.
 ///
 /// The server does not poll a response body while the client reads nothing, so the body cannot
 /// detect a stalled client. The kernel can, with the option `TCP_USER_TIMEOUT` (RFC 5482), which
 /// also ends a connection whose receive window stays closed.
 pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone + Send + 'static {
     move |connection, data| {
-        data.insert(GivenUp::default());
+        data.insert(RefusedBody::default());
         gossip_cdn_server::transport::on_connect(connection, data);
         #[cfg(target_os = "linux")]
         {
@@ -403,7 +403,7 @@ async fn reject(mut request: ServiceRequest, error: Error) -> actix_web::Result<
     let problem = errors::of_request(request.request(), error);
     let payload = request.extract::<actix_web::web::Payload>().await?;
     let body = Body::new(request.request(), payload, ClientTimeout::default());
-    if let Some(given_up) = request.conn_data::<GivenUp>() {
+    if let Some(given_up) = request.conn_data::<RefusedBody>() {
         given_up.hold(body);
     }
     Ok(request.error_response(problem))

@@ -100,7 +100,7 @@ pub(crate) async fn page(
     let cluster_and_host = format!("{} · {host}", settings.cluster);
     let page = Page {
         title: "Gossip CDN",
-        whose: &cluster_and_host,
+        label: &cluster_and_host,
         script: Some(SCRIPT),
         body: &body,
         foot: if settings.is_locked {

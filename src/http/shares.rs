@@ -246,7 +246,7 @@ pub(crate) async fn share(
     let seconds = query.seconds.unwrap_or(WEEK);
     let token = service.sign_link(&principal, &shareable.shared, seconds)?;
 
-    let until = token.claims.until;
+    let until = token.contents.until;
     let change = format!("link {} until {}", token.id(), rfc3339(until));
     note(&request, |details| details.change = Some(change));
     let response = shareable.describe(&request, &service, token, until);

@@ -156,7 +156,7 @@ impl BlockList {
 
     /// Returns the segments of the file that has this list, `hash` and `size`. If the list is
     /// empty, the whole file is the only segment.
-    pub fn or_whole(
+    pub fn segments_of_file(
         &self,
         hash: ContentHash,
         size: u64,
@@ -297,7 +297,7 @@ impl Extent {
 
     /// Returns this file's segments, in their order.
     pub fn segments(&self) -> impl DoubleEndedIterator<Item = Segment> + Clone {
-        self.list.or_whole(self.hash, self.size)
+        self.list.segments_of_file(self.hash, self.size)
     }
 
     /// Returns this file's segment, if it has only one.

@@ -24,7 +24,7 @@ pub const MAX_FUTURE: u64 = 100 * 365 * 86_400_000;
 /// A counter value that is within every horizon, and that no honest node reaches. A node accepts no
 /// greater value from another owner: if it forwarded such a value, nodes with slower clocks would
 /// refuse its whole message.
-pub const MODEST: u64 = 1 << 48;
+pub const MAX_UNTRUSTED_COUNT: u64 = 1 << 48;
 /// The start of 2026. A clock that shows an earlier time was never set.
 const EARLIEST: WallTime = WallTime(1_767_225_600_000);
 
@@ -67,7 +67,7 @@ impl Horizon {
 
     /// Returns whether `stamp` is so far within this horizon that other nodes accept it too,
     /// whatever their clocks show.
-    pub fn reaches_easily(self, stamp: Stamp) -> bool {
+    pub fn reaches_with_margin(self, stamp: Stamp) -> bool {
         stamp.wall().0 + MAX_FUTURE / 2 <= self.stamp.wall().0
     }
 }

@@ -278,9 +278,9 @@ bugs! {
     /// A catch-up drops nothing.
     NothingDropped = "nothing-dropped",
     /// A catch-up drops a version without asking a second node.
-    NoWitness = "no-witness",
+    NoCrossCheck = "no-cross-check",
     /// A catch-up drops a version although the second node has sent a later one.
-    WitnessNotMerged = "witness-not-merged",
+    CrossCheckNotMerged = "cross-check-not-merged",
     /// A node that has given up its catch-up still vouches for what it lacks.
     GiverUpVouches = "giver-up-vouches",
     /// A recovery does not begin with the survivor that has the greatest floor.

@@ -178,7 +178,7 @@ impl Version {
 
     /// Sets [`Self::shares_second`] to whether one of the `covered` versions was written in the
     /// same second as this one.
-    pub fn compare_seconds(&mut self, covered: &[Self]) {
+    pub fn set_shares_second(&mut self, covered: &[Self]) {
         let second = |version: &Self| version.stamp.wall().0 / 1000;
         self.shares_second = covered.iter().any(|other| second(other) == second(self));
     }
@@ -254,10 +254,10 @@ mod tests {
         };
         let mut second = at(1999);
         assert!(!second.shares_second);
-        second.compare_seconds(&[at(1000)]);
+        second.set_shares_second(&[at(1000)]);
         assert!(second.shares_second);
         let mut third = at(2000);
-        third.compare_seconds(&[second]);
+        third.set_shares_second(&[second]);
         assert!(!third.shares_second);
     }
 

@@ -80,7 +80,7 @@ use crate::schedule::Schedule;
 /// answered (see `acquaintance`), if there is one.
 pub const MAX_MEMBERS: usize = crate::wire::MAX_MEMBERS - 1;
 /// Checks that visit every member run after each input only if there are at most this many members.
-pub(crate) const MAX_WALKED: usize = 32;
+pub(crate) const MAX_CHECKED_MEMBERS: usize = 32;
 
 /// What this node knows of another member.
 #[derive(Debug, Clone)]
@@ -330,7 +330,7 @@ impl Membership {
         );
         self.live.check();
         self.acquaintance.check(self.live.len());
-        if self.peers.len() <= MAX_WALKED {
+        if self.peers.len() <= MAX_CHECKED_MEMBERS {
             self.check_each();
         }
     }

@@ -458,7 +458,7 @@ impl<S: Store> Node<S> {
     /// counters, and never gives up its new key.
     pub fn follow(&mut self, counters: Counters) {
         self.counters = counters;
-        self.uniqueness.be_sure();
+        self.uniqueness.stop_detecting();
     }
 
     /// Takes over from a core whose store failed and was opened again. This core continues the

@@ -374,7 +374,7 @@ impl Placement {
         let Some(block) = cx.records.promised_block(ack)? else {
             return Ok(());
         };
-        if self.is_beyond_share(cx.members, cx.records.store(), key, 0) {
+        if self.is_over_quota(cx.members, cx.records.store(), key, 0) {
             return Ok(());
         }
 

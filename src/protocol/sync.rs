@@ -220,7 +220,7 @@ impl RecordSync {
             }
             SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) => {}
             SyncPurpose::Rumors => self.rumors.on_ended(peer, false),
-            SyncPurpose::Show => self.on_show_ended(cx, peer, false),
+            SyncPurpose::Show => self.on_push_ended(cx, peer, false),
         }
     }
 

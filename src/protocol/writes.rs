@@ -117,7 +117,7 @@ pub(crate) enum Effect {
     /// Fetch decided slots from that node.
     FetchSlots(NodeId),
     /// End the deferral of these blocks' garbage collection, and report the persist with
-    /// [`Writes::on_collecting`].
+    /// [`Writes::on_ending_deferrals`].
     Collect(Vec<ContentHash>),
     /// A client's write is durable here. Answer when it has that many copies, or after the timeout.
     Written(ClientCall, Written, usize, Duration),
@@ -578,7 +578,7 @@ impl Writes {
         self.gc.defer_unpinned(records, blob, hash, persist)
     }
 
-    pub(crate) fn on_collecting(&mut self, persist: PersistId) {
+    pub(crate) fn on_ending_deferrals(&mut self, persist: PersistId) {
         self.gc.on_saving(persist);
     }
 

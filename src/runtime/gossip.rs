@@ -101,7 +101,7 @@ pub struct PeerContext {
 impl PeerContext {
     /// Returns whether to go on with a TLS handshake from that address. Only a closed network
     /// limits the rate of handshakes.
-    pub fn shakes_hands(&self, from: Option<SocketAddr>) -> bool {
+    pub fn allows_handshake(&self, from: Option<SocketAddr>) -> bool {
         match from {
             Some(from) if self.is_closed => self.handshakes.admit(from.ip()),
             Some(_) | None => true,

@@ -190,7 +190,7 @@ impl Peers {
 
     /// Builds the request that forwards a client's request with that `head` from this node to
     /// another one. The caller adds the body.
-    pub fn passed_on(
+    pub fn forwarded_request(
         &self,
         from: NodeId,
         to: &Target,

@@ -16,7 +16,7 @@ use actix_web::http::{Method, header};
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_runtime::gossip::caller_of;
 use gossip_cdn_schema::site::traffic::Subject;
-use gossip_cdn_server::body::GivenUp;
+use gossip_cdn_server::body::RefusedBody;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::metrics::{self, RequestKind};
 use gossip_cdn_server::request::note;
@@ -81,7 +81,7 @@ async fn serve_unboxed(mut received: ServiceRequest) -> actix_web::Result<Servic
     }
     // Otherwise the server would read the rest of a refused upload, however long that is.
     if !response.status().is_success()
-        && let Some(given_up) = received.conn_data::<GivenUp>()
+        && let Some(given_up) = received.conn_data::<RefusedBody>()
     {
         given_up.hold(request.body.clone());
     }

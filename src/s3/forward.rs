@@ -168,7 +168,7 @@ async fn send(call: &Call, target: Target) -> Option<Forwarded> {
     let service = &call.service;
     let request = service
         .peers
-        .passed_on(service.id(), &target, call.request.http.head());
+        .forwarded_request(service.id(), &target, call.request.http.head());
     let mut response = match request.timeout(TIMEOUT).send_body(body_of(call)).await {
         Ok(response) => response,
         Err(error) => {

@@ -377,7 +377,7 @@ pub(super) async fn list_multipart_uploads(
     let listing = Listing::new(call, &input.bucket, input.max_uploads).await?;
     // Rights on objects alone, as MinIO's `writeonly` has, must not show what others upload.
     if let Some(key) = call.principal.issued_key()
-        && !key.scope.allows_making(&input.bucket)
+        && !key.scope.allows_creating(&input.bucket)
     {
         listing.check_list_right(call, &input.bucket)?;
     }

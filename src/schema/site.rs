@@ -31,7 +31,7 @@ use uuid::Uuid;
 
 use self::headers::HeaderRules;
 use self::paths::{Glob, Spellings, is_static};
-pub use self::pattern::{Asked, split_url};
+pub use self::pattern::{VisitorRequest, split_url};
 use self::redirects::Redirects;
 
 /// The names of the files with a site's rules.

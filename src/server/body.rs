@@ -127,9 +127,9 @@ impl Stream for Body {
 /// likes, which may be for ever. If the body is kept, the server closes the connection after the
 /// answer.
 #[derive(Default)]
-pub struct GivenUp(RefCell<Option<Body>>);
+pub struct RefusedBody(RefCell<Option<Body>>);
 
-impl GivenUp {
+impl RefusedBody {
     /// Keeps `body` alive as long as the connection.
     pub fn hold(&self, body: Body) {
         self.0.replace(Some(body));

@@ -100,7 +100,7 @@ fn load(chain: &Path, key: &Path) -> io::Result<Loaded> {
 
     let (_, expiry) = validity(&certified).map_err(|error| invalid_file(chain, error))?;
     Ok(Loaded {
-        config: showing(certified, HTTP),
+        config: server_config(certified, HTTP),
         expiry,
     })
 }
@@ -156,7 +156,7 @@ fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<WallTime> {
 
 /// Returns the TLS configuration of a server that presents the certificate `certified`, and offers
 /// one application `protocol` (ALPN, RFC 7301).
-pub fn showing(certified: CertifiedKey, protocol: &[u8]) -> Arc<ServerConfig> {
+pub fn server_config(certified: CertifiedKey, protocol: &[u8]) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS versions")

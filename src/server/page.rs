@@ -21,7 +21,7 @@ pub struct Page<'a> {
     /// Its title.
     pub title: &'a str,
     /// The text at the right of its header, which names the server.
-    pub whose: &'a str,
+    pub label: &'a str,
     /// The script below `/-/assets/` that makes it interactive; `None` for a static page.
     pub script: Option<&'a str>,
     /// Its content without a script: HTML.
@@ -93,13 +93,13 @@ impl Page<'_> {
              href=\"#page\">Skip to the content</a><header class=\"top\"><div><a class=\"brand\" \
              href=\"/\"><img src=\"/-/assets/icon.svg\" width=\"28\" height=\"28\" \
              alt=\"\">Gossip CDN</a><nav id=\"views\" aria-label=\"Views\"></nav><span \
-             class=\"where\">{whose}</span></div></header><div id=\"banner\" role=\"alert\" \
+             class=\"where\">{label}</span></div></header><div id=\"banner\" role=\"alert\" \
              hidden></div><main id=\"page\" tabindex=\"-1\"><div \
              class=\"plain\">{body}</div></main><div id=\"said\" class=\"unseen\" \
              role=\"status\"></div><div id=\"toasts\" \
              role=\"status\"></div><footer>{foot}</footer></body></html>\n",
             title = Text(self.title),
-            whose = Text(self.whose),
+            label = Text(self.label),
             body = self.body,
             foot = self.foot,
         )

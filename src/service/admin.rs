@@ -30,7 +30,7 @@ use gossip_cdn_protocol::WallTime;
 pub use self::invitations::InvitationRequest;
 pub use self::members::Introduced;
 pub use self::snapshot::{NodeSnapshot, Overview, StoreSnapshot};
-pub use self::status::{Surroundings, misbehaviour, transfer_counters};
+pub use self::status::{StatusContext, misbehaviour, transfer_counters};
 
 /// Returns the time that is `ago` before `now`.
 fn before(now: WallTime, ago: Duration) -> WallTime {

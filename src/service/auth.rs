@@ -350,7 +350,7 @@ impl Service {
             }
             Resource::Object(owner, bucket, key) => self.is_public_object(owner, bucket, key)?,
             Resource::Listing(owner, bucket, prefix) => {
-                self.config_of(owner, bucket)?.may_all_list(prefix)
+                self.config_of(owner, bucket)?.is_publicly_listable(prefix)
             }
             Resource::Node
             | Resource::Membership

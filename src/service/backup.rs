@@ -28,7 +28,7 @@ use crate::{Error, Service};
 const MAX_QUEUED_FRAMES: usize = 16;
 
 /// The permit to send a backup. A node has only one.
-pub struct BackupTurn(
+pub struct BackupPermit(
     #[expect(dead_code, reason = "it is held until the backup ends")] OwnedSemaphorePermit,
 );
 
@@ -53,19 +53,19 @@ enum Source {
 
 impl Service {
     /// Takes the permit to send a backup. Fails while another backup of this node is under way.
-    pub fn backup_turn(&self) -> Result<BackupTurn, Error> {
+    pub fn backup_permit(&self) -> Result<BackupPermit, Error> {
         let Ok(permit) = Arc::clone(&self.backups).try_acquire_owned() else {
             let why = "Another backup of this node is under way; try again when it has ended.";
             return Err(Error::Busy(1, why.to_owned()));
         };
-        Ok(BackupTurn(permit))
+        Ok(BackupPermit(permit))
     }
 
     /// Returns the frames of a backup as a stream. The last frame has the manifest, or the reason
     /// of a failure. Dropping the stream ends the backup.
     pub fn backup(
         self: Arc<Self>,
-        permit: BackupTurn,
+        permit: BackupPermit,
         request: BackupRequest,
     ) -> impl Stream<Item = Frame> {
         let (frames, mut queue) = mpsc::channel(MAX_QUEUED_FRAMES);

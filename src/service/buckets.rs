@@ -639,7 +639,7 @@ fn settings_record(store: &Store, owner: OwnerId, bucket: &str) -> Result<Record
 /// Checks that the author may create a bucket of that name.
 fn check_may_create(author: &Principal, name: &str) -> Result<(), Denial> {
     if let Some(key) = author.issued_key()
-        && !key.scope.allows_making(name)
+        && !key.scope.allows_creating(name)
     {
         return Err(Denial::Lacks(Right::Create));
     }

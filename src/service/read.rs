@@ -243,7 +243,9 @@ impl Service {
                 .winner()
                 .is_none_or(|winner| winner.id() != found.version),
         };
-        self.blobs.await_news(found.blob, is_replaced).await?;
+        self.blobs
+            .await_incoming_record(found.blob, is_replaced)
+            .await?;
 
         let current = self.find(found.blob, found.requested)?;
         if current.version == found.version {

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::bucket::site::FileSource;
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse};
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
 use gossip_cdn_schema::site::redirects::{Proxy, Route};
-use gossip_cdn_schema::site::{Asked, Password};
+use gossip_cdn_schema::site::{Password, VisitorRequest};
 use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
 use percent_encoding::percent_decode_str;
@@ -79,7 +79,7 @@ impl Sites {
         explanation.add_guards(&path);
 
         let encoded_path = url.path().strip_prefix('/').unwrap_or_default();
-        let asked = Asked {
+        let asked = VisitorRequest {
             host: &name.host,
             is_https: url.scheme_str() == Some("https"),
             path: &percent_decode_str(encoded_path).decode_utf8_lossy(),
@@ -128,7 +128,7 @@ impl Sites {
         service: &Service,
         explanation: &mut Explanation<'_>,
         decision: &Decision<'_>,
-        asked: &Asked<'_>,
+        asked: &VisitorRequest<'_>,
         path: Spellings,
     ) -> Result<(), Error> {
         let Some(candidates) = self

@@ -9,7 +9,7 @@
 use actix_web::HttpRequest;
 use gossip_cdn_schema::site::forwarding::Override;
 use gossip_cdn_schema::site::paths::Spellings;
-use gossip_cdn_schema::site::{Asked, split_url};
+use gossip_cdn_schema::site::{VisitorRequest, split_url};
 use gossip_cdn_service::sites::SiteName;
 
 use crate::rules::{Decision, Rules};
@@ -66,7 +66,7 @@ impl PathOverrides {
         let Some(path) = self.paths.first() else {
             return false;
         };
-        let override_decision = rules.decide(name, path, &Asked::default());
+        let override_decision = rules.decide(name, path, &VisitorRequest::default());
         override_decision.origin == decision.origin
             && override_decision.terms.headers == decision.terms.headers
             && !rules.may_redirect(name, path)

@@ -16,7 +16,7 @@ use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, Route};
-use gossip_cdn_schema::site::{Asked, Password, Series, SiteHead, is_page};
+use gossip_cdn_schema::site::{Password, Series, SiteHead, VisitorRequest, is_page};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::auth::Resource;
@@ -59,7 +59,11 @@ struct Routed<'a> {
 }
 
 /// Calls `action` with the properties of `request` that rules can match, and returns its result.
-pub fn with_asked<T>(request: &HttpRequest, host: &str, action: impl FnOnce(&Asked<'_>) -> T) -> T {
+pub fn with_asked<T>(
+    request: &HttpRequest,
+    host: &str,
+    action: impl FnOnce(&VisitorRequest<'_>) -> T,
+) -> T {
     let header_values = |name| {
         request
             .headers()
@@ -73,7 +77,7 @@ pub fn with_asked<T>(request: &HttpRequest, host: &str, action: impl FnOnce(&Ask
     }
 
     let encoded_path = request.path().strip_prefix('/').unwrap_or_default();
-    action(&Asked {
+    action(&VisitorRequest {
         host,
         is_https: is_https(request),
         path: &percent_decode_str(encoded_path).decode_utf8_lossy(),
@@ -211,7 +215,7 @@ impl Candidates {
     /// for the request, or if the newer file is not a page and is already on this node.
     pub(crate) fn route(
         &self,
-        asked: &Asked<'_>,
+        asked: &VisitorRequest<'_>,
         service: &Service,
         bucket: &str,
     ) -> (&LoadedRelease, Route) {
@@ -230,7 +234,7 @@ impl Candidates {
 }
 
 /// Routes a request by the files and the `_redirects` of `release`.
-fn route_in(release: &LoadedRelease, asked: &Asked<'_>, now: WallTime) -> Route {
+fn route_in(release: &LoadedRelease, asked: &VisitorRequest<'_>, now: WallTime) -> Route {
     let has_file = |path: &str| release.index.files.contains_key(path);
     let is_carried = |path: &str| release.index.carries(path, now);
     release.rules.redirects.route(asked, has_file, is_carried)

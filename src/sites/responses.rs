@@ -6,7 +6,7 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use gossip_cdn_schema::site::redirects::Route;
-use gossip_cdn_schema::site::{Asked, Rules};
+use gossip_cdn_schema::site::{Rules, VisitorRequest};
 
 /// The headers that describe the body of a response, rather than its path.
 const CONTENT_HEADERS: [&str; 5] = [
@@ -33,7 +33,7 @@ pub fn redirect(location: &str, status: u16) -> HttpResponse {
 pub fn apply_file_rules(
     answer: &mut HttpResponse,
     rules: &Rules,
-    asked: &Asked<'_>,
+    asked: &VisitorRequest<'_>,
     route: &Route,
 ) {
     let mut headers = if matches!(route, Route::Proxy(_)) {

@@ -9,7 +9,7 @@ use actix_web::web::Payload;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_runtime::owner_calls::{OwnerCall, read_question};
-use gossip_cdn_schema::site::Asked;
+use gossip_cdn_schema::site::VisitorRequest;
 use gossip_cdn_schema::site::admin::RolloutResponse;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_server::problem::Problem;
@@ -162,9 +162,9 @@ impl Sites {
         let Some(root) = Spellings::of_request("/") else {
             return false;
         };
-        let asked = Asked {
+        let asked = VisitorRequest {
             host: &name.host,
-            ..Asked::default()
+            ..VisitorRequest::default()
         };
         let decision = site.rules.decide(name, &root, &asked);
         decision.origin.is_none() && decision.redirect.is_none()

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use gossip_cdn_cache::{Sharing, Terms};
 use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
-use gossip_cdn_schema::site::Asked;
+use gossip_cdn_schema::site::VisitorRequest;
 use gossip_cdn_schema::site::forwarding::as_gateways_read;
 use gossip_cdn_schema::site::headers::{check_request_header, check_response_header};
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
@@ -108,7 +108,7 @@ impl Rules {
         &self,
         name: &SiteName,
         path: &Spellings,
-        asked: &Asked<'_>,
+        asked: &VisitorRequest<'_>,
     ) -> Decision<'_> {
         let mut decision = Decision::default();
         let mut rules_with_request_headers = Vec::new();
@@ -140,7 +140,7 @@ impl Rules {
         target: &Spellings,
     ) -> Terms {
         // What the rules would decide if the visitor had requested the target directly.
-        let direct = self.decide(name, target, &Asked::default());
+        let direct = self.decide(name, target, &VisitorRequest::default());
 
         // Neither the visitor nor the release may supply a header that the site sets for one of the
         // two paths. An empty value removes the header.
@@ -175,7 +175,7 @@ impl Rules {
 
 impl<'a> Decision<'a> {
     /// Overrides this decision with the settings of a matching rule, except its request headers.
-    fn apply(&mut self, rule: &'a Rule, asked: &Asked<'_>) {
+    fn apply(&mut self, rule: &'a Rule, asked: &VisitorRequest<'_>) {
         let settings = &rule.settings;
         if let Some(origin) = settings.origin.as_deref() {
             self.origin = if origin == FILES { None } else { Some(origin) };
@@ -294,7 +294,7 @@ impl Rule {
     }
 
     /// Returns the location and the status of the rule's redirect, if it has one for this request.
-    fn redirect_for(&self, asked: &Asked<'_>) -> Option<(String, u16)> {
+    fn redirect_for(&self, asked: &VisitorRequest<'_>) -> Option<(String, u16)> {
         // The redirect is forced, so it does not matter which files exist.
         let no_file = |_: &str| false;
         match self.redirect.as_ref()?.route(asked, no_file, no_file) {
@@ -397,9 +397,9 @@ mod tests {
         rules.decide(
             &name,
             &Spellings::of_request(path).unwrap(),
-            &Asked {
+            &VisitorRequest {
                 path: path.trim_start_matches('/'),
-                ..Asked::default()
+                ..VisitorRequest::default()
             },
         )
     }

@@ -17,7 +17,7 @@ use gossip_cdn_schema::site::forwarding::as_gateways_read;
 use gossip_cdn_schema::site::headers::check_request_header;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, is_within};
-use gossip_cdn_schema::site::{Asked, Series};
+use gossip_cdn_schema::site::{Series, VisitorRequest};
 use gossip_cdn_service::sites::{SiteName, SiteRecord};
 
 use crate::rules::{FILES, Rule, Rules};
@@ -157,7 +157,9 @@ impl Site {
         let path = path_and_query.split('?').next().unwrap_or_default();
         let ignored = match Spellings::of_request(path) {
             Some(spellings) => {
-                let decision = self.rules.decide(name, &spellings, &Asked::default());
+                let decision = self
+                    .rules
+                    .decide(name, &spellings, &VisitorRequest::default());
                 decision.sharing.ignore_query
             }
             None => &[],

@@ -594,19 +594,19 @@ impl Store {
     }
 
     /// The same, but the copy may become cache. It is not evicted.
-    pub fn pin_as_cache(&self, hash: ContentHash) -> Pin {
+    pub fn guard_as_cache(&self, hash: ContentHash) -> Pin {
         self.pin(hash).into_cache_pin()
     }
 
     /// Pins a block for a reader who will open it later. Never blocks, so a garbage collection
     /// under way still removes it.
-    pub fn pin_for_reader(&self, hash: ContentHash) -> Pin {
+    pub fn guard_for_reader(&self, hash: ContentHash) -> Pin {
         Pin::new(&self.shared, hash)
     }
 
     /// Pins in memory the blocks that `persist` pins durably. Hold the result until the persist
     /// is committed, because a transfer may bring the bytes before that. Never blocks.
-    pub fn pin_ahead(&self, persist: &Persist) -> Vec<Pin> {
+    pub fn guard_ahead(&self, persist: &Persist) -> Vec<Pin> {
         newly_pinned(persist)
             .map(|hash| Pin::new(&self.shared, hash))
             .collect()

@@ -236,7 +236,7 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
 
 /// The identity of this node in a new generation of the same process. The key in memory is used
 /// only if the disk has none.
-pub(super) fn identity_again(shared: &Shared) -> Result<Identity, Error> {
+pub(super) fn identity_after_reopening(shared: &Shared) -> Result<Identity, Error> {
     let options = Options {
         fresh_key: shared.identity.lock().secret,
         ..shared.options.clone()
@@ -246,7 +246,7 @@ pub(super) fn identity_again(shared: &Shared) -> Result<Identity, Error> {
 
 /// Cleans up after the first commit of a new generation in the same process. Blocks of uploads
 /// under way stay.
-pub(super) fn keep_pinned(shared: &Shared) -> Result<(), Error> {
+pub(super) fn sweep_after_reopening(shared: &Shared) -> Result<(), Error> {
     shared.pins.release_unpinned(unowned(&shared.view()?)?);
     sweep_unpinned(shared)
 }

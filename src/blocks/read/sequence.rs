@@ -81,7 +81,7 @@ fn pin_steps(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<Step
         steps.push_back(Step {
             segment,
             range: start..end,
-            _pin: reader.blocks().store.pin_for_reader(segment.block.hash),
+            _pin: reader.blocks().store.guard_for_reader(segment.block.hash),
         });
     }
     steps

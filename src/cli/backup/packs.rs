@@ -107,7 +107,7 @@ impl Repository {
     pub(super) async fn get(&self, name: &str) -> Result<Option<Bytes>, S3Error> {
         match with_retries(async || self.get_once(name).await).await {
             Ok(body) => Ok(Some(body)),
-            Err(error) if error.is_any(&[404]) => Ok(None),
+            Err(error) if error.has_any_status(&[404]) => Ok(None),
             Err(error) => Err(error),
         }
     }

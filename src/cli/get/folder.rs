@@ -10,7 +10,7 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use gossip_cdn_client::get::{Break, describe, holds};
+use gossip_cdn_client::get::{DownloadError, describe, holds};
 use gossip_cdn_schema::keys::is_folder;
 
 use super::{download_to_file, print_path};
@@ -98,12 +98,12 @@ async fn download_file(
     let temporary = output.join(format!("{TEMPORARY_PREFIX}{}", blob.id));
     match download_to_file(screen, nodes, &wanted, &temporary).await {
         Ok(()) => {}
-        Err(Break::Changed) => {
+        Err(DownloadError::Changed) => {
             return Err(CommandError::Conflict(
                 "it was replaced during the download; run the command again".into(),
             ));
         }
-        Err(Break::Failed(error)) => return Err(error),
+        Err(DownloadError::Failed(error)) => return Err(error),
     }
 
     let write_error = |error| CommandError::of_file("write", &path, &error);

@@ -9,7 +9,7 @@ use gossip_cdn_schema::status::{ScrubResponse, StatusResponse};
 
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
-use crate::screen::{Screen, bytes, is_watched};
+use crate::screen::{Screen, bytes, stdout_is_terminal};
 use crate::{Connection, Outcome};
 
 /// How often to ask the node for its progress.
@@ -76,7 +76,7 @@ async fn wait_for_scrub(screen: &Screen, client: &Client) -> Result<StatusRespon
         if !status.scrub.running {
             return Ok(status);
         }
-        if is_watched() {
+        if stdout_is_terminal() {
             screen.note(&summary(&status.scrub));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

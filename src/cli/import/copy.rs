@@ -83,7 +83,7 @@ impl Copier<'_> {
 
         let first_part = match self.source.head(version, Some(1)).await {
             Ok(response) => response,
-            Err(error) if error.is_any(&[400, 416, 501]) => return Ok(None),
+            Err(error) if error.has_any_status(&[400, 416, 501]) => return Ok(None),
             Err(error) => return Err(error),
         };
         Ok(header(&first_part, "x-amz-mp-parts-count").and_then(|count| count.parse().ok()))
@@ -223,7 +223,7 @@ impl Copier<'_> {
             Ok(download) => download,
             // MinIO answers 416 for an empty last part. Uploading no bytes is safe, because the
             // completion checks the size of the whole object.
-            Err(error) if error.is_any(&[416]) => {
+            Err(error) if error.has_any_status(&[416]) => {
                 let response = self.target.success(0, request.send_body("")).await?;
                 return read_etag(response).await;
             }

@@ -380,7 +380,7 @@ impl Pass<'_> {
         let is_last_pass = self.mode == Mode::Last;
 
         // The source has changed since its listing, which the next pass will see.
-        if error.is_any(&[404, 405, 412]) && self.is_outdated(step).await? {
+        if error.has_any_status(&[404, 405, 412]) && self.is_outdated(step).await? {
             return Ok(if is_last_pass {
                 Progress::Refused
             } else {
@@ -389,7 +389,7 @@ impl Pass<'_> {
         }
 
         // The node refuses to overwrite what one of its clients has written.
-        if error.is_any(&[412]) {
+        if error.has_any_status(&[412]) {
             self.on_client_change(key);
             return Ok(if insertion.is_some() {
                 Progress::Refused
@@ -498,8 +498,8 @@ impl Pass<'_> {
             Err(error) if error.is_transient() => Err(error),
             // The source answers 405 for a delete marker. If `version` is an object, that marker
             // has replaced it.
-            Err(error) if error.is_any(&[405]) => Ok(!is_delete_marker),
-            Err(error) => Ok(error.is_any(&[404, 412])),
+            Err(error) if error.has_any_status(&[405]) => Ok(!is_delete_marker),
+            Err(error) => Ok(error.has_any_status(&[404, 412])),
         }
     }
 
@@ -543,7 +543,7 @@ impl Pass<'_> {
 
         self.mark_failed(key);
         // Running the import again would not help with an invalid or unsupported request.
-        let is_permanent = error.is_any(&[400, 501]);
+        let is_permanent = error.has_any_status(&[400, 501]);
         if !is_permanent {
             self.findings.is_unfinished.set(true);
         }

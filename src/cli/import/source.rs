@@ -151,9 +151,9 @@ impl Source {
         match self.server.read(bucket, &[("acl", "")]).await {
             Ok(acl) if is_dummy_acl(&acl) => Ok(AclSupport::Dummy),
             Ok(_) => Ok(AclSupport::Full),
-            Err(error) if error.is_any(&[501]) => Ok(AclSupport::NotImplemented),
+            Err(error) if error.has_any_status(&[501]) => Ok(AclSupport::NotImplemented),
             // In doubt, assume that the objects have ACLs.
-            Err(error) if error.is_any(&[404, 405]) => Ok(AclSupport::Full),
+            Err(error) if error.has_any_status(&[404, 405]) => Ok(AclSupport::Full),
             Err(error) => Err(error),
         }
     }
@@ -165,7 +165,7 @@ impl SourceBucket<'_> {
     pub(super) async fn setting(&self, name: &str) -> Result<String, S3Error> {
         let body = match self.server.read(self.name, &[(name, "")]).await {
             Ok(body) => body,
-            Err(error) if error.is_any(&[404, 405, 501]) => return Ok(String::new()),
+            Err(error) if error.has_any_status(&[404, 405, 501]) => return Ok(String::new()),
             Err(error) => return Err(error),
         };
         let document = String::from_utf8_lossy(&body);
@@ -308,7 +308,7 @@ impl SourceBucket<'_> {
         let acl = match with_retries(async || self.read_acl(version).await).await {
             Ok(acl) => acl,
             Err(error) if error.is_transient() => return Err(error),
-            Err(error) if error.is_any(&[405, 501]) && !self.is_node => return Ok(None),
+            Err(error) if error.has_any_status(&[405, 501]) && !self.is_node => return Ok(None),
             Err(_) => {
                 self.lost_acls
                     .borrow_mut()

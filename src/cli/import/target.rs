@@ -154,7 +154,7 @@ impl<'a> TargetBucket<'a> {
     pub(super) async fn setting(&self, name: &str) -> Result<String, S3Error> {
         let request = || self.request(Method::GET, "", &[(name, "")]);
         match self.call(request, "").await {
-            Err(error) if error.is_any(&[404]) => Ok(String::new()),
+            Err(error) if error.has_any_status(&[404]) => Ok(String::new()),
             result => result,
         }
     }

@@ -40,13 +40,13 @@ const SEGMENTS_PER_NODE: u64 = 4;
 
 /// Why a download stopped.
 #[derive(Debug, Clone)]
-pub enum Break {
+pub enum DownloadError {
     /// The blob was replaced, so the nodes no longer serve the version that was being downloaded.
     Changed,
     Failed(Error),
 }
 
-impl Break {
+impl DownloadError {
     /// Converts this to the error of a failed download of the blob `id`.
     pub(super) fn into_error(self, id: BlobId) -> Error {
         match self {
@@ -56,7 +56,7 @@ impl Break {
     }
 }
 
-impl From<Error> for Break {
+impl From<Error> for DownloadError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
@@ -69,7 +69,7 @@ enum AttemptError {
     /// The node asks to come back after this time.
     Busy(Duration, Error),
     /// The node cannot serve this download.
-    Final(Break),
+    Final(DownloadError),
 }
 
 /// Fetches the bytes of `wanted` from the writer's position to the end, and writes them in order.
@@ -78,7 +78,7 @@ pub(super) async fn fetch(
     wanted: &WantedBlob,
     writer: &mut HashingWriter<'_>,
     progress: &dyn Fn(Progress),
-) -> Result<(), Break> {
+) -> Result<(), DownloadError> {
     let sources = Sources::new(nodes, wanted);
     let remaining = writer.position..wanted.extent.size;
     let mut chunks = if nodes.len() == 1 {
@@ -125,7 +125,7 @@ struct Source {
     /// How long to wait before the next attempt.
     pause: Cell<Duration>,
     /// Why the node is no longer used, if it has been given up.
-    final_error: RefCell<Option<Break>>,
+    final_error: RefCell<Option<DownloadError>>,
 }
 
 impl Source {
@@ -177,7 +177,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns the bytes of `range` as a stream. They come from one node at a time.
-    fn read(&self, range: Range<u64>) -> impl Stream<Item = Result<Bytes, Break>> {
+    fn read(&self, range: Range<u64>) -> impl Stream<Item = Result<Bytes, DownloadError>> {
         let reader = RangeReader {
             sources: self,
             remaining: range,
@@ -191,7 +191,10 @@ impl<'a> Sources<'a> {
 
     /// Returns the bytes of `range` as a stream. The range is cut into segments, which all nodes
     /// send in parallel. Each segment waits in memory until it is complete and next in order.
-    fn read_in_parallel(&self, range: Range<u64>) -> impl Stream<Item = Result<Bytes, Break>> {
+    fn read_in_parallel(
+        &self,
+        range: Range<u64>,
+    ) -> impl Stream<Item = Result<Bytes, DownloadError>> {
         let nodes = self.all.len();
         stream::iter(plan(range.start, range.end, nodes))
             .map(|segment| self.read(segment).try_collect::<Vec<Bytes>>())
@@ -202,7 +205,7 @@ impl<'a> Sources<'a> {
 
     /// Requests `range` from one node after another, until one answers with bytes or all have been
     /// given up.
-    async fn open(&self, range: &Range<u64>) -> Result<(Rc<Source>, RangeBody), Break> {
+    async fn open(&self, range: &Range<u64>) -> Result<(Rc<Source>, RangeBody), DownloadError> {
         loop {
             let source = self.choose().ok_or_else(|| self.final_error())?;
             tokio::time::sleep(source.pause.get()).await;
@@ -231,13 +234,13 @@ impl<'a> Sources<'a> {
 
     /// Returns why the download ends after all nodes have been given up. That is the first node's
     /// failure, if any has failed. Otherwise all nodes agree that the blob was replaced.
-    fn final_error(&self) -> Break {
+    fn final_error(&self) -> DownloadError {
         for source in &self.all {
-            if let Some(Break::Failed(error)) = &*source.final_error.borrow() {
-                return Break::Failed(error.clone());
+            if let Some(DownloadError::Failed(error)) = &*source.final_error.borrow() {
+                return DownloadError::Failed(error.clone());
             }
         }
-        Break::Changed
+        DownloadError::Changed
     }
 }
 
@@ -251,7 +254,7 @@ struct RangeReader<'a> {
 
 impl RangeReader<'_> {
     /// Returns the next bytes of the range, or `None` at its end.
-    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Break> {
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, DownloadError> {
         while !self.remaining.is_empty() {
             let (source, mut body) = match self.current.take() {
                 Some(current) => current,
@@ -307,7 +310,7 @@ async fn request_range(
             skip: range.start,
         }),
         StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE => {
-            Err(AttemptError::Final(Break::Changed))
+            Err(AttemptError::Final(DownloadError::Changed))
         }
         _ => match client::retry_delay(&response) {
             Some(delay) => Err(AttemptError::Busy(delay, node.refusal(response).await)),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use gossip_cdn_platform::tls::HTTP;
 use gossip_cdn_platform::tls::provider;
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_server::certificate::{showing, validity};
+use gossip_cdn_server::certificate::{server_config, validity};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
@@ -76,7 +76,7 @@ impl Issued {
         Ok(Self {
             generation: Generation::parse_label(&pem).unwrap_or_default(),
             pem,
-            config: showing(certified, HTTP),
+            config: server_config(certified, HTTP),
             due: WallTime(until.0 - lifetime / 3),
             until,
         })
@@ -98,7 +98,7 @@ pub(super) fn proof(name: &str, digest: &[u8]) -> io::Result<Arc<ServerConfig>> 
         .load_private_key(PrivateKeyDer::Pkcs8(key_pair.serialize_der().into()))
         .map_err(io::Error::other)?;
     let certified = CertifiedKey::new(vec![certificate.into()], signing_key);
-    Ok(showing(certified, super::CHALLENGE))
+    Ok(server_config(certified, super::CHALLENGE))
 }
 
 #[cfg(test)]

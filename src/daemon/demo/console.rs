@@ -176,7 +176,7 @@ async fn page() -> HttpResponse {
                 <code>gossip-cdn demo --help</code> lists the same controls.</p>";
     Page {
         title: "Demo · Gossip CDN",
-        whose: "demo",
+        label: "demo",
         script: Some("demo/demo.js"),
         body,
         ..Page::default()

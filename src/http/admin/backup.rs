@@ -60,7 +60,7 @@ pub(crate) async fn backup(
     query: Query<BackupQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let turn = service.backup_turn()?;
+    let turn = service.backup_permit()?;
     let body = Body::new(&request, payload, service.settings.client_timeout);
     let saved = read_hashes(body, &service).await?;
 

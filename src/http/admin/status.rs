@@ -6,7 +6,7 @@ use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::status::StatusResponse;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::Service;
-use gossip_cdn_service::admin::Surroundings;
+use gossip_cdn_service::admin::StatusContext;
 use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_sites::Sites;
 
@@ -44,7 +44,7 @@ pub(crate) async fn status(
         cache.origins.clear();
     }
 
-    let surroundings = Surroundings {
+    let surroundings = StatusContext {
         may_write: may_write.is_some(),
         certificate_expiry: (state.certificate_expiry)(),
         cache,

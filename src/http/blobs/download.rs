@@ -530,7 +530,7 @@ fn protect_link<'a>(
         return representation;
     };
     let opens_one_file = match link {
-        LinkCredential::Signed(link) => link.claims.folder.is_none(),
+        LinkCredential::Signed(link) => link.contents.folder.is_none(),
         LinkCredential::Stored(_) => principal(request)
             .link()
             .is_some_and(|link| matches!(link.shared, Shared::Blob(_))),

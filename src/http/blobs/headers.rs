@@ -195,7 +195,7 @@ pub(crate) fn timing(lookup: Duration, total: Duration) -> (HeaderName, HeaderVa
     let record_micros = lookup.as_micros();
     let payload_micros = total.saturating_sub(lookup).as_micros();
     let value = header_value(format_args!(
-        "record;dur={}.{:03}, payload;dur={}.{:03}",
+        "record;dur={}.{:03}, content;dur={}.{:03}",
         record_micros / 1000,
         record_micros % 1000,
         payload_micros / 1000,
@@ -211,6 +211,6 @@ mod tests {
     #[test]
     fn a_cost_is_told_in_milliseconds() {
         let (_, value) = timing(Duration::from_micros(42), Duration::from_micros(3050));
-        assert_eq!(value, "record;dur=0.042, payload;dur=3.008");
+        assert_eq!(value, "record;dur=0.042, content;dur=3.008");
     }
 }

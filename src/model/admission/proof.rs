@@ -241,7 +241,7 @@ impl Member {
     }
 
     /// Returns a copy of this claim without its expulsion.
-    pub fn unexpelled(&self) -> Self {
+    pub fn without_expulsion(&self) -> Self {
         let mut claim = self.clone();
         if let Some(proof) = &mut claim.proof {
             proof.expulsion = None;

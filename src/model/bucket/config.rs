@@ -116,7 +116,7 @@ impl BucketConfig {
     }
 
     /// Returns whether everybody may list the keys that start with `prefix`.
-    pub fn may_all_list(&self, prefix: &str) -> bool {
+    pub fn is_publicly_listable(&self, prefix: &str) -> bool {
         let is_allowed_by_settings =
             self.is_listable && self.has_public_prefix(prefix) && !self.access_block().ignore_acls;
         is_allowed_by_settings || matches_any(&self.policy_in_force().list, prefix)

@@ -49,7 +49,7 @@ pub enum Creator {
 
 /// The signed contents of a link's token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LinkClaims {
+pub struct LinkContents {
     /// The GUID of the shared blob. For an object or a folder, a hash of its GUID and its bucket's
     /// incarnation.
     pub target: BlobId,
@@ -69,8 +69,8 @@ pub struct LinkClaims {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct SignedLink {
     /// The contents of the token.
-    pub claims: LinkClaims,
-    /// The signer's signature of [`LinkClaims::signed_bytes`].
+    pub contents: LinkContents,
+    /// The signer's signature of [`LinkContents::signed_bytes`].
     pub signature: Signature,
 }
 
@@ -102,11 +102,11 @@ impl Creator {
     }
 }
 
-impl LinkClaims {
+impl LinkContents {
     /// Signs the link with `key`, which must be the key of the node `self.signer`.
     pub fn sign(self, key: &SecretKey) -> SignedLink {
         SignedLink {
-            claims: self,
+            contents: self,
             signature: key.sign(&self.signed_bytes()),
         }
     }
@@ -141,12 +141,12 @@ impl SignedLink {
     /// the rest is a hash.
     pub fn id(&self) -> KeyId {
         let hash = first_eight(&blake3::hash(&self.encode()));
-        let creator = self.claims.creator.id().0;
+        let creator = self.contents.creator.id().0;
         KeyId(LINK_BIT | (creator & CREATOR_BITS) | (hash & !CREATOR_BITS))
     }
 
     fn encode(&self) -> Vec<u8> {
-        [&self.claims.encode()[..], &self.signature.0].concat()
+        [&self.contents.encode()[..], &self.signature.0].concat()
     }
 
     /// Decodes a token, without checking its signature. Returns `None` if it is malformed.
@@ -160,7 +160,7 @@ impl SignedLink {
         let (folder, signature) = rest.split_first_chunk()?;
 
         let folder = u16::from_be_bytes(*folder);
-        let claims = LinkClaims {
+        let contents = LinkContents {
             target: BlobId(Uuid::from_bytes(*target)),
             until: WallTime(u64::from_be_bytes(*until)),
             creator: match (kind, KeyId(u64::from_be_bytes(*creator))) {
@@ -174,7 +174,7 @@ impl SignedLink {
             nonce: u32::from_be_bytes(*nonce),
         };
         Some(Self {
-            claims,
+            contents,
             signature: Signature(signature.try_into().ok()?),
         })
     }
@@ -206,13 +206,13 @@ mod tests {
         let verified = |text: &str| {
             let token = text.parse::<SignedLink>().ok()?;
             key.public()
-                .has_signed(&token.claims.signed_bytes(), token.signature)
-                .then_some(token.claims)
+                .has_signed(&token.contents.signed_bytes(), token.signature)
+                .then_some(token.contents)
         };
         for creator in [Creator::AdminKey(KeyId(6)), Creator::Issued(KeyId(7))] {
             let target = BlobId(Uuid::nil());
             let signer = NodeId(Uuid::max());
-            let claims = LinkClaims {
+            let contents = LinkContents {
                 target,
                 until: WallTime(2),
                 creator,
@@ -220,8 +220,8 @@ mod tests {
                 folder: Some(3),
                 nonce: 4,
             };
-            let text = claims.sign(&key).to_string();
-            assert_eq!(verified(&text), Some(claims));
+            let text = contents.sign(&key).to_string();
+            assert_eq!(verified(&text), Some(contents));
             for at in 0..text.len() {
                 let mut other = text.clone().into_bytes();
                 other[at] = if other[at] == b'A' { b'B' } else { b'A' };

@@ -259,7 +259,7 @@ impl KeyScope {
     }
 
     /// Returns whether the scope allows creating the bucket.
-    pub fn allows_making(&self, bucket: &str) -> bool {
+    pub fn allows_creating(&self, bucket: &str) -> bool {
         self.allows_in(Right::Create, bucket, |place| !place.keys.ends_with('*'))
     }
 
@@ -411,14 +411,14 @@ mod tests {
         let scope = KeyScope::parse(["admin:logs-*", "write,delete:*/img*"]).unwrap();
         assert!(
             scope.allows_bucket(Right::Admin, "logs-a")
-                && scope.allows_making("logs-a")
+                && scope.allows_creating("logs-a")
                 && !scope.allows_everywhere(Right::Read)
         );
         assert!(
             scope.allows(Right::Write, "shop", "img1") && !scope.allows(Right::Write, "shop", "im")
         );
         assert!(
-            !scope.allows_making("shop")
+            !scope.allows_creating("shop")
                 && !KeyScope::parse(["delete:shop/*"])
                     .unwrap()
                     .allows_bucket(Right::Delete, "shop")

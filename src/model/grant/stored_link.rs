@@ -37,7 +37,7 @@ pub struct StoredLink {
     /// The random bytes from which a node with the network secret can derive the link's secret
     /// again.
     pub seed: ContentHash,
-    /// What the link opens: see [`super::link::LinkClaims::target`].
+    /// What the link opens: see [`super::link::LinkContents::target`].
     pub target: BlobId,
     /// If the link opens a folder: the length of the folder's key prefix, in bytes.
     pub folder: Option<u16>,

@@ -113,7 +113,7 @@ pub struct Space {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct References {
     /// Whether a record uses the block.
-    pub is_claimed: bool,
+    pub is_used_by_record: bool,
     /// Whether an undecided write has pinned the block.
     pub is_pinned: bool,
     /// Whether the garbage collection of the block is deferred.
@@ -125,7 +125,7 @@ pub struct References {
 impl References {
     /// Returns whether any reference survives a restart.
     pub fn are_durable(self) -> bool {
-        self.is_claimed || self.is_pinned || self.is_deferred
+        self.is_used_by_record || self.is_pinned || self.is_deferred
     }
 
     /// Returns whether the block may be deleted.
@@ -396,7 +396,7 @@ mod tests {
             )
         };
         let used = References {
-            is_claimed: true,
+            is_used_by_record: true,
             ..References::default()
         };
         assert!(used.allow_handoff(Piece::Whole, names(1), Some(names(1))));

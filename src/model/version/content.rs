@@ -328,7 +328,7 @@ impl Payload {
     /// Returns the stored blocks of this payload, in their order. There is at least one.
     pub fn blocks(&self) -> impl DoubleEndedIterator<Item = Block> + Clone {
         self.list
-            .or_whole(self.hash, self.size)
+            .segments_of_file(self.hash, self.size)
             .map(|segment| segment.block)
     }
 

@@ -95,7 +95,7 @@ impl Absent {
 
 impl Membership {
     /// Picks a member that is dead or has left, if it is time to try one again.
-    pub fn due_dead(&mut self, now: Instant, rng: &mut ChaCha8Rng) -> Option<NodeId> {
+    pub fn due_absent(&mut self, now: Instant, rng: &mut ChaCha8Rng) -> Option<NodeId> {
         self.absent.due(now, self.live_count() == 0, rng)
     }
 }

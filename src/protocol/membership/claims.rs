@@ -254,7 +254,7 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         assert_eq!(
             (
-                list.due_dead(Instant(1000 * SECOND), &mut rng),
+                list.due_absent(Instant(1000 * SECOND), &mut rng),
                 list.live_count(),
                 list.list().len()
             ),
@@ -277,7 +277,7 @@ mod tests {
         list.merge(vec![other.clone()], Instant(0));
         list.on_address_taken(other.id, Instant(0));
         assert_eq!(
-            list.due_dead(Instant(1000 * SECOND), &mut ChaCha8Rng::seed_from_u64(1)),
+            list.due_absent(Instant(1000 * SECOND), &mut ChaCha8Rng::seed_from_u64(1)),
             None
         );
         list.merge(

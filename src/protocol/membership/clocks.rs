@@ -229,7 +229,7 @@ impl Clocks {
 
     /// Returns whether the caller should ask a voter for its time now. If so, records that the
     /// voter has been asked.
-    pub(crate) fn is_to_ask(&mut self, voter: NodeId) -> bool {
+    pub(crate) fn try_ask(&mut self, voter: NodeId) -> bool {
         let has_fresh_reading = self
             .readings
             .get(&voter)
@@ -343,7 +343,7 @@ mod tests {
             time_at(&mut clocks, at(0, 0), 3),
             NetworkTime::Agreed(at(0, 0))
         );
-        assert!(!clocks.is_to_ask(id(1)) && clocks.is_to_ask(id(2)) && !clocks.is_to_ask(id(2)));
+        assert!(!clocks.try_ask(id(1)) && clocks.try_ask(id(2)) && !clocks.try_ask(id(2)));
 
         let measuring = time_at(&mut clocks, at(1, DAY), 3);
         assert_eq!(
@@ -351,7 +351,7 @@ mod tests {
             (at(1, 0), None)
         );
         for voter in [id(1), id(2)] {
-            assert!(clocks.is_to_ask(voter));
+            assert!(clocks.try_ask(voter));
             clocks.on_reading(voter, at(1, 0).wall);
         }
         assert_eq!(
@@ -374,7 +374,7 @@ mod tests {
             time_at(&mut clocks, at(MAX_AGE.as_secs(), 0), 3),
             NetworkTime::Agreed(_)
         ));
-        assert!(clocks.is_to_ask(id(1)));
+        assert!(clocks.try_ask(id(1)));
         assert!(matches!(
             time_at(&mut clocks, at(2 * MAX_AGE.as_secs(), 0), 3),
             NetworkTime::Measuring(_)

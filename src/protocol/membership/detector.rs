@@ -258,12 +258,17 @@ mod tests {
         list.check();
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         assert!(
-            (5..20).all(|second| list.due_dead(Instant(second * SECOND), &mut rng).is_some()),
+            (5..20).all(|second| list
+                .due_absent(Instant(second * SECOND), &mut rng)
+                .is_some()),
             "every second while it is alone"
         );
         list.merge(vec![member(3, 1, MemberState::Alive)], Instant(20 * SECOND));
         let tries = (20..1000)
-            .filter(|second| list.due_dead(Instant(second * SECOND), &mut rng).is_some())
+            .filter(|second| {
+                list.due_absent(Instant(second * SECOND), &mut rng)
+                    .is_some()
+            })
             .count();
         assert!(
             (20..45).contains(&tries),

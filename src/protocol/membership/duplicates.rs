@@ -50,7 +50,7 @@ impl Uniqueness {
 
     /// Turns the detection off, so that the node keeps its key whatever peers claim. A key that was
     /// generated since the node last started cannot belong to another node.
-    pub fn be_sure(&mut self) {
+    pub fn stop_detecting(&mut self) {
         self.detects_until = Some(Instant::default());
     }
 
@@ -250,7 +250,7 @@ mod tests {
                 && !believes(&uniqueness, met + DETECTION_WINDOW)
         );
         let mut renewed = Uniqueness::new(1);
-        renewed.be_sure();
+        renewed.stop_detecting();
         assert!(!believes(&renewed, Instant(0)));
     }
 }

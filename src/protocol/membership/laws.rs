@@ -87,7 +87,7 @@ fn take(list: &mut Membership, step: Step, now: &mut Instant) -> Vec<NodeId> {
         Step::Pass(seconds) => {
             *now = *now + Duration::from_secs(seconds);
             drop(list.due_suspects(*now));
-            list.due_dead(*now, &mut ChaCha8Rng::seed_from_u64(1));
+            list.due_absent(*now, &mut ChaCha8Rng::seed_from_u64(1));
             return list
                 .on_deadline(*now)
                 .into_iter()

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::calls::Target;
-use crate::membership::MAX_WALKED;
+use crate::membership::MAX_CHECKED_MEMBERS;
 use crate::model::admission::NotAdmitted;
 use crate::model::grant::ledger::Ledger;
 use crate::model::grant::link::SignedLink;
@@ -106,12 +106,12 @@ impl AccessSnapshot {
     /// Checks that a link has not expired, and that neither it nor its creator is revoked. The
     /// caller checks the rest.
     pub fn check_link(&self, token: &SignedLink, now: WallTime) -> Result<(), Invalid> {
-        let until = token.claims.until;
+        let until = token.contents.until;
         if now >= until {
             return Err(Invalid::Expired(until));
         }
         let is_revoked = self.ledger.is_revoked(token.id(), until)
-            || self.ledger.is_revoked(token.claims.creator.id(), until);
+            || self.ledger.is_revoked(token.contents.creator.id(), until);
         if is_revoked {
             Err(Invalid::Revoked)
         } else {
@@ -201,7 +201,7 @@ impl<S: Store> Node<S> {
             return Some(self.access());
         }
         debug_assert!(
-            previous.members.signers.len() > MAX_WALKED
+            previous.members.signers.len() > MAX_CHECKED_MEMBERS
                 || *previous.members == self.member_access(),
             "the revision must change with everything that a snapshot says about members"
         );

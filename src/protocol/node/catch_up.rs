@@ -25,7 +25,7 @@ impl<S: Store> Node<S> {
     /// Picks the nodes that a catch-up asks before it drops a version that `source` lacks. Voters
     /// come first, because they are the likeliest to be complete.
     pub(super) fn cross_checkers_for(&self, source: NodeId) -> Vec<NodeId> {
-        if is_planted(Bug::NoWitness) {
+        if is_planted(Bug::NoCrossCheck) {
             return vec![];
         }
         let voters = &self.log.voters().voters;
@@ -55,7 +55,7 @@ impl<S: Store> Node<S> {
         };
 
         let is_up_to_floor = self.belief_in(checker, records.complete.as_ref()) == Belief::All;
-        if is_up_to_floor && !is_planted(Bug::WitnessNotMerged) {
+        if is_up_to_floor && !is_planted(Bug::CrossCheckNotMerged) {
             // The node may have a later version than the one that is about to be dropped. Merging
             // it first keeps the key from being empty in between.
             let entries = records.give.clone();

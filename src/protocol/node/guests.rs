@@ -67,7 +67,7 @@ impl<S: Store> Node<S> {
             return false;
         };
         // Nodes with slower clocks would refuse a stamp that is almost too far ahead.
-        if !Horizon::at(now.wall).reaches_easily(version.stamp) {
+        if !Horizon::at(now.wall).reaches_with_margin(version.stamp) {
             return false;
         }
         if self.is_over_allowance(now, from) {

@@ -491,7 +491,7 @@ impl<S: Store> Node<S> {
     fn filter_request_of_reader(&self, reader: NodeId, request: LogCall) -> Option<LogCall> {
         let owner = self.membership.owner_of(reader);
         let has_same_owner = |node| self.membership.owner_of(node) == owner;
-        let ask = self.log.call_of_reader(request.ask, has_same_owner)?;
+        let ask = self.log.filter_reader_call(request.ask, has_same_owner)?;
         Some(LogCall { ask, ..request })
     }
 
@@ -506,7 +506,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         let mut accepted = if self.is_reader(from) {
-            self.log.answer_of_reader(answer)
+            self.log.filter_reader_answer(answer)
         } else {
             let conflict = self.log.contradicted_by_answer(&answer);
             if self.renounce_if_log_conflicts(now, conflict) {

@@ -514,7 +514,7 @@ impl<S: Store> Node<S> {
                 self.sync.rumors().on_ended(peer, true)
             }
             (Purpose::Sync(peer, SyncPurpose::Show), Answer::Taken(_)) => {
-                self.with_sync(now, out, |sync, cx| sync.on_show_ended(cx, peer, true))
+                self.with_sync(now, out, |sync, cx| sync.on_push_ended(cx, peer, true))
             }
             (Purpose::Grants(peer), Answer::Grants(grants)) => {
                 self.merge_ledger(peer, grants.ledger, out)

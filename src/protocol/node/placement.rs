@@ -485,7 +485,7 @@ impl<S: Store> Node<S> {
     /// that are not on the disk yet.
     fn exceeds_quota(&self, key: RecordKey, extra_bytes: u64) -> bool {
         self.placement
-            .is_beyond_share(&self.membership, self.records.store(), key, extra_bytes)
+            .is_over_quota(&self.membership, self.records.store(), key, extra_bytes)
     }
 
     /// Chooses a holder for each wanted block that is due, and starts its transfer.
@@ -562,9 +562,8 @@ impl<S: Store> Node<S> {
         // A guest can name another owner's block with a false size, under which no node has it. So
         // the next attempt may use the size from another record.
         if self.is_closed_network() && !is_planted(Bug::FirstSizeKept) {
-            let alternative = self.with_placement(now, out, |placement, cx| {
-                placement.as_any_owner_names(cx, hash)
-            })?;
+            let alternative =
+                self.with_placement(now, out, |placement, cx| placement.pick_reference(cx, hash))?;
             if let Some(missing) = alternative {
                 self.transfers.try_next(missing);
             }

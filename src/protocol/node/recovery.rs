@@ -593,7 +593,7 @@ impl<S: Store> Node<S> {
             .max();
         let descent = ancestor.zip(next_timeline);
         self.with_log(now, out, |replica, world, out| {
-            replica.found_again(world, descent, &voters, out)
+            replica.found_replacement_log(world, descent, &voters, out)
         });
         Ok(())
     }
@@ -609,7 +609,7 @@ impl<S: Store> Node<S> {
         let is_log_needed = self.writes.has_clients() || self.log.pending().next().is_some();
         if is_log_needed && now.instant >= self.started + DISCOVERY_WAIT {
             self.with_log(now, out, |replica, world, out| {
-                replica.found_again(world, None, &[], out)
+                replica.found_replacement_log(world, None, &[], out)
             });
         }
     }

@@ -50,7 +50,7 @@ pub(super) fn still_admitted(credentials: &NodeCredentials, stored: Member) -> O
     }
 
     // The claim may carry a second admission, by the present key.
-    let readmitted = stored.unexpelled().facing(credentials.network);
+    let readmitted = stored.without_expulsion().facing(credentials.network);
     if !stored.is_expelled() && readmitted.is_proven(credentials.network, None) {
         return Some(readmitted);
     }
@@ -93,7 +93,7 @@ impl<S: Store> Node<S> {
         let Some((former_network, _)) = &credentials.node.former else {
             return false;
         };
-        claim.unexpelled().is_proven(*former_network, known)
+        claim.without_expulsion().is_proven(*former_network, known)
             && claim
                 .expulsion()
                 .is_none_or(|expulsion| expulsion.holds(network, claim))

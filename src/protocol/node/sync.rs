@@ -642,7 +642,7 @@ impl<S: Store> Node<S> {
         let account = self.membership.account(from);
         let keys: Vec<RecordKey> = awaited.keys().copied().collect();
         let can_store = !self.leaving && self.records.has_room_on_disk(0);
-        let is_waiting = can_store && self.sync.await_shown(call, account, awaited, now.instant);
+        let is_waiting = can_store && self.sync.await_pushed(call, account, awaited, now.instant);
         if !is_waiting {
             out.push(Output::Answer(call, Err(BUSY)));
             return Ok(());
@@ -658,7 +658,7 @@ impl<S: Store> Node<S> {
         keys: &[RecordKey],
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        self.sync.check_shown(self.records.store(), keys)?;
+        self.sync.check_pushed(self.records.store(), keys)?;
         if self.has_renounced_key() {
             return Ok(());
         }

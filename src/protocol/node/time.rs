@@ -142,7 +142,7 @@ impl<S: Store> Node<S> {
             if self.membership.is_live(node)
                 && self.membership.has_met(node)
                 && let Some(target) = self.membership.target(node)
-                && self.clocks.is_to_ask(node)
+                && self.clocks.try_ask(node)
             {
                 let request = Request::Barrier(LastVoteRequest { log: founding.id });
                 self.call(target, request, Purpose::Time(node), out);

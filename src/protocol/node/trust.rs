@@ -26,7 +26,7 @@ use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, Network, NotAdmitted, Scope};
 use crate::model::grant::ledger::{Ledger, LedgerChange};
-use crate::model::horizon::MODEST;
+use crate::model::horizon::MAX_UNTRUSTED_COUNT;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::{Member, MemberState};
 use crate::model::owner::OwnerId;
@@ -134,7 +134,10 @@ impl<S: Store> Node<S> {
         claim: &Member,
     ) -> Result<NodeId, NotAdmitted> {
         let claim = self.with_own_admission_first(claim.clone());
-        if claim.key_id() != key || claim.incarnation > MODEST || !self.is_proven(&claim) {
+        if claim.key_id() != key
+            || claim.incarnation > MAX_UNTRUSTED_COUNT
+            || !self.is_proven(&claim)
+        {
             return Err(NotAdmitted::Uninvited);
         }
         if claim.is_expelled() {
@@ -224,7 +227,7 @@ impl<S: Store> Node<S> {
         }
 
         // The cheap checks come before those of the signatures.
-        if claim.incarnation > MODEST || !self.is_news(&claim) {
+        if claim.incarnation > MAX_UNTRUSTED_COUNT || !self.is_news(&claim) {
             return None;
         }
         let is_newcomer = self.membership.member(claim.id).is_none();

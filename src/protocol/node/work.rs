@@ -44,7 +44,7 @@ impl<S: Store> Node<S> {
 
         // Read-after-write.
         self.sync.end_waits(now.instant, out);
-        self.with_sync(now, out, |sync, cx| sync.show_records(cx))?;
+        self.with_sync(now, out, |sync, cx| sync.push_records(cx))?;
 
         // Blocks and their copies.
         self.place_blocks(now, out)?;

@@ -157,7 +157,7 @@ impl<S: Store> Node<S> {
             ..Persist::default()
         };
         let persist_id = self.persist(persist, AfterPersist::default(), out);
-        self.writes.on_collecting(persist_id);
+        self.writes.on_ending_deferrals(persist_id);
     }
 
     /// Replies to the client of an ordered write that is decided and durable here, or lets the

@@ -22,7 +22,7 @@ use crate::calls::ClientCall;
 use crate::io::{Output, Persist, Reply};
 use crate::membership::{Membership, allowance};
 use crate::model::error::StoreError;
-use crate::model::horizon::MODEST;
+use crate::model::horizon::MAX_UNTRUSTED_COUNT;
 use crate::model::ids::NodeId;
 use crate::model::layout::capacity::{self, Misfit};
 use crate::model::layout::rendezvous::Candidate;
@@ -407,7 +407,7 @@ fn may_report_offer(members: &Membership, peer: NodeId, id: NodeId, offer: &Offe
     let Some(member) = members.member(id) else {
         return false;
     };
-    let is_serial_acceptable = members.trusts(peer) || offer.serial < MODEST;
+    let is_serial_acceptable = members.trusts(peer) || offer.serial < MAX_UNTRUSTED_COUNT;
     members.speaks_for(peer, member.owner()) && is_serial_acceptable
 }
 

@@ -56,7 +56,7 @@ impl Placement {
 
     /// Returns whether a record belongs to another owner that is overdrawn, counting `more` bytes
     /// that are not on the disk yet.
-    pub(crate) fn is_beyond_share(
+    pub(crate) fn is_over_quota(
         &self,
         members: &Membership,
         store: &impl Store,

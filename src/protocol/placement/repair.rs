@@ -155,7 +155,7 @@ impl Placement {
         hash: ContentHash,
     ) -> Result<Option<Missing>, StoreError> {
         let local_copy = cx.records.store().copy(hash)?;
-        let Some(mut block) = self.as_any_owner_names(cx, hash)? else {
+        let Some(mut block) = self.pick_reference(cx, hash)? else {
             return Ok(None);
         };
         if let Some(copy) = local_copy {
@@ -169,7 +169,7 @@ impl Placement {
     ///
     /// The choice is random, because a guest can reference another owner's block with a false size,
     /// under which no node has it.
-    pub(crate) fn as_any_owner_names(
+    pub(crate) fn pick_reference(
         &self,
         cx: &mut Context<'_, impl Store>,
         hash: ContentHash,
@@ -212,7 +212,7 @@ impl Placement {
         let of_my_owner = by_owner.get(&Some(cx.members.me().owner())).copied();
         let (overdrawn, within_quota): (Vec<_>, Vec<_>) = by_owner
             .into_values()
-            .partition(|key| self.is_beyond_share(cx.members, store, *key, 0));
+            .partition(|key| self.is_over_quota(cx.members, store, *key, 0));
         let any_within_quota = within_quota.into_iter().choose(cx.rng);
         let any_overdrawn = overdrawn.first().copied();
         Ok(of_founder
@@ -381,7 +381,7 @@ impl Placement {
         holdings: &Holdings,
     ) -> RepairAction {
         if has_trusted_copy(cx, holdings)
-            || !self.is_beyond_share(cx.members, cx.records.store(), key, 0)
+            || !self.is_over_quota(cx.members, cx.records.store(), key, 0)
         {
             return RepairAction::KeepWhole;
         }

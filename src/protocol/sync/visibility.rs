@@ -190,14 +190,14 @@ impl RecordSync {
     }
 
     /// Pushes the records for which clients wait to each member that has no such call in flight.
-    pub(crate) fn show_records(
+    pub(crate) fn push_records(
         &mut self,
         cx: &mut Context<'_, impl Store>,
     ) -> Result<(), StoreError> {
         for member in self.visibility.ready() {
             let records = self.visibility.take_records(member, cx.records.store())?;
             let Some(target) = cx.members.target(member) else {
-                self.on_show_ended(cx, member, false);
+                self.on_push_ended(cx, member, false);
                 continue;
             };
             let request = Request::Show(Show { records });
@@ -209,7 +209,7 @@ impl RecordSync {
 
     /// Records the end of a push to a member, and replies to the clients that were waiting only for
     /// that member. `has_succeeded` means that the member can now serve the pushed records.
-    pub(crate) fn on_show_ended(
+    pub(crate) fn on_push_ended(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         member: NodeId,
@@ -263,7 +263,7 @@ impl RecordSync {
 
     /// Lets a peer's call wait until the store covers the records that it has pushed. Returns
     /// `false` if too many calls are waiting, in total or from the peer's account.
-    pub(crate) fn await_shown(
+    pub(crate) fn await_pushed(
         &mut self,
         call: PeerCall,
         account: NodeId,
@@ -289,7 +289,7 @@ impl RecordSync {
 
     /// Looks up `keys` in the store. A peer's call stops waiting for a record once the store covers
     /// all versions that the peer has pushed.
-    pub(crate) fn check_shown(
+    pub(crate) fn check_pushed(
         &mut self,
         store: &impl Store,
         keys: &[RecordKey],

@@ -89,7 +89,7 @@ pub(crate) fn new_version(
     clock.include(writer, stamp);
 
     let mut version = Version::new(stamp, writer, content, clock);
-    version.compare_seconds(before.versions());
+    version.set_shares_second(before.versions());
     if let Some(previous) = previous_settings(&version, before) {
         // A change of a bucket's settings keeps the fields that only later releases know.
         version.more.clone_from(&previous.more);

@@ -403,7 +403,7 @@ impl Pins {
         let key = cx.records.key(request.blob);
         let store = cx.records.store();
         if !cx.records.has_room_on_disk(0)
-            || cx.placement.is_beyond_share(cx.members, store, key, bytes)
+            || cx.placement.is_over_quota(cx.members, store, key, bytes)
         {
             return PinState::NoRoom;
         }

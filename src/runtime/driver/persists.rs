@@ -75,7 +75,7 @@ impl Persists {
         } else if self.queued.is_empty() {
             self.hold_until = Some(Instant::now() + MAX_DELAY);
         }
-        let pins = self.store.pin_ahead(&persist);
+        let pins = self.store.guard_ahead(&persist);
         self.queued.push_back(Queued {
             persist,
             events,

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use super::forwarding::{Override, as_gateways_read, is_from_proxy};
 use super::pattern::{
-    Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, escape_captures, fill,
+    MAX_PLACEHOLDERS, Pattern, SplitUrl, VisitorRequest, count_placeholders, escape_captures, fill,
     split_url,
 };
 use super::{MAX_RULES, Remark, rule_lines};
@@ -179,7 +179,7 @@ impl HeaderRules {
 
     /// Returns the values of each header that the rules set for `path`, which is decoded and lacks
     /// its first slash. They replace the node's own values, so an empty list removes the header.
-    pub fn of(&self, request: &Asked<'_>, path: &str) -> BTreeMap<&str, Vec<String>> {
+    pub fn of(&self, request: &VisitorRequest<'_>, path: &str) -> BTreeMap<&str, Vec<String>> {
         let mut headers = BTreeMap::<_, Vec<_>>::new();
         let url = LazyCell::new(|| SplitUrl::new(request, path));
         for (pattern, lines) in &self.0 {
@@ -360,9 +360,9 @@ mod tests {
         format!(
             "{:?}",
             HeaderRules::parse(text, &mut Vec::new()).of(
-                &Asked {
+                &VisitorRequest {
                     host,
-                    ..Asked::default()
+                    ..VisitorRequest::default()
                 },
                 path
             )

@@ -50,7 +50,7 @@ enum FinalSlash {
 
 /// What the rules see of a request.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Asked<'a> {
+pub struct VisitorRequest<'a> {
     /// The host name in lowercase.
     pub host: &'a str,
     /// Whether the visitor uses HTTPS.
@@ -84,7 +84,7 @@ pub(super) struct SplitUrl<'a> {
 
 impl<'a> SplitUrl<'a> {
     /// Splits `path`, which lacks its first slash, and the host name of `request`.
-    pub(super) fn new(request: &Asked<'a>, path: &'a str) -> Self {
+    pub(super) fn new(request: &VisitorRequest<'a>, path: &'a str) -> Self {
         let final_slashes = path.len() - path.trim_end_matches('/').len();
         Self {
             is_https: request.is_https,
@@ -400,7 +400,7 @@ mod tests {
         ] {
             let pattern = Pattern::parse(pattern).unwrap();
             let found = pattern
-                .matches(&SplitUrl::new(&Asked::default(), path))
+                .matches(&SplitUrl::new(&VisitorRequest::default(), path))
                 .map(|all| {
                     all.iter()
                         .map(|(_, text)| *text)

@@ -25,7 +25,7 @@ use percent_encoding::percent_decode_str;
 use self::request::ParsedRequest;
 pub use self::rule::header_word;
 use self::rule::{Action, Rule};
-use super::pattern::{Asked, split_url};
+use super::pattern::{VisitorRequest, split_url};
 use super::{MAX_RULES, Remark, rule_lines};
 use crate::keys::{base_name, escaped, is_folder};
 
@@ -115,7 +115,7 @@ impl Redirects {
 
     /// Returns whether the route of the request's path may depend on the visitor's language or
     /// cookies.
-    pub fn has_conditions_for(&self, request: &Asked<'_>) -> bool {
+    pub fn has_conditions_for(&self, request: &VisitorRequest<'_>) -> bool {
         let parsed = ParsedRequest::new(request);
         self.0
             .iter()
@@ -129,7 +129,7 @@ impl Redirects {
     /// along.
     pub fn route(
         &self,
-        request: &Asked<'_>,
+        request: &VisitorRequest<'_>,
         has_file: impl Fn(&str) -> bool,
         is_carried: impl Fn(&str) -> bool,
     ) -> Route {
@@ -157,7 +157,11 @@ impl Redirects {
 
     /// Returns the first rule that applies to a request, with its target. If the path has a file of
     /// its own, only forced rules apply.
-    fn first_match(&self, request: &Asked<'_>, has_own_file: bool) -> Option<(&Rule, String)> {
+    fn first_match(
+        &self,
+        request: &VisitorRequest<'_>,
+        has_own_file: bool,
+    ) -> Option<(&Rule, String)> {
         let parsed = ParsedRequest::new(request);
         let candidates = self.0.iter().filter(|rule| rule.is_forced || !has_own_file);
         let matches_http_rule = LazyCell::new(|| {
@@ -240,7 +244,7 @@ fn index_of(folder: &str) -> String {
 ///
 /// A page's relative links work only under the right form of its path, so a missing or surplus
 /// final slash is redirected. The target is relative, so that no path can lead to another host.
-fn route_to_file(request: &Asked<'_>, has_file: impl Fn(&str) -> bool) -> Option<Route> {
+fn route_to_file(request: &VisitorRequest<'_>, has_file: impl Fn(&str) -> bool) -> Option<Route> {
     let path = request.path;
     if is_folder(path) {
         let index = index_of(path);
@@ -312,9 +316,9 @@ mod tests {
         ] {
             assert_eq!(
                 rules.route(
-                    &Asked {
+                    &VisitorRequest {
                         path,
-                        ..Asked::default()
+                        ..VisitorRequest::default()
                     },
                     |name| files.contains(&name),
                     |name| name.ends_with(".js")
@@ -333,7 +337,7 @@ mod tests {
         let path = &percent_decode_str(encoded_path).decode_utf8_lossy();
         let is_https = base.starts_with("https");
         let host = base.split_once("//").unwrap().1;
-        let asked = Asked {
+        let asked = VisitorRequest {
             host,
             is_https,
             path,
@@ -480,9 +484,9 @@ mod tests {
             );
             assert_eq!(
                 rules.route(
-                    &Asked {
+                    &VisitorRequest {
                         path,
-                        ..Asked::default()
+                        ..VisitorRequest::default()
                     },
                     |_| false,
                     |_| false

@@ -23,7 +23,7 @@ use crate::{Error, Service};
 /// The fields of the status that the service cannot know. They come from the request, and from the
 /// layers above.
 #[derive(Debug)]
-pub struct Surroundings {
+pub struct StatusContext {
     /// Whether the client may upload.
     pub may_write: bool,
     /// When the certificate for clients expires; `None` if the node is not meant to have one.
@@ -43,7 +43,7 @@ impl Service {
         &self,
         ready: &Ready,
         strangers: &Strangers,
-        surroundings: Surroundings,
+        surroundings: StatusContext,
     ) -> Result<StatusResponse, Error> {
         let status = self.driver.status().await?;
         let usage = self.store.usage();

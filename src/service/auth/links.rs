@@ -17,7 +17,7 @@ mod uploads;
 
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
-use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, LinkCredential, SignedLink};
+use gossip_cdn_protocol::model::grant::link::{Creator, LinkContents, LinkCredential, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::{Invalid, NEVER};
 use gossip_cdn_protocol::model::object::{Object, ObjectError};
@@ -72,7 +72,7 @@ impl Service {
         let creator = self.creator(principal)?;
         let identity = self.store.identity();
         let random = clock::random_bytes().map_err(Error::internal)?;
-        let claims = LinkClaims {
+        let contents = LinkContents {
             target: self.target_of(shared)?,
             until: self.end_of_link(principal, seconds)?,
             creator,
@@ -80,7 +80,7 @@ impl Service {
             folder: folder_length(shared)?,
             nonce: u32::from_be_bytes(random),
         };
-        Ok(claims.sign(&identity.secret.into()))
+        Ok(contents.sign(&identity.secret.into()))
     }
 
     /// Verifies the shared link in a request for `resource`, and passes the request's barrier if
@@ -123,9 +123,9 @@ impl Service {
         principal: &Principal,
         token: &SignedLink,
     ) -> Result<(), Error> {
-        let claims = token.claims;
+        let contents = token.contents;
         let is_admin = self.allows(principal, Right::Admin, Resource::Node);
-        if self.creator(principal)? != claims.creator && !is_admin {
+        if self.creator(principal)? != contents.creator && !is_admin {
             return Err(principal.refusal(Right::Admin).into());
         }
 
@@ -133,7 +133,7 @@ impl Service {
             Ok(()) => {
                 let change = LedgerChange::RevokeLink {
                     id: token.id(),
-                    until: claims.until,
+                    until: contents.until,
                     is_admin,
                 };
                 self.driver.change_ledger(change).await??;
@@ -158,9 +158,9 @@ impl Service {
         // The next check needs fresh records: the bucket may have been replaced, and only an
         // object's record says in which folder a GUID is.
         self.barriers.before_read(freshness, resource).await?;
-        let claims = token.claims;
-        let shared = self.shared_by(claims.target, claims.folder, resource)?;
-        Ok(Principal::reader_of(shared, Some(claims.creator)))
+        let contents = token.contents;
+        let shared = self.shared_by(contents.target, contents.folder, resource)?;
+        Ok(Principal::reader_of(shared, Some(contents.creator)))
     }
 
     /// Returns the blob or folder that a link shares. Fails unless `resource` is that blob, or is
@@ -226,21 +226,21 @@ impl Service {
     /// Checks a token's signature, its expiry time, and that neither the link nor its creator is
     /// revoked.
     async fn check_token(&self, token: SignedLink) -> Result<Result<(), Invalid>, Error> {
-        let claims = token.claims;
+        let contents = token.contents;
         let mut access = self.driver.access()?;
-        if access.signer_keys(claims.signer).is_err() {
+        if access.signer_keys(contents.signer).is_err() {
             // A node that has just started may not have heard of the signer yet.
             self.await_ledger().await?;
             access = self.driver.access()?;
         }
 
-        let verdict = access.signer_keys(claims.signer).and_then(|keys| {
+        let verdict = access.signer_keys(contents.signer).and_then(|keys| {
             self.auth
-                .verify_signature(keys, &claims.signed_bytes(), token.signature)?;
+                .verify_signature(keys, &contents.signed_bytes(), token.signature)?;
             access.check_link(&token, self.now())
         });
         if verdict.is_ok()
-            && let Creator::Issued(creator) = claims.creator
+            && let Creator::Issued(creator) = contents.creator
         {
             return self.check_key(creator).await;
         }
@@ -338,8 +338,8 @@ impl Service {
     }
 }
 
-/// Returns the length of a shared folder's prefix, for [`LinkClaims::folder`]; `None` if a blob is
-/// shared. Fails if the prefix is too long.
+/// Returns the length of a shared folder's prefix, for [`LinkContents::folder`]; `None` if a blob
+/// is shared. Fails if the prefix is too long.
 fn folder_length(shared: &Shared) -> Result<Option<u16>, Error> {
     let Shared::Folder { prefix, .. } = shared else {
         return Ok(None);

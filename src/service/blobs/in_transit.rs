@@ -34,7 +34,7 @@ impl Blobs {
         if record.is_some() || self.driver.is_alone() {
             return Ok(record);
         }
-        self.await_news(blob, |record| record.winner().is_some())
+        self.await_incoming_record(blob, |record| record.winner().is_some())
             .await?;
         Ok(self.store.blob(blob)?)
     }
@@ -42,7 +42,7 @@ impl Blobs {
     /// Waits until the store has a record of the blob that `is_awaited` accepts. Also returns `Ok`
     /// if no such record reaches this node within [`IN_TRANSIT`], so the caller must read the store
     /// again.
-    pub(crate) async fn await_news(
+    pub(crate) async fn await_incoming_record(
         &self,
         blob: BlobId,
         is_awaited: impl Fn(&Record) -> bool,

@@ -109,7 +109,7 @@ impl KeptFiles {
             };
             total_bytes = total_bytes.saturating_add(payload.size);
             for block in payload.blocks() {
-                pins.push(store.pin_as_cache(block.hash));
+                pins.push(store.guard_as_cache(block.hash));
                 if store.block(block.hash)?.is_none() {
                     missing.push(Missing::new(block, store.key(blob)));
                 }

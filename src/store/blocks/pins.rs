@@ -134,7 +134,7 @@ impl Pins {
     }
 
     /// Whether the block has other pins than cache pins.
-    pub(crate) fn forbid_handoff(&self, hash: ContentHash) -> bool {
+    pub(crate) fn forbids_handoff(&self, hash: ContentHash) -> bool {
         let state = self.state.lock();
         state.counts.get(&hash) > state.cache_counts.get(&hash)
     }

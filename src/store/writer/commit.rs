@@ -572,7 +572,7 @@ impl<'pins> Batch<'pins> {
     fn references(&self, hash: ContentHash) -> Result<References, Error> {
         let (first, last) = tables::owners_of(hash);
         Ok(References {
-            is_claimed: self
+            is_used_by_record: self
                 .rows
                 .range(tables::OWNERS, &first..=&last)?
                 .next()

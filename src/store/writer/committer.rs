@@ -131,9 +131,9 @@ impl Committer {
     fn open_again(&mut self) -> Result<(), Error> {
         self.journal = opening::reopen(&self.shared)?;
         unless_damaged(|| {
-            let identity = opening::identity_again(&self.shared)?;
+            let identity = opening::identity_after_reopening(&self.shared)?;
             self.begin_generation(identity, BTreeSet::new(), Vec::new())?;
-            opening::keep_pinned(&self.shared)
+            opening::sweep_after_reopening(&self.shared)
         })
     }
 

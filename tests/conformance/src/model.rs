@@ -251,7 +251,7 @@ fn part(
     size: usize,
     departs: impl Fn(Departure) -> bool,
 ) -> Result<Option<Range<usize>>, Wanted> {
-    let or_whole = |departure| {
+    let segments_of_file = |departure| {
         if departs(departure) {
             Wanted::Nothing
         } else {
@@ -270,7 +270,7 @@ fn part(
         .split_once('-')
         .filter(|(first, last)| is_number(first) && is_number(last) && element != "-")
     else {
-        return Err(or_whole(Departure::RangeUnreadable));
+        return Err(segments_of_file(Departure::RangeUnreadable));
     };
     // The largest generated number that fits has six digits.
     if first.len().max(last.len()) > 19 && departs(Departure::RangeOverlong) {

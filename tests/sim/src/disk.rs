@@ -456,7 +456,7 @@ impl Platter {
             .get(&hash)
             .is_some_and(|(_, keys)| !keys.is_empty());
         References {
-            is_claimed: is_named
+            is_used_by_record: is_named
                 || self.committing.contains(&hash)
                 || self
                     .retained

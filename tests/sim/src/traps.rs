@@ -65,11 +65,11 @@ pub const TRAPS: [Trap; 52] = [
         script: tombstones::a_catch_up_is_slow,
     },
     Trap {
-        plant: Plant::Core(Bug::NoWitness),
+        plant: Plant::Core(Bug::NoCrossCheck),
         script: tombstones::a_source_has_lost_a_record_unawares,
     },
     Trap {
-        plant: Plant::Core(Bug::WitnessNotMerged),
+        plant: Plant::Core(Bug::CrossCheckNotMerged),
         script: tombstones::a_source_has_lost_a_key_that_was_overwritten,
     },
     Trap {

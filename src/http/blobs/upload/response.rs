@@ -132,6 +132,6 @@ fn describe(upload: &Upload, base_url: &str, written: &Written) -> Result<BlobRe
         shares::WEEK,
     )?;
     blob.url = format!("{}?{PARAMETER}={token}", blob.url);
-    blob.until = Some(rfc3339(token.claims.until));
+    blob.until = Some(rfc3339(token.contents.until));
     Ok(blob)
 }

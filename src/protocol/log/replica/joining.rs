@@ -128,7 +128,7 @@ impl Replica {
     ///
     /// With a `descent` ([`Founding::descent`]), the new log is a later timeline of the old one,
     /// and the other nodes switch to it by themselves.
-    pub fn found_again(
+    pub fn found_replacement_log(
         &mut self,
         world: &mut World<'_>,
         descent: Option<(Uuid, u16)>,

@@ -18,7 +18,7 @@ use super::Replica;
 use crate::log::causal::CausalReport;
 use crate::log::message::{Message, MessageId};
 use crate::log::rpc::{Ask, Known, LogAnswer, News};
-use crate::model::horizon::MODEST;
+use crate::model::horizon::MAX_UNTRUSTED_COUNT;
 use crate::model::ids::NodeId;
 
 /// The maximum number of messages of one guest that wait here. Its nodes forward further ones again
@@ -28,7 +28,7 @@ const MAX_WAITING: usize = 64;
 impl Replica {
     /// Reduces a call from a reader (an untrusted node) to its harmless part, or returns `None` if
     /// it has none. `is_same_guest` returns whether a node has the same owner as the reader.
-    pub(crate) fn call_of_reader(
+    pub(crate) fn filter_reader_call(
         &self,
         ask: Ask,
         is_same_guest: impl Fn(NodeId) -> bool,
@@ -49,7 +49,7 @@ impl Replica {
 
     /// Reduces an answer from a reader (an untrusted node) to its harmless part, or returns `None`
     /// if it has none.
-    pub(crate) fn answer_of_reader(&self, answer: LogAnswer) -> Option<LogAnswer> {
+    pub(crate) fn filter_reader_answer(&self, answer: LogAnswer) -> Option<LogAnswer> {
         let LogAnswer::Report(report) = answer else {
             return None;
         };
@@ -124,7 +124,7 @@ impl Replica {
             Some(_) | None => self.ordered.last_ordered(sender),
         };
         message.follows(previous_sequence)
-            && message.id.sequence <= MODEST
+            && message.id.sequence <= MAX_UNTRUSTED_COUNT
             && self.causal.has_delivered(&message.frontier)
     }
 }

@@ -26,7 +26,7 @@ impl<S: Store> Node<S> {
             self.introduce(address, None, out);
         }
         self.warn_suspects(now, out);
-        if let Some(peer) = self.membership.due_dead(now.instant, &mut self.rng) {
+        if let Some(peer) = self.membership.due_absent(now.instant, &mut self.rng) {
             self.begin_exchange(now, peer, out);
         }
     }

@@ -4,10 +4,10 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::site::pattern::{Asked, SplitUrl, decode};
+use crate::site::pattern::{SplitUrl, VisitorRequest, decode};
 
 pub(super) struct ParsedRequest<'a> {
-    pub(super) raw: Asked<'a>,
+    pub(super) raw: VisitorRequest<'a>,
     url: OnceCell<SplitUrl<'a>>,
     query: OnceCell<Query<'a>>,
     /// The names of the visitor's cookies, in lowercase.
@@ -25,7 +25,7 @@ pub(super) struct Query<'a> {
 }
 
 impl<'a> ParsedRequest<'a> {
-    pub(super) fn new(request: &Asked<'a>) -> Self {
+    pub(super) fn new(request: &VisitorRequest<'a>) -> Self {
         Self {
             raw: *request,
             url: OnceCell::new(),

@@ -7,7 +7,7 @@ use super::with_query;
 use crate::keys::escaped;
 use crate::site::headers::check_proxy_rule_header;
 use crate::site::pattern::{
-    Asked, Captures, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, decode,
+    Captures, MAX_PLACEHOLDERS, Pattern, SplitUrl, VisitorRequest, count_placeholders, decode,
     escape_captures, fill, split_url,
 };
 
@@ -411,7 +411,7 @@ fn refuse_other_hosts_features(word: &str) -> Result<(), &'static str> {
 }
 
 /// Returns whether a redirect to `target` would send the client to the URL that it has requested.
-fn leads_back(target: &str, request: &Asked<'_>) -> bool {
+fn leads_back(target: &str, request: &VisitorRequest<'_>) -> bool {
     let scheme = if request.is_https { "https" } else { "http" };
     let server = format!("{scheme}://{}", request.host);
     let relative = target.strip_prefix(&server).unwrap_or(target);

@@ -21,7 +21,7 @@ impl Batch<'_> {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
             KeepingChange::HandOff(piece, names) => {
                 let references = retention::References {
-                    is_in_use: self.pins.forbid_handoff(hash),
+                    is_in_use: self.pins.forbids_handoff(hash),
                     ..self.references(hash)?
                 };
                 if references.allow_handoff(piece, names, self.rows.names(hash)?) {
@@ -252,8 +252,8 @@ mod tests {
         let hash = ContentHash::of(BYTES);
         let stored = fixture.upload(BYTES).await;
         name(&fixture, 1).await;
-        let _lasting = fixture.store.pin_as_cache(hash);
-        drop(fixture.store.pin_as_cache(hash));
+        let _lasting = fixture.store.guard_as_cache(hash);
+        drop(fixture.store.guard_as_cache(hash));
         change(&fixture, letting_go(&fixture)).await;
         assert!(is_kept(&fixture), "the upload has pinned it too");
         drop(stored);

@@ -214,7 +214,7 @@ mod tests {
         for bytes in SIZES.map(|size| noise(size, 1)) {
             let fixture = Fixture::new();
             let persist = adding(pin(&bytes, 1));
-            let ahead = fixture.store.pin_ahead(&persist);
+            let ahead = fixture.store.guard_ahead(&persist);
             transfer(&fixture, &bytes, false).await;
             fixture.drain().await;
             commit(&fixture, persist).await;
