@@ -30,7 +30,7 @@ impl Candidate {
         self.zone.as_deref() == Some(zone)
     }
 
-    /// Returns the node's IPv4 addresses, or else its IPv6 addresses.
+    /// Returns the node's IPv4 addresses if `is_ipv4`, and otherwise its IPv6 addresses.
     fn addresses_of_family(&self, is_ipv4: bool) -> impl Iterator<Item = IpAddr> {
         let addresses = self.addresses.iter().copied();
         addresses.filter(move |address| address.is_ipv4() == is_ipv4)

@@ -161,7 +161,12 @@ where
             .map_err(|error| Response::from(error.into().error_response()));
         boxed::factory(app)
     };
-    serve_boxed(listener, settings, Arc::new(make_boxed_app), Arc::new(on_connect))
+    serve_boxed(
+        listener,
+        settings,
+        Arc::new(make_boxed_app),
+        Arc::new(on_connect),
+    )
 }
 
 /// An application whose type is erased, so that actix's HTTP server is compiled once for all
@@ -169,7 +174,7 @@ where
 type BoxedApp = BoxServiceFactory<AppConfig, Request, Response<BoxedBody>, Response<BoxBody>, ()>;
 
 /// A response body whose type is erased. [`BoxBody`] would drop an absent body at once, and so end
-/// its request before the server has the response: see [`ResponseBody`].
+/// its request before the server has the response: see [`crate::request::ResponseBody`].
 type BoxedBody = Pin<Box<dyn MessageBody<Error = Box<dyn Error>>>>;
 
 /// Sees a connection before its first request.

@@ -38,7 +38,7 @@ const AT_ONCE: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member's report, and when it came.
-pub type Said = (Report, Instant);
+pub type TimedReport = (Report, Instant);
 
 /// The reports of the members.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ struct PollState {
 #[derive(Debug, Default)]
 struct PolledMember {
     last_polled: Option<Instant>,
-    last_report: Option<Said>,
+    last_report: Option<TimedReport>,
 }
 
 impl Reports {
@@ -65,7 +65,7 @@ impl Reports {
         own_id: NodeId,
         peers: &Peers,
         members: &[MemberView],
-    ) -> BTreeMap<NodeId, Said> {
+    ) -> BTreeMap<NodeId, TimedReport> {
         let requests = self
             .begin_round(members)
             .into_iter()

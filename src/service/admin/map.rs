@@ -3,7 +3,7 @@
 
 use gossip_cdn_protocol::io::{self, Status};
 use gossip_cdn_protocol::{WallTime, wire};
-use gossip_cdn_runtime::peers::reports::Said;
+use gossip_cdn_runtime::peers::reports::TimedReport;
 use gossip_cdn_schema::map::{Exchange, Map, MemberView, NodeView, Report};
 use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_schema::time::rfc3339;
@@ -73,7 +73,11 @@ fn own_report(service: &Service, status: &Status, unready: Option<Unreadiness>) 
 
 /// Builds a member's entry of the map. `latest_report` has the last status that the member has
 /// reported, and when it arrived.
-fn node_view(view: &io::MemberView, latest_report: Option<&Said>, now: WallTime) -> NodeView {
+fn node_view(
+    view: &io::MemberView,
+    latest_report: Option<&TimedReport>,
+    now: WallTime,
+) -> NodeView {
     let last_seen = view.last_heard.map(|ago| before(now, ago));
     let report = match latest_report {
         Some((report, received_at)) => Report {
