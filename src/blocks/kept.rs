@@ -148,7 +148,7 @@ impl Blocks {
     /// Pins a block at this node. Fetches it from another node first if it is not here.
     async fn pin_or_fetch(&self, block: Block) -> Result<Stored, Error> {
         // This keeps a fetched block from being deleted before `reuse` has pinned it.
-        let _pin = self.store.guard_for_reader(block.hash);
+        let _guard = self.store.guard_for_reader(block.hash);
         if let Some(stored) = self.reuse(block).await? {
             return Ok(stored);
         }

@@ -15,9 +15,9 @@ mod copies;
 pub(super) mod covered;
 pub(super) mod damage;
 pub(super) mod file_reader;
+pub(super) mod guards;
 pub(super) mod hot;
 pub(super) mod medium;
-pub(super) mod pins;
 pub(super) mod presence;
 pub(super) mod tree;
 
@@ -730,7 +730,7 @@ mod tests {
             flip(&fixture.store.shared.folder.disk.block(hash), 7)
         })
         .await;
-        let pin = super::super::Pin::new(&fixture.store.shared, hash);
+        let guard = super::super::BlockGuard::new(&fixture.store.shared, hash);
         assert!(matches!(
             file_reader(&fixture, hash).read(0, 1),
             Err(ReadError::Damaged)
@@ -738,7 +738,7 @@ mod tests {
         assert_missing(&fixture, hash).await;
         assert_eq!(fixture.files("blocks").len(), 1);
         drop(fixture.upload(&bytes).await);
-        drop(pin);
+        drop(guard);
         fixture.drain().await;
         assert!(fixture.bytes(hash) == Some(bytes));
     }

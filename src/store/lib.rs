@@ -32,7 +32,7 @@
 //! | `writer` | the write queue, group commit, checkpoints, garbage collection, cache eviction |
 //! | `upload` | blocks from clients |
 //! | `incoming` | resumable transfers of large blocks from peers |
-//! | `blocks` | verified reads, Merkle trees, pins, the memory cache, and files that are gone |
+//! | `blocks` | verified reads, Merkle trees, guards, the memory cache, and files that are gone |
 //! | `shards` | the shards of erasure-coded blocks: their format, and their computation |
 //! | `scrub` | the periodic check for bit rot |
 //! | `suspects` | pieces that failed a read or a check: how they are kept, read, checked again and repaired |
@@ -83,9 +83,9 @@ use blocks::checksums::Checksums;
 pub use blocks::damage::DamageCounts;
 use blocks::damage::{Damages, Evidence, Noted};
 pub use blocks::file_reader::{FileReader, ReadError, fill_if_cached};
+pub use blocks::guards::BlockGuard;
+use blocks::guards::Guards;
 use blocks::hot::Hot;
-pub use blocks::pins::Pin;
-use blocks::pins::Pins;
 pub use blocks::tree::{decode, groups};
 pub use blocks::{BlockReader, Encoder, PutError};
 pub use bucket_usage::{BucketUsage, Destination, RECORD_OVERHEAD, record_cost, version_cost};
@@ -336,7 +336,7 @@ pub struct Generation(u64);
 
 struct Shared {
     queue: Queue,
-    pins: Pins,
+    guards: Guards,
     arrivals: Arrivals,
     traffic: Mutex<TrafficCounts>,
     checksums: Arc<Checksums>,
@@ -556,9 +556,9 @@ impl Store {
             return Err(PutError::WrongBytes);
         }
         let size = bytes.len() as u64;
-        let _pin = Pin::new(&self.shared, hash);
+        let _guard = BlockGuard::new(&self.shared, hash);
         // A condemned block is still visible until the commit that removes it.
-        if !self.shared.pins.is_condemned(hash) && self.shared.holds(hash)? {
+        if !self.shared.guards.is_condemned(hash) && self.shared.holds(hash)? {
             self.shared.traffic.lock().redundant += size;
             return Ok(());
         }
@@ -585,30 +585,30 @@ impl Store {
         *self.shared.traffic.lock()
     }
 
-    /// Pins a block for a write that names it without bringing its bytes. If it is here
+    /// Guards a block for a write that names it without bringing its bytes. If it is here
     /// afterwards, it stays. Blocks while it is being removed.
-    pub fn pin(&self, hash: ContentHash) -> Pin {
-        let pin = Pin::new(&self.shared, hash);
-        self.shared.pins.wait_until_spared(hash);
-        pin
+    pub fn guard(&self, hash: ContentHash) -> BlockGuard {
+        let guard = BlockGuard::new(&self.shared, hash);
+        self.shared.guards.wait_for_deletion(hash);
+        guard
     }
 
     /// The same, but the copy may become cache. It is not evicted.
-    pub fn guard_as_cache(&self, hash: ContentHash) -> Pin {
-        self.pin(hash).into_cache_pin()
+    pub fn pin_as_cache(&self, hash: ContentHash) -> BlockGuard {
+        self.guard(hash).into_cache_guard()
     }
 
-    /// Pins a block for a reader who will open it later. Never blocks, so a garbage collection
+    /// Guards a block for a reader who will open it later. Never blocks, so a garbage collection
     /// under way still removes it.
-    pub fn guard_for_reader(&self, hash: ContentHash) -> Pin {
-        Pin::new(&self.shared, hash)
+    pub fn pin_for_reader(&self, hash: ContentHash) -> BlockGuard {
+        BlockGuard::new(&self.shared, hash)
     }
 
-    /// Pins in memory the blocks that `persist` pins durably. Hold the result until the persist
+    /// Guards the blocks that `persist` pins durably. Hold the result until the persist
     /// is committed, because a transfer may bring the bytes before that. Never blocks.
-    pub fn guard_ahead(&self, persist: &Persist) -> Vec<Pin> {
+    pub fn pin_ahead(&self, persist: &Persist) -> Vec<BlockGuard> {
         newly_pinned(persist)
-            .map(|hash| Pin::new(&self.shared, hash))
+            .map(|hash| BlockGuard::new(&self.shared, hash))
             .collect()
     }
 
@@ -700,7 +700,7 @@ impl Shared {
     }
 
     /// Takes the blocks that waited for these records or pins. From now on they are written with
-    /// them, even if their pins in memory are dropped.
+    /// them, even if their guards are dropped.
     fn take_waiting(self: &Arc<Self>, persist: &Persist) -> Vec<BlockRow> {
         let blocks = persist
             .records
@@ -710,7 +710,7 @@ impl Shared {
         let rows = blocks
             .map(|block| block.hash)
             .chain(newly_pinned(persist))
-            .filter_map(|hash| Some(BlockRow::small(self, hash, self.pins.take_waiting(hash)?)));
+            .filter_map(|hash| Some(BlockRow::small(self, hash, self.guards.take_waiting(hash)?)));
         rows.collect()
     }
 

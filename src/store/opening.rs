@@ -36,8 +36,8 @@ use redb::{Durability, Error, ReadableDatabase, WriteTransaction};
 use tokio::sync::mpsc;
 
 use super::blocks::damage::{DamageCounts, Damages};
+use super::blocks::guards::Guards;
 use super::blocks::hot::Hot;
-use super::blocks::pins::Pins;
 use super::blocks::presence;
 use super::database::checked::sums_path;
 use super::database::health::Health;
@@ -141,7 +141,7 @@ fn try_open(
     let (queue, requests) = Queue::new();
     let shared = Arc::new(Shared {
         queue,
-        pins: Pins::default(),
+        guards: Guards::default(),
         arrivals: Arrivals::default(),
         traffic: Mutex::default(),
         checksums: Arc::default(),
@@ -246,8 +246,8 @@ pub(super) fn identity_after_reopening(shared: &Shared) -> Result<Identity, Erro
 
 /// Cleans up after the first commit of a new generation in the same process. Blocks of uploads
 /// under way stay.
-pub(super) fn sweep_after_reopening(shared: &Shared) -> Result<(), Error> {
-    shared.pins.release_unpinned(unowned(&shared.view()?)?);
+pub(super) fn keep_pinned(shared: &Shared) -> Result<(), Error> {
+    shared.guards.release_unguarded(unowned(&shared.view()?)?);
     sweep_unpinned(shared)
 }
 
@@ -256,10 +256,10 @@ pub(super) fn sweep_after_reopening(shared: &Shared) -> Result<(), Error> {
 fn sweep_unpinned(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
     shared.folder.sweep(|hash| {
-        let is_needed = needs_file(&view, hash)? || !shared.pins.condemn_files(hash);
+        let is_needed = needs_file(&view, hash)? || !shared.guards.condemn_files(hash);
         Ok::<_, Error>(is_needed)
     })?;
-    shared.pins.spare_all();
+    shared.guards.end_all_deletions();
     Ok(())
 }
 

@@ -432,7 +432,7 @@ impl Shared {
         self.excess_by_disk()
     }
 
-    /// Waits until the writer has removed the excess, or finds that writes pin the rest of the
+    /// Waits until the writer has removed the excess, or finds that writes guard the rest of the
     /// cache.
     pub(crate) async fn make_room(&self) -> io::Result<()> {
         let mut before = None;

@@ -26,7 +26,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
 use self::spill::Spill;
-use super::blocks::pins::Pin;
+use super::blocks::guards::BlockGuard;
 use super::blocks::tree::{GROUP, TREELESS_MAX};
 use super::writer::queue::{BlockRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
@@ -55,7 +55,7 @@ pub struct Stored {
     /// store fails, it may be lost.
     pub generation: Generation,
     /// Hold this until the record that names the block is committed, or is given up.
-    pub pin: Pin,
+    pub guard: BlockGuard,
 }
 
 impl Stored {
@@ -122,7 +122,7 @@ impl Store {
             hash,
             size,
             generation: self.generation(),
-            pin: self.pin(hash),
+            guard: self.guard(hash),
         };
         Ok(self
             .block(hash)?
@@ -132,7 +132,7 @@ impl Store {
 
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
     pub async fn save_ahead(&self, hash: ContentHash) -> Result<(), StoreError> {
-        if let Some(bytes) = self.shared.pins.peek_waiting(hash) {
+        if let Some(bytes) = self.shared.guards.peek_waiting(hash) {
             let row = BlockRow::small(&self.shared, hash, bytes);
             self.shared.queue.send(Request::Block(row, None)).await?;
         }
@@ -281,11 +281,11 @@ impl Upload {
         shared.require_room(size)?;
         let hash = ContentHash::of(&bytes);
         observe(observer.as_ref(), &bytes);
-        let pin = Pin::new(&shared, hash).with(booking);
+        let guard = BlockGuard::new(&shared, hash).with(booking);
         let generation = shared.generation();
         // The bytes stay in memory until thousands of rows go into the tables at once.
         bytes.shrink_to_fit();
-        if let Err(bytes) = shared.pins.await_record(hash, bytes.into()) {
+        if let Err(bytes) = shared.guards.await_record(hash, bytes.into()) {
             let row = BlockRow::small(&shared, hash, bytes);
             shared
                 .queue
@@ -297,7 +297,7 @@ impl Upload {
             hash,
             size,
             generation,
-            pin,
+            guard,
         })
     }
 }
@@ -341,7 +341,7 @@ fn queue(shared: &Arc<Shared>, row: BlockRow, generation: Generation) -> io::Res
         hash: row.hash,
         size: row.size,
         generation,
-        pin: Pin::new(shared, row.hash),
+        guard: BlockGuard::new(shared, row.hash),
     };
     Handle::current()
         .block_on(shared.queue.send(Request::Block(row, None)))

@@ -101,7 +101,7 @@ impl Writer {
     }
 
     fn write(&mut self, batch: Vec<Request>) {
-        let released = self.shared.pins.take_released();
+        let released = self.shared.guards.take_released();
         let noted = self.shared.damages.noted();
         let weight = batch.iter().map(Request::weight).sum();
         let cache =
@@ -128,7 +128,7 @@ impl Drop for Writer {
     fn drop(&mut self) {
         // Nothing is collected any more. Spare what was condemned, so that nothing waits for its
         // collection.
-        self.shared.pins.spare_all();
+        self.shared.guards.end_all_deletions();
     }
 }
 

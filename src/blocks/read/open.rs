@@ -227,7 +227,7 @@ pub(super) mod tests {
     use gossip_cdn_runtime::driver::{self, Inbox};
     use gossip_cdn_runtime::peers::{Peers, own_key};
     use gossip_cdn_server::tasks::Tasks;
-    use gossip_cdn_store::{INLINE_MAX, Next, Options, Pin, Store, Writer};
+    use gossip_cdn_store::{BlockGuard, INLINE_MAX, Next, Options, Store, Writer};
     use tokio::time::Instant;
     use uuid::Uuid;
 
@@ -273,7 +273,7 @@ pub(super) mod tests {
     }
 
     /// Stores bytes, and a record that names them.
-    async fn stored(blocks: &Blocks, writer: Writer, bytes: &[u8]) -> Pin {
+    async fn stored(blocks: &Blocks, writer: Writer, bytes: &[u8]) -> BlockGuard {
         let mut upload = blocks.store.upload();
         upload.write(Bytes::copy_from_slice(bytes)).await.unwrap();
         let stored = upload.finish().await.unwrap();
@@ -303,7 +303,7 @@ pub(super) mod tests {
         blocks.store.close();
         spawn_blocking(|| writer.run()).await.unwrap().unwrap();
         assert_eq!(durable.await.unwrap(), Ok(()));
-        stored.pin
+        stored.guard
     }
 
     /// Opens a block for a record that says it has `size` bytes.
@@ -324,7 +324,7 @@ pub(super) mod tests {
     /// The source of a block that is here.
     pub(in crate::read) async fn source_of(dir: &std::path::Path, bytes: &[u8]) -> Source {
         let (blocks, writer, _inbox) = blocks(dir);
-        let _pin = stored(&blocks, writer, bytes).await;
+        let _guard = stored(&blocks, writer, bytes).await;
         opened(&blocks, ContentHash::of(bytes), bytes.len() as u64)
             .await
             .unwrap()
@@ -366,7 +366,7 @@ pub(super) mod tests {
         for bytes in [vec![1; 100], vec![1; INLINE_MAX + 100]] {
             let dir = tempfile::tempdir().unwrap();
             let (blocks, writer, _inbox) = blocks(dir.path());
-            let _pin = stored(&blocks, writer, &bytes).await;
+            let _guard = stored(&blocks, writer, &bytes).await;
             let hash = ContentHash::of(&bytes);
             let size = bytes.len() as u64;
             assert!(
@@ -436,7 +436,7 @@ pub(super) mod tests {
             let mut encoded = Vec::new();
             let holder = tempfile::tempdir().unwrap();
             let (holder, writer, _inbox) = self::blocks(holder.path());
-            let _pin = stored(&holder, writer, &vec![7; 100_000]).await;
+            let _guard = stored(&holder, writer, &vec![7; 100_000]).await;
             holder.store.encode(hash, 0..size, &mut encoded).unwrap();
             let second = blocks.store.incoming(hash, size).unwrap();
             let Next::Part(part) = second.next() else {

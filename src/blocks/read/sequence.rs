@@ -1,7 +1,8 @@
 //! Reads the blocks of a file one after the other.
 //!
-//! 1. A read outlasts an overwrite. It pins the blocks that it has yet to read, and tells the other
-//!    nodes of those that are not here. They keep these for as long as the read makes progress.
+//! 1. A read outlasts an overwrite. It guards the blocks that it has yet to read, and tells the
+//!    other nodes of those that are not here. They keep these for as long as the read makes
+//!    progress.
 //! 2. The next blocks are fetched into the cache meanwhile, each from its own holders.
 
 use std::cell::Cell;
@@ -17,7 +18,7 @@ use gossip_cdn_protocol::model::blocks::Segment;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{Block, Store as _, StoreError};
 use gossip_cdn_runtime::peers::{self, Announcement, MAX_ANNOUNCED};
-use gossip_cdn_store::Pin;
+use gossip_cdn_store::BlockGuard;
 use tokio::time::Instant;
 
 use super::stream::Source;
@@ -54,7 +55,7 @@ pub(super) struct ReadStart {
 struct Step {
     segment: Segment,
     range: Range<u64>,
-    _pin: Pin,
+    _guard: BlockGuard,
 }
 
 /// The read of one range.

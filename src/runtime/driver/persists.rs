@@ -16,7 +16,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::calls::PersistId;
 use gossip_cdn_protocol::{Persist, StoreError};
 use gossip_cdn_schema::events::EventData;
-use gossip_cdn_store::{Pin, Room, Store};
+use gossip_cdn_store::{BlockGuard, Room, Store};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::time::Instant;
@@ -75,7 +75,7 @@ impl Persists {
         } else if self.queued.is_empty() {
             self.hold_until = Some(Instant::now() + MAX_DELAY);
         }
-        let pins = self.store.guard_ahead(&persist);
+        let guards = self.store.guard_ahead(&persist);
         self.queued.push_back(Queued {
             persist,
             events,

@@ -198,7 +198,7 @@ async fn compute_hashes(
     _permit: OwnedSemaphorePermit,
 ) -> Option<Vec<ContentHash>> {
     let block = striping.block;
-    let _pin = store.guard_for_reader(block.hash);
+    let _guard = store.guard_for_reader(block.hash);
 
     // A fetch needs the key of any one record that names the block.
     let key = store.claimants(block.hash, KeyHash(0), 1).ok()?.pop()?;

@@ -210,7 +210,7 @@ impl Blobs {
             .and_then(Payload::only_block)
             .map(|block| block.hash);
         let store = self.store.clone();
-        let _pin = tokio::task::spawn_blocking(move || hash.map(|hash| store.pin(hash)))
+        let _guard = tokio::task::spawn_blocking(move || hash.map(|hash| store.guard(hash)))
             .await
             .map_err(|_| Error::Stopped)?;
         for _ in 0..RESTORE_TRIES {

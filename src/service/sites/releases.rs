@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, StoreError};
 use gossip_cdn_schema::site::{Index, MAX_INDEX, RULE_FILES, Release, Rules, Series, SiteHead};
-use gossip_cdn_store::{Pin, Store};
+use gossip_cdn_store::{BlockGuard, Store};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use tokio::task::spawn_blocking;
@@ -39,7 +39,7 @@ pub struct LoadedRelease {
 
 /// Keeps the files of a release on this node, until it is dropped.
 pub struct KeptFiles {
-    _pins: Vec<Pin>,
+    _guards: Vec<BlockGuard>,
     missing: Vec<Missing>,
 }
 
@@ -202,7 +202,7 @@ impl Service {
     ) -> Result<Option<KeptFiles>, Error> {
         let blobs = keys.map(|key| self.buckets.id(bucket, &key)).collect();
         let store = self.store.clone();
-        spawn_blocking(move || KeptFiles::pin(&store, blobs))
+        spawn_blocking(move || KeptFiles::guard(&store, blobs))
             .await
             .map_err(|_| Error::Stopped)?
     }

@@ -14,7 +14,7 @@ use redb::Error;
 
 use super::{missing, predecessor, present};
 use crate::view::View;
-use crate::{INLINE_MAX, Identity, Pin, Store, Usage, reading, tables};
+use crate::{BlockGuard, INLINE_MAX, Identity, Store, Usage, reading, tables};
 
 /// The tables that a dump leaves out: the small blocks, the locations of files, the suspects, and
 /// the state of the remote tier.
@@ -54,7 +54,7 @@ pub struct Needed {
     pub size: u64,
     /// Whether this node had it at the moment of the snapshot.
     pub is_here: bool,
-    _pin: Option<Pin>,
+    _guard: Option<BlockGuard>,
 }
 
 impl Store {
@@ -74,12 +74,13 @@ impl Store {
             let mut blocks = Vec::new();
             let mut add = |hash, size, is_here| {
                 let is_in_view = is_here && size <= INLINE_MAX as u64;
-                let _pin = (!is_in_view && !is_saved(hash)).then(|| Pin::new(&self.shared, hash));
+                let _guard =
+                    (!is_in_view && !is_saved(hash)).then(|| BlockGuard::new(&self.shared, hash));
                 blocks.push(Needed {
                     hash,
                     size,
                     is_here,
-                    _pin,
+                    _guard,
                 });
             };
             for block in present(&view)? {

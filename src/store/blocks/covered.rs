@@ -113,7 +113,7 @@ impl Store {
     /// Notes that a peer asks for a block, whether it is here or not. If its version was
     /// overwritten, it stays longer.
     pub fn on_peer_request(&self, hash: ContentHash) {
-        if self.shared.pins.on_peer_request(hash) {
+        if self.shared.guards.on_peer_request(hash) {
             self.shared.space.on_read(hash);
         }
     }
@@ -121,7 +121,7 @@ impl Store {
     /// Has the blocks of overwritten versions collected, if their time is over. Call it about
     /// once a second.
     pub fn expire_covered(&self, now: Instant) {
-        if self.shared.pins.expire_covered(now) {
+        if self.shared.guards.expire_covered(now) {
             self.shared.queue.wake();
         }
     }

@@ -26,8 +26,8 @@ use redb::Error;
 use tokio::runtime::Handle;
 
 use super::damage::{Evidence, Noted};
+use super::guards::BlockGuard;
 use super::medium::cause_of;
-use super::pins::Pin;
 use super::tree::{self, TREELESS_MAX};
 use crate::disks::disk::Disk;
 use crate::disks::{DiskId, Location, upkeep};
@@ -139,8 +139,8 @@ pub(crate) fn recognise(
     disk: &Arc<Disk>,
     hash: ContentHash,
 ) -> io::Result<Option<BlockRow>> {
-    let _pin = Pin::new(shared, hash);
-    shared.pins.wait_until_spared(hash);
+    let _guard = BlockGuard::new(shared, hash);
+    shared.guards.wait_for_deletion(hash);
     disk.await_deletions()?;
     let Some(file) = disk.open(disk.block(hash))? else {
         return Ok(None);

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::{ObjectName, RemoteChange, RemoteLink, RemoteTier};
 use crate::scrub::inspection::Inspection;
-use crate::{BlockReader, Booking, FileReader, Pin, Store, reading, tables};
+use crate::{BlockGuard, BlockReader, Booking, FileReader, Store, reading, tables};
 
 /// The pause when there is nothing to do.
 const IDLE: Duration = Duration::from_millis(250);
@@ -199,7 +199,7 @@ impl Offloader {
 
     /// Gives an offloaded block a spare file, if it is worth its place in the cache.
     pub(super) async fn recall(&self, name: ObjectName, size: u64) -> io::Result<()> {
-        let _pin = Pin::new(&self.store.shared, name.hash);
+        let _guard = BlockGuard::new(&self.store.shared, name.hash);
         let Some(BlockReader::File(object)) =
             self.store.block(name.hash).map_err(io::Error::other)?
         else {
@@ -222,7 +222,7 @@ impl Offloader {
                     &checked(&object, offset..size.min(offset + STEP as u64))?,
                 )?;
             }
-            shared.pins.wait_until_spared(name.hash);
+            shared.guards.wait_for_deletion(name.hash);
             shared
                 .folder
                 .disk

@@ -26,7 +26,7 @@ use crate::remote::ObjectName;
 use crate::shards::striping::LABEL;
 use crate::upload::spill::Spill;
 use crate::writer::queue::{BlockRow, Request};
-use crate::{Booking, INLINE_MAX, Pin, Shared, Stripe, Striping, reading, tables};
+use crate::{BlockGuard, Booking, INLINE_MAX, Shared, Stripe, Striping, reading, tables};
 
 /// A copy or a shard that stays on its disk, but does not count until it verifies again.
 #[derive(Clone)]
@@ -183,7 +183,7 @@ impl Suspect {
     /// Rebuilds it from the stripes of its block, which `read` supplies by their numbers. It counts
     /// again if this succeeds, and stays a suspect otherwise.
     pub async fn rebuild(&self, read: impl AsyncFn(u64) -> io::Result<Stripe>) -> io::Result<()> {
-        let _pin = Pin::new(&self.shared, self.hash);
+        let _guard = BlockGuard::new(&self.shared, self.hash);
         let mut booking = Booking::new(&self.shared);
         let mut result = booking.extend(self.row.size).await;
         if result.is_ok() {

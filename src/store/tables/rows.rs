@@ -30,7 +30,7 @@ use uuid::Uuid;
 
 use super::digest::Digest;
 use super::{encoding, summary};
-use crate::blocks::pins::Pins;
+use crate::blocks::guards::Guards;
 use crate::tables::{self, KeyBytes, OwnerBytes, RetainedBytes};
 use crate::view::{Memtables, View};
 use crate::writer::commit::Batch;
@@ -257,7 +257,7 @@ pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, 
         dropped: known.dropped,
         ..Usage::default()
     };
-    let pins = Pins::default();
+    let guards = Guards::default();
     let mut from = Some([0; 24]);
     while let Some(start) = from {
         let recent = Memtables::default();
@@ -270,7 +270,7 @@ pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, 
             .collect::<Result<_, Error>>()?;
         let mut batch = Batch::new(
             recent.change(0, begin)?,
-            (&pins, hasher),
+            (&guards, hasher),
             usage,
             BTreeSet::new(),
         );

@@ -2,7 +2,7 @@
 //! (GC) of blocks. [`super::committer`] makes these rows durable.
 //!
 //! Blocks are deduplicated by hash and reference-counted. A *claim* is a reference from a record
-//! to a block. A *pin* is a temporary reference in memory, for example from a running upload. A
+//! to a block. A *guard* is a temporary reference in memory, for example from a running upload. A
 //! record's *live* versions are those that no later write has superseded. [`retention`] has the
 //! rules, and this module keeps the rows that they need.
 //!
@@ -12,7 +12,7 @@
 //!    immediately. In a bucket with versioning, both wait for the record that archives the old
 //!    version.
 //! 3. A block is *missing* exactly when a live version refers to it and this node has no copy.
-//! 4. A block is garbage-collected in the first commit in which it has neither a claim nor a pin.
+//! 4. A block is garbage-collected in the first commit in which it has no claim, guard or pin.
 //!    The pins of undecided writes are stored ([`pinning`]), and so are the deferrals that the core
 //!    asks for ([`keeping`]).
 //! 5. A corrupt or unreadable copy stays as a suspect, with all its claims ([`suspects`]). If a
@@ -46,7 +46,7 @@ use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId};
 use gossip_cdn_protocol::{BlobId, ContentHash, Persist, Record, Version};
 use redb::Error;
 
-use crate::blocks::pins::Pins;
+use crate::blocks::guards::Guards;
 use crate::bucket_usage::UsageChanges;
 use crate::disks::removal::{Reason, Removal};
 use crate::disks::{DiskId, Location};
@@ -58,10 +58,10 @@ use crate::view::Changes;
 use crate::{INLINE_MAX, Identity, Usage};
 
 /// A commit in the making.
-pub(crate) struct Batch<'pins> {
+pub(crate) struct Batch<'guards> {
     rows: Changes,
-    pins: &'pins Pins,
-    hasher: &'pins ItemHasher,
+    guards: &'guards Guards,
+    hasher: &'guards ItemHasher,
     /// The counters as they are stored.
     known: Usage,
     buckets: UsageChanges,
@@ -104,18 +104,18 @@ pub(crate) struct Outcome {
     pub(crate) removed: u64,
 }
 
-impl<'pins> Batch<'pins> {
+impl<'guards> Batch<'guards> {
     /// Begins a commit. The blocks in `released` may have lost their last claim.
     pub(crate) fn new(
         rows: Changes,
-        (pins, hasher): (&'pins Pins, &'pins ItemHasher),
+        (guards, hasher): (&'guards Guards, &'guards ItemHasher),
         usage: Usage,
         released: BTreeSet<ContentHash>,
     ) -> Self {
         let known = usage.clone();
         Self {
             rows,
-            pins,
+            guards,
             hasher,
             known,
             buckets: UsageChanges::default(),
@@ -291,7 +291,7 @@ impl<'pins> Batch<'pins> {
             if self.rows.has(tables::UNOWNED, &hash.0)? {
                 self.rows.remove(tables::UNOWNED, &hash.0);
             }
-            self.pins.claimed(hash);
+            self.guards.on_referenced(hash);
         }
         if !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)? {
             self.rows.insert(tables::MISSING, &hash.0, (size, key));
@@ -503,7 +503,7 @@ impl<'pins> Batch<'pins> {
             .remove(tables::OWNERS, &tables::owner_bytes(hash, key));
         self.candidates.insert(hash);
         if self.has_piece(hash)? && self.has_payload(key)? {
-            self.pins.on_covered(hash);
+            self.guards.on_covered(hash);
         }
         Ok(())
     }
@@ -580,7 +580,7 @@ impl<'pins> Batch<'pins> {
                 .is_some(),
             is_pinned: self.is_pinned(hash)?,
             is_deferred: self.rows.has(tables::DEFERRED, &hash.0)?,
-            is_in_use: self.pins.is_pinned(hash),
+            is_in_use: self.guards.is_guarded(hash),
         })
     }
 
@@ -739,7 +739,7 @@ impl<'pins> Batch<'pins> {
             }
             // Another thread may begin to use the block at any time, so `condemn` checks that
             // under its lock.
-            if self.keep_covered(hash)? || !self.pins.condemn(hash) {
+            if self.keep_covered(hash)? || !self.guards.condemn(hash) {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
                 continue;
             }
@@ -810,7 +810,7 @@ mod tests {
         version.content.payload().map(|payload| payload.hash)
     }
 
-    /// A blob whose only version names bytes that are here and not pinned.
+    /// A blob whose only version names bytes that are here and not guarded.
     async fn uploaded(fixture: &Fixture) -> Record {
         let _stored = fixture.upload(b"old").await;
         let first = write(&Record::default(), 1, 5, content(b"old", None));
@@ -1380,14 +1380,14 @@ mod tests {
                 };
                 put(&|transaction| tables::make(transaction).unwrap());
                 let recent = Memtables::default();
-                let pins = Pins::default();
+                let guards = Guards::default();
                 let mut heard = Heard::default();
                 let mut usage = Usage::default();
                 let mut before = BTreeSet::new();
                 for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
                     let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
                     let hasher = ItemHasher::new("test");
-    let mut batch = Batch::new(rows, (&pins, &hasher), usage, BTreeSet::new());
+    let mut batch = Batch::new(rows, (&guards, &hasher), usage, BTreeSet::new());
                     // Like the writer, remove damaged copies before anything else in a commit.
                     for step in commit {
                         let Step::Damage(bytes) = *step else { continue };
@@ -1416,7 +1416,7 @@ mod tests {
                     }
                     let (outcome, _) = batch.finish().unwrap();
                     usage = outcome.usage;
-                    pins.spare(&outcome.collected);
+                    guards.end_deletions(&outcome.collected);
                     recent.show(number + 1);
                     // Now and then the tables take the rows in memory.
                     if number % 3 == 2 {

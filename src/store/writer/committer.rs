@@ -65,7 +65,7 @@ impl Committer {
         }
         let (outcome, rows) = changes.finish()?;
         self.log(&rows, &outcome)?;
-        self.shared.pins.spare(&outcome.collected);
+        self.shared.guards.end_deletions(&outcome.collected);
         self.shared
             .space
             .has_cache
@@ -78,14 +78,14 @@ impl Committer {
         let Shared {
             recent,
             database,
-            pins,
+            guards,
             usage,
             ..
         } = &*self.shared;
         let rows = recent.change(self.journal.sequence(), || database.begin_read())?;
         Ok(Batch::new(
             rows,
-            (pins, &self.shared.hasher),
+            (guards, &self.shared.hasher),
             usage.lock().clone(),
             released,
         ))
@@ -100,7 +100,7 @@ impl Committer {
         shared.database.health.degrade(Degraded::of(error));
         // Condemned blocks are not collected any more. Uploads that wait for that continue, and
         // are refused.
-        shared.pins.spare_all();
+        shared.guards.end_all_deletions();
         shared.database.open_read_only(shared.folder.database());
         let why = shared
             .database
@@ -146,7 +146,7 @@ impl Committer {
         noted: &Noted,
     ) -> Option<Outcome> {
         if let Some(error) = self.error.clone() {
-            self.shared.pins.spare_all();
+            self.shared.guards.end_all_deletions();
             answer_all(batch, &Err(error));
             return None;
         }
@@ -383,7 +383,7 @@ pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
             disk.remove(*removal);
         }
     }
-    shared.pins.spare(&outcome.collected);
+    shared.guards.end_deletions(&outcome.collected);
 }
 
 fn answer_all(batch: Vec<Request>, result: &Result<(), StoreError>) {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::blocks::pins::Pin;
+use crate::blocks::guards::BlockGuard;
 use crate::disks::file::{TempFile, Unlisted};
 use crate::disks::{DiskId, Location};
 use crate::remote::RemoteChange;
@@ -42,7 +42,7 @@ pub(crate) struct BlockRow {
     /// Only readers want it.
     pub(crate) is_cache: bool,
     /// Keeps an earlier garbage collection from unlinking the file before the row is committed.
-    pub(crate) _pin: Pin,
+    pub(crate) _guard: BlockGuard,
     pub(crate) _unlisted: Option<Arc<Unlisted>>,
 }
 
@@ -69,7 +69,7 @@ impl BlockRow {
             inline: None,
             location,
             is_cache: false,
-            _pin: Pin::new(shared, hash),
+            _guard: BlockGuard::new(shared, hash),
             _unlisted: None,
         }
     }
@@ -77,7 +77,7 @@ impl BlockRow {
     /// Keeps the space of an upload booked until the row counts it.
     pub(crate) fn with(self, booking: Booking) -> Self {
         Self {
-            _pin: self._pin.with(booking),
+            _guard: self._guard.with(booking),
             ..self
         }
     }
@@ -94,7 +94,7 @@ impl Shared {
         tree: Option<&TempFile>,
     ) -> io::Result<BlockRow> {
         let row = BlockRow::of_file(self, hash, size, self.disks.locate(data.disk()));
-        self.pins.wait_until_spared(hash);
+        self.guards.wait_for_deletion(hash);
         data.disk().place(hash, data, tree)?;
         Ok(BlockRow {
             _unlisted: Some(Arc::clone(&data.unlisted)),
@@ -128,7 +128,8 @@ pub(crate) enum Request {
     Checkpoint(Reply),
     /// Waits for a commit, which removes damaged copies and the cache that is in the way.
     Evict(Reply),
-    /// Makes the writer look at released pins, noted damage, and rows that are due for the tables.
+    /// Makes the writer look at released guards, noted damage, and rows that are due for the
+    /// tables.
     Wake,
 }
 

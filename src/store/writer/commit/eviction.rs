@@ -81,7 +81,7 @@ impl Batch<'_> {
                 continue;
             }
             let is_spared = space.read.remove(&hash).is_some() && passed < MAX_PASSED / 2;
-            if !is_spared && self.pins.condemn_files(hash) {
+            if !is_spared && self.guards.condemn_files(hash) {
                 remove(self, hash, size)?;
                 bytes = bytes.saturating_sub(size);
             }

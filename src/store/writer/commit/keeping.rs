@@ -21,7 +21,7 @@ impl Batch<'_> {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
             KeepingChange::HandOff(piece, names) => {
                 let references = retention::References {
-                    is_in_use: self.pins.forbids_handoff(hash),
+                    is_in_use: self.guards.forbid_handoff(hash),
                     ..self.references(hash)?
                 };
                 if references.allow_handoff(piece, names, self.rows.names(hash)?) {
@@ -64,7 +64,7 @@ impl Batch<'_> {
         let Some(copy) = self
             .rows
             .copy(hash)?
-            .filter(|_| self.pins.condemn_files(hash))
+            .filter(|_| self.guards.condemn_files(hash))
         else {
             return Ok(());
         };
@@ -75,7 +75,7 @@ impl Batch<'_> {
     /// Makes an unclaimed block cache, if readers at other nodes may still need it. Returns
     /// whether it did.
     pub(super) fn keep_covered(&mut self, hash: ContentHash) -> Result<bool, Error> {
-        let stays = self.pins.stays_as_cache(hash) && !self.is_only_offloaded(hash)?;
+        let stays = self.guards.stays_as_cache(hash) && !self.is_only_offloaded(hash)?;
         if stays {
             self.mark_cache(hash)?;
         }

@@ -1,7 +1,7 @@
 //! Keeps the [`Location`] of each block file, and the usage of each further disk.
 //!
 //! A block has one location. If it gets a file on another disk, the earlier file becomes a stray.
-//! That is deleted in a later commit, when no write has pinned the block, because such a write
+//! That is deleted in a later commit, when no write guards the block, because such a write
 //! may be giving a new file the same name.
 
 use gossip_cdn_protocol::ContentHash;
@@ -90,7 +90,7 @@ impl Batch<'_> {
                 None if online.is_taken_over() => Reason::GivenUp,
                 None => Reason::Unnamed,
             };
-            if self.pins.condemn_files(hash) {
+            if self.guards.condemn_files(hash) {
                 self.remove_bytes(
                     disk,
                     Removal {

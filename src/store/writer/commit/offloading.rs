@@ -161,7 +161,7 @@ impl Batch<'_> {
         let is_about_object = matches!(evidence, Evidence::Object(_));
         // A spare file is cache, so this is an eviction, and follows the same rule.
         if !is_about_object && (may_shed || !has_file || matches!(evidence, Evidence::NoFile(_))) {
-            if self.pins.condemn_files(hash) {
+            if self.guards.condemn_files(hash) {
                 tracing::error!(%hash, "cannot use a block file; reading the block from the object store instead");
                 self.shed(hash, size)?;
             }

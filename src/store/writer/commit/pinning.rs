@@ -1,5 +1,5 @@
-//! Stores the pins of ordered writes that are not decided yet ([`Pin`]). Unlike the pins in memory
-//! ([`crate::blocks::pins`]), these survive a restart.
+//! Stores the pins of ordered writes that are not decided yet ([`Pin`]). Unlike the guards in
+//! memory ([`crate::blocks::guards`]), these survive a restart.
 //!
 //! 1. A pinned block is never collected and never cache, although no record may name it.
 //! 2. A pin may come before its block. The transfer then continues, whatever happens to records
@@ -286,7 +286,7 @@ mod tests {
         commit(&fixture, adding(pin(b"a", 1))).await;
         transfer(&fixture, b"a", false).await;
         let kept = fixture.store.traffic().kept;
-        assert!(fixture.store.shared.pins.condemn(ContentHash::of(b"a")));
+        assert!(fixture.store.shared.guards.condemn(ContentHash::of(b"a")));
         transfer(&fixture, b"a", false).await;
         assert_eq!(
             fixture.store.traffic().kept,

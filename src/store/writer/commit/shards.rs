@@ -35,7 +35,7 @@ impl Batch<'_> {
         if self.is_here(file)? {
             self.unmark_cache(file)?;
             self.rows.remove(tables::UNOWNED, &file.0);
-            self.pins.claimed(file);
+            self.guards.on_referenced(file);
             self.on_shard_found(file)?;
         }
         Ok(())
@@ -120,7 +120,7 @@ impl Batch<'_> {
                 continue;
             }
             self.forget_damage(block)?;
-            if self.pins.is_still_read(block) {
+            if self.guards.is_still_read(block) {
                 self.rows.insert(tables::UNOWNED, &block.0, ());
                 continue;
             }

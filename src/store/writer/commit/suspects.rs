@@ -130,7 +130,7 @@ impl Batch<'_> {
         if self.references(hash)?.are_durable() {
             return Ok(());
         }
-        if self.pins.condemn(hash) {
+        if self.guards.condemn(hash) {
             self.forget_suspect(hash);
             self.remove_bytes(
                 suspect.location.disk,

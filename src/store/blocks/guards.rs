@@ -5,7 +5,7 @@
 //!
 //! 1. A pinned block is never condemned.
 //! 2. An upload or transfer of a condemned block waits until the old file is gone
-//!    ([`Pins::wait_until_spared`]). Files are named by their hash, so the pending unlink would
+//!    ([`Pins::wait_for_deletion`]). Files are named by their hash, so the pending unlink would
 //!    otherwise delete the new file.
 //! 3. If garbage collection skipped a block only because of a pin, the store's writer checks the
 //!    block again when its last pin is dropped.
@@ -38,7 +38,7 @@ const MOST_WAITING: usize = 2048;
 const WAITING_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
-struct PinState {
+struct GuardState {
     /// How many pins a block has. Blocks without pins are absent.
     counts: BTreeMap<ContentHash, usize>,
     /// How many of those are cache pins.
@@ -46,7 +46,7 @@ struct PinState {
     /// Blocks that are being collected.
     condemned: BTreeSet<ContentHash>,
     /// Unclaimed blocks that are here only because they are pinned.
-    spared: BTreeSet<ContentHash>,
+    skipped: BTreeSet<ContentHash>,
     /// Spared blocks whose last pin is gone. The writer looks at them next.
     released: BTreeSet<ContentHash>,
     /// The bytes of pinned blocks that are nowhere else yet.
@@ -59,7 +59,7 @@ struct PinState {
     pauses: usize,
 }
 
-impl PinState {
+impl GuardState {
     fn protects(&self, hash: ContentHash) -> bool {
         self.pauses > 0 || self.counts.contains_key(&hash)
     }
@@ -73,12 +73,12 @@ impl PinState {
 
 /// Which blocks are pinned, and which are condemned.
 #[derive(Default)]
-pub(crate) struct Pins {
-    state: Mutex<PinState>,
+pub(crate) struct Guards {
+    state: Mutex<GuardState>,
     changed: Condvar,
 }
 
-impl Pins {
+impl Guards {
     /// Lets the bytes of a pinned block wait for a record that claims them. Gives them back if
     /// too many wait.
     pub(crate) fn await_record(&self, hash: ContentHash, bytes: Bytes) -> Result<(), Bytes> {
@@ -110,9 +110,9 @@ impl Pins {
         let mut state = self.state.lock();
         let pinned = state.protects(hash);
         if pinned {
-            state.spared.insert(hash);
+            state.skipped.insert(hash);
         } else {
-            state.spared.remove(&hash);
+            state.skipped.remove(&hash);
             state.condemned.insert(hash);
         }
         !pinned
@@ -129,7 +129,7 @@ impl Pins {
         free
     }
 
-    pub(crate) fn is_pinned(&self, hash: ContentHash) -> bool {
+    pub(crate) fn is_guarded(&self, hash: ContentHash) -> bool {
         self.state.lock().counts.contains_key(&hash)
     }
 
@@ -144,9 +144,9 @@ impl Pins {
     }
 
     /// Notes that a record claims the block.
-    pub(crate) fn claimed(&self, hash: ContentHash) {
+    pub(crate) fn on_referenced(&self, hash: ContentHash) {
         let mut state = self.state.lock();
-        state.spared.remove(&hash);
+        state.skipped.remove(&hash);
         state.released.remove(&hash);
         state.covered.remove(hash);
     }
@@ -174,9 +174,9 @@ impl Pins {
     /// looks at it again later.
     pub(crate) fn is_still_read(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
-        let is_pinned = state.protects(hash);
-        state.spared.extend(is_pinned.then_some(hash));
-        is_pinned || state.covered.contains(hash)
+        let is_guarded = state.protects(hash);
+        state.skipped.extend(is_guarded.then_some(hash));
+        is_guarded || state.covered.contains(hash)
     }
 
     /// Releases the covered blocks whose time is over. Returns whether the writer has any block
@@ -189,7 +189,7 @@ impl Pins {
     }
 
     /// Ends the garbage collection of these blocks, whether it succeeded or not.
-    pub(crate) fn spare(&self, hashes: &[ContentHash]) {
+    pub(crate) fn end_deletions(&self, hashes: &[ContentHash]) {
         let mut state = self.state.lock();
         for hash in hashes {
             state.condemned.remove(hash);
@@ -198,7 +198,7 @@ impl Pins {
     }
 
     /// Ends all collections.
-    pub(crate) fn spare_all(&self) {
+    pub(crate) fn end_all_deletions(&self) {
         self.state.lock().condemned.clear();
         self.changed.notify_all();
     }
@@ -210,17 +210,17 @@ impl Pins {
 
     /// Takes over all unclaimed blocks of a reopened store. The writer looks at those without
     /// pins next, and at the others when their pins are dropped.
-    pub(crate) fn release_unpinned(&self, unclaimed: Vec<ContentHash>) {
+    pub(crate) fn release_unguarded(&self, unclaimed: Vec<ContentHash>) {
         let mut state = self.state.lock();
-        let (spared, released) = unclaimed
+        let (skipped, released) = unclaimed
             .into_iter()
             .partition(|hash| state.counts.contains_key(hash));
-        (state.spared, state.released) = (spared, released);
+        (state.skipped, state.released) = (skipped, released);
     }
 
     /// Blocks while the block is being collected, at most for a commit and an unlink. The caller
     /// must have pinned it.
-    pub(crate) fn wait_until_spared(&self, hash: ContentHash) {
+    pub(crate) fn wait_for_deletion(&self, hash: ContentHash) {
         let mut state = self.state.lock();
         while state.condemned.contains(&hash) {
             self.changed.wait(&mut state);
@@ -234,9 +234,9 @@ pub(crate) struct Pause<'a>(&'a Shared);
 impl Shared {
     /// Begins a pause, and blocks until the collections under way have ended.
     pub(crate) fn pause_gc(&self) -> Pause<'_> {
-        let mut state = self.pins.state.lock();
+        let mut state = self.guards.state.lock();
         state.pauses += 1;
-        self.pins
+        self.guards
             .changed
             .wait_while(&mut state, |state| !state.condemned.is_empty());
         Pause(self)
@@ -245,52 +245,52 @@ impl Shared {
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.pins.state.lock();
-        let PinState {
+        let mut state = self.0.guards.state.lock();
+        let GuardState {
             pauses,
-            spared,
+            skipped,
             released,
             counts,
             ..
         } = &mut *state;
         *pauses -= 1;
-        released.extend(spared.extract_if(.., |hash| !counts.contains_key(hash)));
+        released.extend(skipped.extract_if(.., |hash| !counts.contains_key(hash)));
         drop(state);
         self.0.queue.wake();
     }
 }
 
 /// Keeps a block from being collected until it is dropped.
-pub struct Pin {
+pub struct BlockGuard {
     shared: Arc<Shared>,
     hash: ContentHash,
-    is_cache_pin: bool,
+    is_cache_guard: bool,
     /// The space of an upload, until its row counts it.
     _booking: Option<Booking>,
 }
 
-impl Pin {
+impl BlockGuard {
     pub(crate) fn new(shared: &Arc<Shared>, hash: ContentHash) -> Self {
-        *shared.pins.state.lock().counts.entry(hash).or_default() += 1;
+        *shared.guards.state.lock().counts.entry(hash).or_default() += 1;
         Self {
             shared: Arc::clone(shared),
             hash,
-            is_cache_pin: false,
+            is_cache_guard: false,
             _booking: None,
         }
     }
 
     /// Turns an ordinary pin into a cache pin.
-    pub(crate) fn into_cache_pin(mut self) -> Self {
+    pub(crate) fn into_cache_guard(mut self) -> Self {
         *self
             .shared
-            .pins
+            .guards
             .state
             .lock()
             .cache_counts
             .entry(self.hash)
             .or_default() += 1;
-        self.is_cache_pin = true;
+        self.is_cache_guard = true;
         self
     }
 
@@ -300,10 +300,10 @@ impl Pin {
     }
 }
 
-impl Drop for Pin {
+impl Drop for BlockGuard {
     fn drop(&mut self) {
-        let mut state = self.shared.pins.state.lock();
-        if self.is_cache_pin
+        let mut state = self.shared.guards.state.lock();
+        if self.is_cache_guard
             && let Some(count @ 2..) = state.cache_counts.remove(&self.hash)
         {
             state.cache_counts.insert(self.hash, count - 1);
@@ -317,7 +317,7 @@ impl Drop for Pin {
         }
         state.counts.remove(&self.hash);
         drop(state.take_waiting(self.hash));
-        if state.spared.remove(&self.hash) {
+        if state.skipped.remove(&self.hash) {
             state.released.insert(self.hash);
             drop(state);
             self.shared.queue.wake();
@@ -325,9 +325,9 @@ impl Drop for Pin {
     }
 }
 
-impl std::fmt::Debug for Pin {
+impl std::fmt::Debug for BlockGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Pin").field(&self.hash).finish()
+        f.debug_tuple("BlockGuard").field(&self.hash).finish()
     }
 }
 
@@ -368,7 +368,7 @@ mod tests {
         let fixture = Fixture::new();
         let bytes = noise(100_000, 1);
         let stored = fixture.upload(&bytes).await;
-        let again = Pin::new(&fixture.store.shared, stored.hash);
+        let again = BlockGuard::new(&fixture.store.shared, stored.hash);
         let hash = stored.hash;
         drop(stored);
         fixture.drain().await;
@@ -383,76 +383,85 @@ mod tests {
     #[tokio::test]
     async fn what_waits_for_its_record_is_gone_with_its_last_pin_and_is_bounded() {
         let fixture = Fixture::new();
-        let pins = &fixture.store.shared.pins;
+        let guards = &fixture.store.shared.guards;
         let hash = |n: usize| ContentHash::of(&n.to_le_bytes());
         let mut held = Vec::new();
         for n in 0..MOST_WAITING {
             held.push([
-                Pin::new(&fixture.store.shared, hash(n)),
-                Pin::new(&fixture.store.shared, hash(n)),
+                BlockGuard::new(&fixture.store.shared, hash(n)),
+                BlockGuard::new(&fixture.store.shared, hash(n)),
             ]);
-            assert_eq!(pins.await_record(hash(n), Bytes::from_static(b"x")), Ok(()));
+            assert_eq!(
+                guards.await_record(hash(n), Bytes::from_static(b"x")),
+                Ok(())
+            );
         }
-        let last = Pin::new(&fixture.store.shared, hash(MOST_WAITING));
+        let last = BlockGuard::new(&fixture.store.shared, hash(MOST_WAITING));
         assert!(
-            pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
+            guards
+                .await_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
                 .is_err(),
             "there is no room"
         );
         let [one, other] = held.remove(0);
         drop(one);
         assert!(
-            pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
+            guards
+                .await_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
                 .is_err(),
             "it is pinned still"
         );
         drop(other);
-        assert_eq!(pins.take_waiting(hash(0)), None);
+        assert_eq!(guards.take_waiting(hash(0)), None);
         assert_eq!(
-            pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y")),
+            guards.await_record(hash(MOST_WAITING), Bytes::from_static(b"y")),
             Ok(())
         );
-        assert_eq!(pins.take_waiting(hash(1)).as_deref(), Some(&b"x"[..]));
-        assert_eq!(pins.take_waiting(hash(1)), None, "it is taken once");
+        assert_eq!(guards.take_waiting(hash(1)).as_deref(), Some(&b"x"[..]));
+        assert_eq!(guards.take_waiting(hash(1)), None, "it is taken once");
         drop((held, last));
         let bytes = Bytes::from(vec![7; WAITING_BYTES / 2]);
-        let _pins: Vec<Pin> = (0..3)
-            .map(|n| Pin::new(&fixture.store.shared, hash(n)))
+        let _guards: Vec<BlockGuard> = (0..3)
+            .map(|n| BlockGuard::new(&fixture.store.shared, hash(n)))
             .collect();
         assert!(
-            pins.await_record(hash(0), bytes.clone()).is_ok()
-                && pins.await_record(hash(1), bytes).is_ok()
+            guards.await_record(hash(0), bytes.clone()).is_ok()
+                && guards.await_record(hash(1), bytes).is_ok()
         );
         assert!(
-            pins.await_record(hash(2), Bytes::from_static(b"x"))
+            guards
+                .await_record(hash(2), Bytes::from_static(b"x"))
                 .is_err(),
             "they are bytes enough"
         );
-        assert!(pins.take_waiting(hash(0)).is_some());
+        assert!(guards.take_waiting(hash(0)).is_some());
         for _ in 0..2 {
             assert_eq!(
-                pins.await_record(hash(2), Bytes::from_static(b"x")),
+                guards.await_record(hash(2), Bytes::from_static(b"x")),
                 Ok(()),
                 "the same bytes count once"
             );
         }
-        assert_eq!(pins.state.lock().waiting_bytes, WAITING_BYTES / 2 + 1);
+        assert_eq!(guards.state.lock().waiting_bytes, WAITING_BYTES / 2 + 1);
     }
 
     #[tokio::test]
     async fn no_file_is_placed_under_a_name_that_is_being_unlinked() {
         let fixture = Fixture::new();
-        let pins = &fixture.store.shared.pins;
+        let guards = &fixture.store.shared.guards;
         let hash = ContentHash::of(b"x");
-        assert!(pins.condemn(hash));
-        let pin = Pin::new(&fixture.store.shared, hash);
+        assert!(guards.condemn(hash));
+        let guard = BlockGuard::new(&fixture.store.shared, hash);
         std::thread::scope(|scope| {
-            let placing = scope.spawn(|| pins.wait_until_spared(hash));
+            let placing = scope.spawn(|| guards.wait_for_deletion(hash));
             assert!(!placing.is_finished());
-            pins.spare(&[hash]);
+            guards.end_deletions(&[hash]);
             placing.join().unwrap();
         });
-        assert!(!pins.condemn(hash), "pinned, it cannot be condemned again");
-        drop(pin);
+        assert!(
+            !guards.condemn(hash),
+            "pinned, it cannot be condemned again"
+        );
+        drop(guard);
     }
 }
