@@ -224,7 +224,8 @@ fn import(
         Err(error) => Err(io::Error::other(unreadable(error))),
     };
     let (restoration, imported) = Restoration::of_dump(
-        (data, disks),
+        data,
+        disks,
         &manifest.cluster,
         clock::entropy()?,
         BufReader::new(dump),

@@ -28,40 +28,51 @@ use crate::{Identity, tables};
 /// The address in the entry of an old identity. No node calls a forgotten member.
 const NO_ADDRESS: &str = "http://restored.invalid";
 
-/// The member entry that stands for this identity after a restore; `None` if it needs none.
+/// Returns the member entry that stands for the old node, `identity`, after a restore. Returns
+/// `None` in an open network, and if the old node was expelled or is not admitted.
 ///
-/// Its incarnation is 0, so every entry that the node has really published overrides it. Therefore
-/// it cannot disturb the old node, if that still runs.
+/// The entry has the incarnation 0, so every entry that the old node has really published overrides
+/// it. Therefore it cannot disturb the old node, if that still runs.
 fn predecessor(view: &View, identity: &Identity) -> Result<Option<Member>, Error> {
-    let id = identity.id;
-    let key = PublicKey(identity.public);
-    // A node has a row of its own only if it was expelled, which must not be forgotten.
-    let is_expelled = view.has(tables::MEMBERS, id.0.as_bytes())?;
-    let credentials = identity
-        .clone()
-        .credentials()
-        .filter(|_| identity.is_admitted() && !is_expelled);
+    // A node has a row for itself only if it was expelled. That row must not be overwritten.
+    let is_expelled = view.has(tables::MEMBERS, identity.id.0.as_bytes())?;
+    if is_expelled || !identity.is_admitted() {
+        return Ok(None);
+    }
+    let Some(credentials) = identity.clone().credentials() else {
+        return Ok(None);
+    };
+
     let entry = Member {
-        id,
+        id: identity.id,
         address: NO_ADDRESS.to_owned(),
         incarnation: 0,
         state: MemberState::Forgotten,
-        key,
+        key: PublicKey(identity.public),
         proof: None,
     };
-    Ok(credentials.map(|credentials| credentials.sign_claim(entry)))
+    Ok(Some(credentials.sign_claim(entry)))
 }
 
-/// The blocks that are here, with their sizes.
-fn present(view: &View) -> Result<impl Iterator<Item = Result<(ContentHash, u64), Error>>, Error> {
-    Ok(view
-        .range(tables::BLOCKS, ..)?
-        .map(|row| row.map(|(hash, size)| (ContentHash(*hash.value()), size.value()))))
+/// Lists the hash and the size of each block that this node stores.
+fn stored_blocks(
+    view: &View,
+) -> Result<impl Iterator<Item = Result<(ContentHash, u64), Error>>, Error> {
+    let rows = view.range(tables::BLOCKS, ..)?;
+    Ok(rows.map(|row| {
+        let (hash, size) = row?;
+        Ok((ContentHash(*hash.value()), size.value()))
+    }))
 }
 
-/// The blocks that live versions name and that are not here, with their sizes.
-fn missing(view: &View) -> Result<impl Iterator<Item = Result<(ContentHash, u64), Error>>, Error> {
-    Ok(view
-        .range(tables::MISSING, ..)?
-        .map(|row| row.map(|(hash, row)| (ContentHash(*hash.value()), row.value().0))))
+/// Lists the hash and the size of each block that a live version refers to, and this node lacks.
+fn missing_blocks(
+    view: &View,
+) -> Result<impl Iterator<Item = Result<(ContentHash, u64), Error>>, Error> {
+    let rows = view.range(tables::MISSING, ..)?;
+    Ok(rows.map(|row| {
+        let (hash, value) = row?;
+        let (size, _record) = value.value();
+        Ok((ContentHash(*hash.value()), size))
+    }))
 }

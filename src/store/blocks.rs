@@ -1,4 +1,4 @@
-//! Reads blocks (blob contents) for clients and for other nodes. Reads verify the content hash to
+//! Reads blocks for clients and for other nodes. Reads verify the content hash to
 //! detect bit rot.
 //!
 //! 1. Every byte is verified each time that it is read from the disk: a small block against its
@@ -38,7 +38,7 @@ use super::disks::Location;
 use super::view::View;
 use super::{Shared, Store, reading, tables};
 
-/// A block that is here.
+/// An open block that this node stores.
 #[derive(Debug, Clone)]
 pub enum BlockReader {
     /// All its bytes, checked.
@@ -77,48 +77,62 @@ pub enum PutError {
     Store(#[from] StoreError),
 }
 
-/// How often to look for a block: it may be collected and come back between the look-up and the
+/// Most lookups of one block. The block may be deleted and stored again between the lookup and the
 /// opening of its file.
-const LOOKS: usize = 3;
+const MAX_LOOKUPS: usize = 3;
 
-/// Opens a block without waiting for a further disk. Looks for it in `snapshot` first, if that is
-/// given. `None` if it is not here or its copy is damaged.
+/// When a file on a further disk is opened. That may block the thread, because the disk may hang.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OpenFile {
+    Now,
+    AtFirstRead,
+}
+
+/// Opens a block without waiting for a further disk. Looks the block up in `snapshot` first, if
+/// that is given. Returns `None` if this node has no copy, or if its copy is damaged.
 pub(super) fn open(
     shared: &Arc<Shared>,
     snapshot: Option<View>,
     hash: ContentHash,
 ) -> Result<Option<BlockReader>, StoreError> {
-    open_with(shared, snapshot, hash, false)
+    open_with(shared, snapshot, hash, OpenFile::AtFirstRead)
 }
 
-/// The same, but it also opens a file on a further disk. Blocks.
-pub(super) fn open_now(
+/// Opens a block like [`open`], but blocks the thread until a file on a further disk is open.
+pub(super) fn open_blocking(
     shared: &Arc<Shared>,
     hash: ContentHash,
 ) -> Result<Option<BlockReader>, StoreError> {
-    open_with(shared, None, hash, true)
+    open_with(shared, None, hash, OpenFile::Now)
 }
 
+/// Looks a block up in the database, and opens its bytes. Returns `None` if this node has no usable
+/// copy. A copy that turns out to be damaged or gone is reported to the writer.
 fn open_with(
     shared: &Arc<Shared>,
     mut snapshot: Option<View>,
     hash: ContentHash,
-    waits: bool,
+    open_file: OpenFile,
 ) -> Result<Option<BlockReader>, StoreError> {
     if shared.damages.is_noted(hash) {
         return Ok(None);
     }
-    let mut missed = Location::default();
-    for _ in 0..LOOKS {
-        let snapshot = snapshot.take();
+
+    let mut last_location = Location::default();
+    for _ in 0..MAX_LOOKUPS {
+        // Only the first lookup uses the snapshot, which may be out of date.
         let is_from_snapshot = snapshot.is_some();
-        let (size, location) =
-            match reading(|| look(&snapshot.map_or_else(|| shared.view(), Ok)?, hash))? {
-                None => return Ok(None),
-                Some(BlockPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
-                Some(BlockPlace::File(size, location)) => (size, location),
-            };
-        missed = location;
+        let place = reading(|| match snapshot.take() {
+            Some(view) => look_up(&view, hash),
+            None => look_up(&shared.view()?, hash),
+        })?;
+        let (size, location) = match place {
+            None => return Ok(None),
+            Some(BlockPlace::Inline(bytes)) => return Ok(verify_small(shared, hash, bytes)),
+            Some(BlockPlace::File { size, location }) => (size, location),
+        };
+        last_location = location;
+
         let Some(disk) = shared.online_disk(location.disk) else {
             if is_from_snapshot {
                 continue;
@@ -126,40 +140,63 @@ fn open_with(
             shared.note_damage(hash, shared.evidence_of_absent_disk(location));
             return Ok(None);
         };
-        let reader = |files| BlockReader::File(FileReader::new(shared, hash, size, files));
-        if disk.is_further() && !waits {
-            return Ok(Some(reader(None)));
+        if disk.is_further() && open_file == OpenFile::AtFirstRead {
+            let reader = FileReader::new(shared, hash, size, None);
+            return Ok(Some(BlockReader::File(reader)));
         }
+
         let medium = match disk.open(disk.block(hash)) {
-            Ok(Some(file)) => Ok(Medium::File(file, location)),
+            Ok(Some(file)) => Medium::File(file, location),
             Ok(None) => match shared.object(hash, size)? {
-                Some(object) => Ok(Medium::Object(object)),
-                // The block was collected or moved between the look-up and the opening: look
-                // again.
+                Some(object) => Medium::Object(object),
+                // The block may have been deleted or moved since the lookup.
                 None => continue,
             },
-            Err(error) => Err(error),
-        };
-        match medium.and_then(|medium| Files::with_tree(shared, &disk, (hash, size), medium)) {
-            Ok(files) => return Ok(files.map(Some).map(reader)),
             Err(error) => {
-                let cause = cause_of(&error).ok_or_else(|| {
-                    StoreError(format!("cannot open the file of block {hash}: {error}"))
-                })?;
-                shared.note_damage(hash, Evidence::File(location, cause));
+                report_open_error(shared, hash, location, &error)?;
                 return Ok(None);
             }
-        }
+        };
+        return match Files::with_tree(shared, &disk, hash, size, medium) {
+            Ok(Some(files)) => {
+                let reader = FileReader::new(shared, hash, size, Some(files));
+                Ok(Some(BlockReader::File(reader)))
+            }
+            Ok(None) => Ok(None),
+            Err(error) => {
+                report_open_error(shared, hash, location, &error)?;
+                Ok(None)
+            }
+        };
     }
-    shared
-        .online_disk(missed.disk)
-        .inspect(|disk| disk.chores.lock().needs_check = true);
-    shared.note_damage(hash, Evidence::NoFile(missed));
+
+    // The database keeps listing a file that is not there. Other files may be gone too.
+    if let Some(disk) = shared.online_disk(last_location.disk) {
+        disk.chores.lock().needs_check = true;
+    }
+    shared.note_damage(hash, Evidence::NoFile(last_location));
     Ok(None)
 }
 
-/// A small block, if its bytes match its hash.
-fn small(shared: &Shared, hash: ContentHash, bytes: Bytes) -> Option<BlockReader> {
+/// Reports a copy as damaged after its files could not be opened. Fails instead if `error` says
+/// nothing about the copy, as when the process has too many open files.
+fn report_open_error(
+    shared: &Shared,
+    hash: ContentHash,
+    location: Location,
+    error: &io::Error,
+) -> Result<(), StoreError> {
+    let Some(cause) = cause_of(error) else {
+        return Err(StoreError(format!(
+            "cannot open the file of block {hash}: {error}"
+        )));
+    };
+    shared.note_damage(hash, Evidence::File(location, cause));
+    Ok(())
+}
+
+/// Returns a reader of a small block if `bytes` match its hash. Otherwise reports the damage.
+fn verify_small(shared: &Shared, hash: ContentHash, bytes: Bytes) -> Option<BlockReader> {
     if ContentHash::of(&bytes) != hash {
         shared.note_damage(hash, Evidence::Inline);
         return None;
@@ -167,19 +204,29 @@ fn small(shared: &Shared, hash: ContentHash, bytes: Bytes) -> Option<BlockReader
     Some(BlockReader::Inline(bytes))
 }
 
+/// Where the bytes of a block are stored.
 enum BlockPlace {
+    /// In the database.
     Inline(Bytes),
-    File(u64, Location),
+    File {
+        size: u64,
+        location: Location,
+    },
 }
 
-fn look(view: &View, hash: ContentHash) -> Result<Option<BlockPlace>, Error> {
-    // Look for small blocks first: they need no other look-up.
+/// Returns where a block is stored, or `None` if this node does not store it.
+fn look_up(view: &View, hash: ContentHash) -> Result<Option<BlockPlace>, Error> {
+    // Look for small blocks first: they need no other lookup.
     if let Some(bytes) = tables::inline::get(view, hash)? {
         return Ok(Some(BlockPlace::Inline(bytes)));
     }
-    let size = view.get(tables::BLOCKS, &hash.0)?.map(|row| row.value());
-    size.map(|size| Ok(BlockPlace::File(size, view.location(hash)?)))
-        .transpose()
+    let Some(size) = view.get(tables::BLOCKS, &hash.0)? else {
+        return Ok(None);
+    };
+    Ok(Some(BlockPlace::File {
+        size: size.value(),
+        location: view.location(hash)?,
+    }))
 }
 
 /// A block that is open for a peer. Garbage collection does not affect it any more.
@@ -200,17 +247,19 @@ impl Store {
         }))
     }
 
-    /// Opens a block and encodes a range of it ([`Encoder::encode`]). Returns false if the
-    /// block is not here.
+    /// Opens a block and encodes a range of it ([`Encoder::encode`]). Returns false if this node
+    /// does not store the block.
     pub fn encode(
         &self,
         hash: ContentHash,
         range: Range<u64>,
         sink: impl Write,
     ) -> io::Result<bool> {
-        self.encoder(hash)?.map_or(Ok(false), |encoder| {
-            encoder.encode(range, sink).map(|()| true)
-        })
+        let Some(encoder) = self.encoder(hash)? else {
+            return Ok(false);
+        };
+        encoder.encode(range, sink)?;
+        Ok(true)
     }
 }
 
@@ -220,22 +269,15 @@ impl Encoder {
         self.block.size()
     }
 
-    /// Writes a range of the block in bao encoding. The range must begin and end between groups.
-    /// Blocks.
+    /// Writes a range of the block to `sink` in Bao encoding, that is, with its Merkle proof. The
+    /// range must consist of whole groups of 16 KiB. Blocks the thread.
     ///
     /// Every group is checked before it is written, so a damaged copy ends the stream with
     /// [`io::ErrorKind::InvalidData`].
     pub fn encode(&self, range: Range<u64>, sink: impl Write) -> io::Result<()> {
-        let &Self {
-            ref shared,
-            hash,
-            ref block,
-        } = self;
-        let bounds = |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == block.size();
-        if range.start > range.end
-            || range.end > block.size()
-            || ![range.start, range.end].iter().all(bounds)
-        {
+        let hash = self.hash;
+        let size = self.size();
+        if !is_whole_groups(&range, size) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "the byte range is outside the block or not aligned to 16 KiB",
@@ -244,38 +286,42 @@ impl Encoder {
         if range.is_empty() {
             return Ok(());
         }
-        let size = block.size();
-        let Files {
-            medium,
-            tree: outboard,
-        } = match block {
+
+        let files = match &self.block {
             BlockReader::Inline(bytes) => return tree::encode_whole(hash, bytes, &range, sink),
-            BlockReader::File(file) => file.files().map_err(io::Error::other)?.clone(),
+            BlockReader::File(file) => file.files().map_err(io::Error::other)?,
         };
-        let encoded = if let Some(outboard) = &outboard {
-            Tree {
+        let result = if let Some(outboard) = &files.tree {
+            let tree = Tree {
                 hash,
                 size,
                 outboard,
-            }
-            .encode(&medium, &range, sink)
-            .map_err(io::Error::from)
+            };
+            tree.encode(&files.medium, &range, sink)
+                .map_err(io::Error::from)
         } else {
             let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
-            medium
+            files
+                .medium
                 .read_exact_at(0, &mut bytes)
                 .and_then(|()| tree::encode_whole(hash, &bytes, &range, sink))
         };
-        // If the reader of the sink is gone, the error is of another kind.
-        if let Some(evidence) = encoded
-            .as_ref()
-            .err()
-            .and_then(|error| medium.evidence_in(error))
+
+        // Not every error means damage: the reader of `sink` may be gone.
+        if let Err(error) = &result
+            && let Some(evidence) = files.medium.evidence_of_error(error)
         {
-            shared.note_damage(hash, evidence);
+            self.shared.note_damage(hash, evidence);
         }
-        encoded
+        result
     }
+}
+
+/// Returns whether `range` consists of whole groups of a block of `size` bytes.
+fn is_whole_groups(range: &Range<u64>, size: u64) -> bool {
+    let is_boundary = |offset: u64| offset.is_multiple_of(GROUP as u64) || offset == size;
+    let is_inside = range.start <= range.end && range.end <= size;
+    is_inside && is_boundary(range.start) && is_boundary(range.end)
 }
 
 #[cfg(test)]
@@ -524,7 +570,7 @@ mod tests {
             (1, 2)
         );
         let incoming = fixture.store.incoming(hash, bytes.len() as u64).unwrap();
-        let super::super::Next::Part(part) = incoming.next() else {
+        let super::super::Next::Fetch(part) = incoming.next() else {
             panic!("nothing has arrived")
         };
         let mut encoded = Vec::new();

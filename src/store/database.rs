@@ -8,7 +8,7 @@
 //!    the previous handle.
 //! 2. Every I/O error on the file is reported to [`Health`], which marks the store as degraded
 //!    (read-only).
-//! 3. Every block that is read from the file is verified ([`checked`]). After a mismatch,
+//! 3. Every page that is read from the file is verified ([`checked`]). After a mismatch,
 //!    [`triage`] decides whether the database can be opened again.
 
 pub(super) mod checked;
@@ -48,7 +48,7 @@ pub(super) struct Database {
 }
 
 impl Database {
-    /// No database is open yet.
+    /// Creates a handle that has no open database yet.
     pub(super) fn new(cache_bytes: usize, health: Arc<Health>, faults: Faults) -> Self {
         Self {
             database: RwLock::default(),
@@ -60,7 +60,8 @@ impl Database {
         }
     }
 
-    /// How many bytes of pages a commit can change, so that they stay in the cache until it ends.
+    /// Returns how many bytes of pages a commit may change, so that they all stay in the cache
+    /// until it ends.
     pub(super) fn largest_commit(&self) -> usize {
         (self.cache_bytes / 4).max(1 << 20)
     }
@@ -74,7 +75,7 @@ impl Database {
             .begin_read()?)
     }
 
-    /// Begins a commit. There is one at a time.
+    /// Begins a write transaction. There is only one at a time.
     pub(super) fn begin_write(&self) -> Result<WriteTransaction, Error> {
         let database = self.database.read();
         Ok(database
@@ -83,38 +84,37 @@ impl Database {
             .begin_write()?)
     }
 
-    /// Opens a database, and creates it if it does not exist. It is not used before it is
-    /// [`Self::put`].
+    /// Opens a database, and creates it if it does not exist. Readers and the writer use it only
+    /// after [`Self::put`].
     pub(super) fn open(&self, path: &Path) -> Result<redb::Database, Error> {
         Ok(self.build(self.open_files(path)?)?)
     }
 
-    /// Opens the file of a database and that of its checksums, and creates them if they do not
+    /// Opens the file of a database and the file of its checksums, and creates them if they do not
     /// exist.
     fn open_files(&self, path: &Path) -> io::Result<Checked<DatabaseFile>> {
-        let open = |path: &Path, marks, faults| {
-            // Only the owner may read the database: it holds a private key.
-            let file = OpenOptions::new()
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(false)
-                .mode(0o600)
-                .open(path)?;
-            let file = RwLock::new(Some(file));
-            io::Result::Ok(DatabaseFile {
-                file,
-                health: Arc::clone(&self.health),
-                marks,
-                faults,
-            })
-        };
-        // No trim punches holes into the checksums. Their faults take the same path as those of the
-        // pages.
-        self.checked(
-            open(path, self.marks.clone(), self.faults.clone())?,
-            open(&sums_path(path), Marks::default(), Faults::default())?,
-        )
+        let data = self.open_file(path, self.marks.clone(), self.faults.clone())?;
+        // No trim punches holes into the checksums. Tests inject no faults there, because the
+        // errors of both files are handled alike.
+        let sums = self.open_file(&sums_path(path), Marks::default(), Faults::default())?;
+        self.checked(data, sums)
+    }
+
+    fn open_file(&self, path: &Path, marks: Marks, faults: Faults) -> io::Result<DatabaseFile> {
+        // Only the owner may read the database: it holds a private key.
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(path)?;
+        Ok(DatabaseFile {
+            file: RwLock::new(Some(file)),
+            health: Arc::clone(&self.health),
+            marks,
+            faults,
+        })
     }
 
     fn checked<B: StorageBackend>(&self, data: B, sums: B) -> io::Result<Checked<B>> {
@@ -138,33 +138,44 @@ impl Database {
         *self.database.write() = None;
     }
 
-    /// Opens the last commit on disk for reading only.
+    /// Replaces the open database by the last commit on disk, for reading only. If that fails, so
+    /// do all reads until the store recovers.
     pub(super) fn open_read_only(&self, path: PathBuf) {
         self.marks.cancel();
         // Readers wait for this lock.
-        let mut place = self.database.write();
-        *place = None;
-        let overlay = |path: &Path| {
-            File::open(path)
-                .inspect(drop_page_cache)
-                .and_then(Overlay::of)
-        };
-        let open = || {
-            let file = self.checked(overlay(&path)?, overlay(&sums_path(&path))?)?;
-            // The failed write may have torn the header. redb finds the intact one of its two
-            // commits.
-            if file.read(0, &mut []).is_err() {
-                file.accept(0)?;
-            }
-            Ok(self.build(file)?)
-        };
-        match crate::unless_damaged(open) {
-            Ok(database) => *place = Some(database),
-            Err(error) => {
-                tracing::warn!(%error, "cannot reopen the failed database for reading; reads fail until the store recovers")
-            }
+        let mut current = self.database.write();
+        *current = None;
+        match crate::unless_damaged(|| self.open_with_overlays(&path)) {
+            Ok(database) => *current = Some(database),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot reopen the failed database for reading; reads fail until the store \
+                 recovers"
+            ),
         }
     }
+
+    /// Opens a database as it is on the disk, with all writes kept in memory.
+    fn open_with_overlays(&self, path: &Path) -> Result<redb::Database, Error> {
+        let data = uncached_overlay(path)?;
+        let sums = uncached_overlay(&sums_path(path))?;
+        let file = self.checked(data, sums)?;
+
+        // The failed write may have torn the header, which is page 0. redb can still use it: it
+        // picks the intact one of the two commits that the header names.
+        let is_header_intact = file.read(0, &mut []).is_ok();
+        if !is_header_intact {
+            file.accept(0)?;
+        }
+        Ok(self.build(file)?)
+    }
+}
+
+/// Opens a file below an [`Overlay`], after dropping its cached pages.
+fn uncached_overlay(path: &Path) -> io::Result<Overlay> {
+    let file = File::open(path)?;
+    drop_page_cache(&file);
+    Overlay::of(file)
 }
 
 /// Drops the cached pages of a file, so that the next reads come from the disk. After a failed sync
@@ -189,7 +200,8 @@ struct DatabaseFile {
 }
 
 impl DatabaseFile {
-    fn at<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
+    /// Runs `act` on the file, and reports its error to [`Health`]. Fails if the file is closed.
+    fn with_file<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         let file = self.file.read();
         let file = file
             .as_ref()
@@ -197,19 +209,22 @@ impl DatabaseFile {
         act(file).inspect_err(|error| self.health.on_io_error(error))
     }
 
-    /// Like [`Self::at`], for an operation that a test can make fail.
+    /// Runs `act` through [`Self::with_file`], unless a test makes `operation` fail.
     fn perform(
         &self,
         operation: Operation<'_>,
         act: impl FnOnce(&File) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.at(|file| self.faults.inject(file, operation).and_then(|()| act(file)))
+        self.with_file(|file| {
+            self.faults.inject(file, operation)?;
+            act(file)
+        })
     }
 }
 
 impl StorageBackend for DatabaseFile {
     fn len(&self) -> io::Result<u64> {
-        self.at(|file| Ok(file.metadata()?.len()))
+        self.with_file(|file| Ok(file.metadata()?.len()))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
@@ -224,6 +239,7 @@ impl StorageBackend for DatabaseFile {
         self.perform(Operation::Sync, File::sync_data)
     }
 
+    /// Writes to the file. Marks the pages first, so that a running trim punches no hole into them.
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.marks.mark(offset, data.len());
         self.perform(Operation::Write(offset, data), |file| {

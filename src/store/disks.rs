@@ -10,15 +10,15 @@
 //!    count again.
 //! 3. Neither the store's writer nor a thread that serves HTTP ever waits for a further disk.
 //!
-//! | module | subject |
-//! |---|---|
-//! | [`disk`], `threads` | one disk: its state, and the threads that alone touch it |
-//! | [`file`](mod@file), `direct` | open files, and files without their final name |
-//! | [`shelves`] | where a disk keeps what |
-//! | [`removal`] | the one function that unlinks block files |
-//! | `marker`, `probe` | how a disk is recognised, and when it counts as offline or read-only |
-//! | `setup` | the list of disks: the start, adding and removing |
-//! | `upkeep` | the background work: noticing files that are gone, deleting strays, emptying a disk |
+//! The modules:
+//!
+//! - [`disk`], `threads`: one disk, its state, and the threads that alone touch it
+//! - [`file`](mod@file), `direct`: open files, and files without their final name
+//! - [`shelves`]: where a disk keeps what
+//! - [`removal`]: the one function that unlinks block files
+//! - `marker`, `probe`: how a disk is recognised, and when it counts as offline or read-only
+//! - `setup`: the list of disks at the start, and adding and removing a disk
+//! - `upkeep`: background work: noticing files that are gone, deleting strays, emptying a disk
 
 mod direct;
 pub(crate) mod disk;
@@ -63,18 +63,18 @@ impl DiskId {
 pub(crate) struct Location {
     pub(crate) disk: DiskId,
     /// Distinguishes the file from earlier ones of the same block, so that a late report of
-    /// damage spares it.
+    /// damage does not affect it.
     pub(crate) serial: u64,
 }
 
 /// What the database lists on a further disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskUsage {
-    /// Blocks.
+    /// The number of blocks.
     pub files: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// The part of these bytes that is cache.
+    /// How many of these bytes are cache.
     pub cached_bytes: u64,
 }
 
@@ -115,6 +115,22 @@ pub struct DiskReport {
     pub is_on_root: bool,
 }
 
+impl DiskReport {
+    /// Describes a folder that takes no files, for `reason`.
+    fn of_unused(path: PathBuf, state: DiskState, reason: String) -> Self {
+        Self {
+            path,
+            state,
+            reason: Some(reason),
+            usage: DiskUsage::default(),
+            room: 0,
+            is_inherited: false,
+            limit: None,
+            is_on_root: false,
+        }
+    }
+}
+
 /// The disks besides the data folder.
 pub(crate) struct Disks {
     further: RwLock<Vec<Arc<Disk>>>,
@@ -129,16 +145,16 @@ pub(crate) struct Disks {
 }
 
 impl Disks {
-    /// No further disk yet. The incarnation of the node keeps the serials of this run apart from
-    /// earlier ones.
+    /// Creates an empty list of disks. `incarnation` is that of the node.
     pub(crate) fn new(incarnation: u64) -> Self {
-        let (further, unmarked, changing, has_all_records) = Default::default();
+        // With the incarnation in their high bits, the serials differ from those of earlier runs.
+        let first_serial = incarnation << 40;
         Self {
-            further,
-            unmarked,
-            changing,
-            has_all_records,
-            serial: (incarnation << 40).into(),
+            further: RwLock::default(),
+            unmarked: Mutex::default(),
+            changing: Mutex::default(),
+            has_all_records: AtomicBool::new(false),
+            serial: AtomicU64::new(first_serial),
         }
     }
 
@@ -146,17 +162,17 @@ impl Disks {
         self.further.read().clone()
     }
 
-    /// Whether there is a further disk, in whatever state.
+    /// Returns whether there is a further disk, in whatever state.
     pub(crate) fn has_further(&self) -> bool {
         !self.further.read().is_empty()
     }
 
-    /// Whether the node has that further disk, in whatever state.
+    /// Returns whether the node has that further disk, in whatever state.
     pub(crate) fn knows(&self, id: DiskId) -> bool {
         self.further.read().iter().any(|disk| disk.id == id)
     }
 
-    /// The location of a file that has just got its final name.
+    /// Returns a new, unique location for a file that has just got its final name on `disk`.
     pub(crate) fn locate(&self, disk: &Disk) -> Location {
         Location {
             disk: disk.id,
@@ -166,7 +182,7 @@ impl Disks {
 }
 
 impl Shared {
-    /// The disk with that id, unless it is offline or unknown.
+    /// Returns the disk with that id, unless it is offline or unknown.
     pub(crate) fn online_disk(&self, id: DiskId) -> Option<Arc<Disk>> {
         if id == DiskId::FOLDER {
             return Some(Arc::clone(&self.folder.disk));
@@ -179,8 +195,8 @@ impl Shared {
             .cloned()
     }
 
-    /// What to note of a file whose disk is not online. It is gone only if the operator has removed
-    /// that disk.
+    /// Returns the damage to report for a file whose disk is not online. The file counts as gone
+    /// only if the operator has removed that disk.
     pub(crate) fn evidence_of_absent_disk(&self, location: Location) -> Evidence {
         if self.disks.knows(location.disk) {
             Evidence::File(location, SuspectCause::Offline)
@@ -189,6 +205,7 @@ impl Shared {
         }
     }
 
+    /// Returns what the database lists on a further disk.
     pub(crate) fn usage_of(&self, disk: &Disk) -> DiskUsage {
         self.usage
             .lock()
@@ -198,132 +215,129 @@ impl Shared {
             .unwrap_or_default()
     }
 
-    /// The further disks that take new files, each with its usage and the bytes that it can still
-    /// take.
+    /// Lists the further disks that take new files, each with its usage and the bytes that it can
+    /// still take.
     pub(crate) fn writable_disks(&self) -> Vec<(Arc<Disk>, DiskUsage, u64)> {
-        let measured = |disk: Arc<Disk>| {
-            let usage = self.usage_of(&disk);
-            let room = disk.room(usage);
-            (disk, usage, room)
-        };
-        self.disks
-            .further()
-            .into_iter()
-            .filter(|disk| disk.takes_files())
-            .map(measured)
-            .collect()
+        let mut writable = Vec::new();
+        for disk in self.disks.further() {
+            if disk.takes_files() {
+                let usage = self.usage_of(&disk);
+                let room = disk.room(usage);
+                writable.push((disk, usage, room));
+            }
+        }
+        writable
     }
 
-    /// The best disk for a new file of so many bytes, among those that were not tried.
+    /// Picks the disk for a new file of `bytes` bytes: the least full one that has room, and is not
+    /// in `tried`. Without further disks, the only candidate is the data folder.
     fn choose_disk(&self, bytes: u64, tried: &[DiskId]) -> Option<Arc<Disk>> {
         if !self.disks.has_further() {
             return tried.is_empty().then(|| Arc::clone(&self.folder.disk));
         }
-        let mut disks = self.writable_disks();
-        disks.retain(|(disk, usage, room)| {
-            !tried.contains(&disk.id) && room + usage.cached_bytes >= bytes
+
+        let mut candidates = self.writable_disks();
+        candidates.retain(|(disk, usage, room)| {
+            // Cache can be evicted to make room.
+            let fits = room + usage.cached_bytes >= bytes;
+            fits && !tried.contains(&disk.id)
         });
-        let rank = |(disk, usage, room): &(Arc<Disk>, DiskUsage, u64)| {
-            let taken = u128::from(usage.bytes + disk.unlisted());
-            // A slow disk may be about to hang.
-            (
-                disk.is_slow(),
-                (taken << 32) / (taken + u128::from(*room)).max(1),
-            )
-        };
-        disks.into_iter().min_by_key(rank).map(|(disk, ..)| disk)
+        let (disk, ..) = candidates.into_iter().min_by_key(|(disk, usage, room)| {
+            let used = usage.bytes + disk.unlisted();
+            // A slow disk may be about to hang, so it comes after all others.
+            (disk.is_slow(), fullness(used, *room))
+        })?;
+        Some(disk)
     }
 
-    /// The error for a file that no disk takes. With all disks offline, that is no lack of space,
-    /// and may pass.
+    /// Returns the error for a file that no disk takes. If no disk works, the cause is not a lack
+    /// of space, and the error may be temporary.
     fn lack_of_room(&self) -> io::Error {
         let disks = self.disks.further();
-        let are_offline = !disks.is_empty()
-            && !disks
-                .iter()
-                .any(|disk| disk.is_online() && !disk.is_read_only());
-        if are_offline {
+        let has_working_disk = disks
+            .iter()
+            .any(|disk| disk.is_online() && !disk.is_read_only());
+        if disks.is_empty() || has_working_disk {
+            io::ErrorKind::StorageFull.into()
+        } else {
             io::Error::new(
                 io::ErrorKind::ResourceBusy,
                 "all disks are offline or read-only",
             )
-        } else {
-            io::ErrorKind::StorageFull.into()
         }
     }
 
-    /// Writes a new file of about so many bytes with `work`, on one disk after the other until that
-    /// succeeds. Adds each disk to `tried`. Fails with [`io::ErrorKind::StorageFull`] if none has
+    /// Calls `write`, which writes a new file of about `bytes` bytes, for one disk after the other
+    /// until it succeeds. Skips the disks in `tried`, and adds each disk that it tries.
+    ///
+    /// Fails with the error of the last disk, or with [`io::ErrorKind::StorageFull`] if no disk has
     /// room.
     pub(crate) fn on_any_disk<T>(
         &self,
         bytes: u64,
         tried: &mut Vec<DiskId>,
-        work: impl Fn(&Arc<Disk>) -> io::Result<T>,
+        write: impl Fn(&Arc<Disk>) -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut last = self.lack_of_room();
+        let mut last_error = self.lack_of_room();
         while let Some(disk) = self.choose_disk(bytes, tried) {
             tried.push(disk.id);
-            match work(&disk) {
-                Ok(done) => return Ok(done),
-                Err(error) => last = disk.blamed_for(error),
+            match write(&disk) {
+                Ok(value) => return Ok(value),
+                Err(error) => last_error = disk.error_for_caller(error),
             }
         }
-        Err(last)
+        Err(last_error)
     }
 }
 
+/// Returns the share of a disk that is used, as a fixed-point number with 32 fractional bits.
+fn fullness(used: u64, room: u64) -> u128 {
+    let capacity = u128::from(used) + u128::from(room);
+    (u128::from(used) << 32) / capacity.max(1)
+}
+
 impl Store {
-    /// The further disks, in the order of their paths. The data folder's `blocks` is among them
-    /// if its files cannot be moved to these.
+    /// Describes the further disks, in the order of their paths. The data folder's `blocks` is
+    /// listed too if its files cannot be moved to them.
     pub fn disks(&self) -> Vec<DiskReport> {
-        let Shared { disks, folder, .. } = &*self.shared;
-        let unused = |path, state, reason| {
-            let (usage, room, limit, is_inherited, is_on_root) = Default::default();
-            DiskReport {
-                path,
-                state,
-                reason: Some(reason),
-                usage,
-                room,
-                limit,
-                is_inherited,
-                is_on_root,
-            }
-        };
-        let mut reports = Vec::from_iter(
-            disks
-                .further()
-                .iter()
-                .map(|disk| disk.report(self.shared.usage_of(disk))),
-        );
-        let stuck = folder
-            .disk
-            .chores
-            .lock()
-            .stuck
-            .clone()
-            .filter(|_| !reports.is_empty());
-        reports.extend(stuck.map(|why| unused(folder.disk.blocks(), DiskState::Emptying, why)));
-        reports.extend(
-            disks
-                .unmarked
-                .lock()
-                .iter()
-                .map(|(path, why)| unused(path.clone(), DiskState::Unmarked, why.clone())),
-        );
+        let shared = &self.shared;
+        let mut reports = Vec::new();
+        for disk in shared.disks.further() {
+            reports.push(disk.report(shared.usage_of(&disk)));
+        }
+
+        let data_folder = &shared.folder.disk;
+        let move_error = data_folder.chores.lock().last_error.clone();
+        if let Some(reason) = move_error
+            && !reports.is_empty()
+        {
+            reports.push(DiskReport::of_unused(
+                data_folder.blocks(),
+                DiskState::Emptying,
+                reason,
+            ));
+        }
+        for (path, reason) in shared.disks.unmarked.lock().iter() {
+            reports.push(DiskReport::of_unused(
+                path.clone(),
+                DiskState::Unmarked,
+                reason.clone(),
+            ));
+        }
+
         reports.sort_by(|one, other| one.path.cmp(&other.path));
         reports
     }
 
-    /// Why [`Self::room_for`] has said no: [`io::ErrorKind::StorageFull`], or
-    /// [`io::ErrorKind::ResourceBusy`] if all disks are offline.
+    /// Returns the error for a file that [`Self::room_for`] has refused:
+    /// [`io::ErrorKind::StorageFull`], or [`io::ErrorKind::ResourceBusy`] if all disks are offline
+    /// or read-only.
     pub fn lack_of_room(&self) -> io::Error {
         self.shared.lack_of_room()
     }
 
-    /// Notes that the node is complete, and has compared all records with a trusted node. From now
-    /// on it deletes the inherited files that no record names.
+    /// Notes that the node has all records, and has compared them with a trusted node. From now on
+    /// it deletes the files of an earlier node that no record refers to.
     pub fn on_all_records(&self) {
         self.shared
             .disks

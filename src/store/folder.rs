@@ -2,21 +2,26 @@
 //! its format version and cluster name, and defines where each file is stored.
 //!
 //! ```text
-//! DIR/store.json     the format file; it is checked before anything else is touched
-//! DIR/lock           locked while the store is open
-//! DIR/store.redb     the database: records, small blocks, members, messages, the node's private key
-//! DIR/store.sums     a checksum for each block of the database
-//! DIR/store.unchecked  present from a repair of the checksums until all records were checked
-//! DIR/journal        the write-ahead log: commits that are not yet durable in store.redb
-//! DIR/blocks/      large blocks, unless the node has further disks: see [`crate::disks::shelves`]
-//! DIR/partial/       partly transferred blocks
-//! DIR/disks.json     the further disks, if the node ever had any
-//! DIR/acme/          TLS certificates obtained by ACME, with their keys; not managed by the store
-//! DIR/cache/         the HTTP cache in front of origins, and its purges; not managed by the store
-//! DIR/messages-*     the messages of logs that the node has left; not managed by the store
-//! DIR/join-state.json  how far the node has joined, until it is a member; not managed by the store
-//! DIR/damaged-*/     a damaged database, and the block files that were not needed again
-//! DIR/tmp/           uploads in progress; emptied at startup
+//! store.json       the format file; it is checked before anything else is touched
+//! lock             locked while the store is open
+//! store.redb       the database: records, small blocks, members, messages, the node's private key
+//! store.sums       a checksum for each page of the database
+//! store.unchecked  present from a repair of the checksums until all records were checked
+//! journal          the write-ahead log: commits that are not yet durable in store.redb
+//! blocks/          large blocks, unless the node has further disks: see `disks::shelves`
+//! partial/         partly transferred blocks
+//! disks.json       the further disks, if the node ever had any
+//! damaged-*/       a damaged database, and the block files that were not needed again
+//! tmp/             uploads in progress; emptied at startup
+//! ```
+//!
+//! Other crates keep these in the folder:
+//!
+//! ```text
+//! acme/            TLS certificates obtained by ACME, with their keys
+//! cache/           the HTTP cache in front of origins, and its purges
+//! messages-*       the messages of logs that the node has left
+//! join-state.json  how far the node has joined, until it is a member
 //! ```
 //!
 //! 1. A folder of another cluster or of an unsupported format is refused before anything is written
@@ -52,15 +57,23 @@ const FORMAT_FILE: &str = "store.json";
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process has it open.
-    #[error("the data folder {} is in use by another node; stop that node, or choose another folder with --data", .dir.display())]
+    #[error(
+        "the data folder {} is in use by another node; stop that node, or choose another folder \
+         with --data",
+        .dir.display()
+    )]
     Locked {
         /// The folder.
         dir: PathBuf,
     },
     /// A newer release wrote it.
-    #[error("the data folder {} has format version {found}, but this release supports only versions up to {ours}; nothing was \
-         changed. Start the newer release that wrote it. To go back to this release, restore a backup from before the upgrade, or \
-         join the network again with an empty folder (--data)", .dir.display())]
+    #[error(
+        "the data folder {} has format version {found}, but this release supports only versions \
+         up to {ours}; nothing was changed. Start the newer release that wrote it. To go back to \
+         this release, restore a backup from before the upgrade, or join the network again with \
+         an empty folder (--data)",
+        .dir.display()
+    )]
     NewerFormat {
         /// The folder.
         dir: PathBuf,
@@ -71,8 +84,9 @@ pub enum OpenError {
     },
     /// Its format is from before the first release.
     #[error(
-        "the data folder {} was written by a development build, in format {found}, which this release cannot read; nothing was \
-         changed. Start a new network in an empty folder (--data), and copy the files from the old build through its API",
+        "the data folder {} was written by a development build, in format {found}, which this \
+         release cannot read; nothing was changed. Start a new network in an empty folder \
+         (--data), and copy the files from the old build through its API",
         .dir.display()
     )]
     OlderFormat {
@@ -115,7 +129,11 @@ pub enum OpenError {
     )]
     NoSuccessor,
     /// A file or folder cannot be made, read or written.
-    #[error("cannot access {}: {source}; check its owner, its permissions and the free disk space, or choose another folder with --data", .path.display())]
+    #[error(
+        "cannot access {}: {source}; check its owner, its permissions and the free disk space, or \
+         choose another folder with --data",
+        .path.display()
+    )]
     Io {
         /// The file or folder.
         path: PathBuf,
@@ -124,8 +142,9 @@ pub enum OpenError {
     },
     /// The disk has failed to read or write the database, which says nothing about its content.
     #[error(
-        "the disk has failed while the database in {} was being opened: {reason}. The data may well be intact, so keep the folder. \
-         Check the disk and the permissions of the files, and start the node again",
+        "the disk has failed while the database in {} was being opened: {reason}. The data may \
+         well be intact, so keep the folder. Check the disk and the permissions of the files, and \
+         start the node again",
         .dir.display()
     )]
     Disk {
@@ -136,9 +155,10 @@ pub enum OpenError {
     },
     /// The database is damaged.
     #[error(
-        "cannot open the database in {}: {reason}; move the folder aside. Then run `gossip-cdn restore BACKUP --data DIR`, or start \
-         with an empty folder, and the node will fetch the data from the other nodes (in a closed network, it needs \
-         the secret and --peers, or --join and a new invitation)",
+        "cannot open the database in {}: {reason}; move the folder aside. Then run `gossip-cdn \
+         restore BACKUP --data DIR`, or start with an empty folder, and the node will fetch the \
+         data from the other nodes (in a closed network, it needs the secret and --peers, or \
+         --join and a new invitation)",
         .dir.display()
     )]
     Database {
@@ -168,27 +188,16 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Checks and locks the folder. Creates it, and whatever is missing in it.
-    pub(super) fn claim(dir: &Path, cluster: &str, faults: Faults) -> Result<Self, OpenError> {
-        check(dir, cluster)?;
+    /// Checks the format and the cluster of the folder, and locks it. Creates the folder, and
+    /// whatever is missing in it.
+    pub(super) fn open(dir: &Path, cluster: &str, faults: Faults) -> Result<Self, OpenError> {
+        check_format_file(dir, cluster)?;
         at(dir, make_dir(dir))?;
-        let path = dir.join("lock");
-        let lock = at(
-            &path,
-            OpenOptions::new().create(true).append(true).open(&path),
-        )?;
-        match lock.try_lock() {
-            Ok(()) => (),
-            Err(TryLockError::WouldBlock) => {
-                return Err(OpenError::Locked {
-                    dir: dir.to_owned(),
-                });
-            }
-            Err(TryLockError::Error(source)) => return Err(OpenError::Io { path, source }),
-        }
+        let lock = lock_folder(dir)?;
         // Check again: another process may have written a format file between the first check and
         // the lock.
-        let has_format_file = check(dir, cluster)?;
+        let has_format_file = check_format_file(dir, cluster)?;
+
         let folder = Self {
             dir: dir.to_owned(),
             disk: Disk::of_folder(dir, faults.clone()),
@@ -202,12 +211,12 @@ impl Folder {
         Ok(folder)
     }
 
-    /// The path of the database.
+    /// Returns the path of the database.
     pub(super) fn database(&self) -> PathBuf {
         self.dir.join("store.redb")
     }
 
-    /// The path of the journal.
+    /// Returns the path of the journal.
     pub(super) fn journal(&self) -> PathBuf {
         self.dir.join("journal")
     }
@@ -222,13 +231,12 @@ impl Folder {
         self.dir.join("tmp").join("store.redb")
     }
 
-    /// Gives the database its name, durably.
+    /// Durably renames the temporary database and its checksums to their final names.
     pub(super) fn publish_database(&self) -> io::Result<()> {
-        fs::rename(
-            sums_path(&self.temporary_database()),
-            sums_path(&self.database()),
-        )?;
-        fs::rename(self.temporary_database(), self.database())?;
+        let from = self.temporary_database();
+        let to = self.database();
+        fs::rename(sums_path(&from), sums_path(&to))?;
+        fs::rename(from, to)?;
         sync_dir(&self.dir)
     }
 
@@ -237,17 +245,17 @@ impl Folder {
         remove(&self.database()).and_then(|()| remove(&self.journal()))
     }
 
-    /// Removes the block files for which `known` returns false.
+    /// Removes the files and trees of the blocks for which `is_needed` returns false.
     pub(super) fn sweep<E: From<io::Error>>(
         &self,
-        known: impl Fn(ContentHash) -> Result<bool, E>,
+        is_needed: impl Fn(ContentHash) -> Result<bool, E>,
     ) -> Result<(), E> {
         for byte in 0..=u8::MAX {
             let Shelf { files, trees } = self.disk.shelf(byte)?;
-            for hash in files.union(&trees) {
-                if !known(*hash)? {
+            for &hash in files.union(&trees) {
+                if !is_needed(hash)? {
                     self.disk.remove(Removal {
-                        hash: *hash,
+                        hash,
                         size: None,
                         reason: Reason::Unnamed,
                     });
@@ -257,7 +265,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Whether there is any block file.
+    /// Returns whether the folder has any block file.
     pub(super) fn has_blocks(&self) -> io::Result<bool> {
         for shelf in fs::read_dir(self.disk.blocks())? {
             if fs::read_dir(shelf?.path())?.next().is_some() {
@@ -268,20 +276,19 @@ impl Folder {
     }
 
     fn write_format_file(&self, cluster: &str) -> io::Result<()> {
-        let format_file = self.disk.temporary()?;
-        format_file.file.write(
-            0,
-            &serde_json::to_vec(&FormatFile {
-                format: FORMAT,
-                cluster: cluster.to_owned(),
-            })?,
-        )?;
-        format_file.keep(&self.dir, FORMAT_FILE)
+        let content = FormatFile {
+            format: FORMAT,
+            cluster: cluster.to_owned(),
+        };
+        let draft = self.disk.temporary()?;
+        draft.file.write(0, &serde_json::to_vec(&content)?)?;
+        draft.keep(&self.dir, FORMAT_FILE)
     }
 }
 
-/// Checks the format file. Returns whether there is one.
-fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
+/// Fails if the format file in `dir` names another format or another cluster. Returns whether there
+/// is a format file.
+fn check_format_file(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
     let path = format_file_path(dir);
     let json = match fs::read(&path) {
         Ok(json) => json,
@@ -314,19 +321,38 @@ fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
     Ok(true)
 }
 
-/// The cluster that an existing folder belongs to.
+/// Locks a data folder against other processes until the returned file is closed.
+fn lock_folder(dir: &Path) -> Result<File, OpenError> {
+    let path = dir.join("lock");
+    let file = at(
+        &path,
+        OpenOptions::new().create(true).append(true).open(&path),
+    )?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(OpenError::Locked {
+            dir: dir.to_owned(),
+        }),
+        Err(TryLockError::Error(source)) => Err(OpenError::Io { path, source }),
+    }
+}
+
+/// Returns the cluster that an existing folder belongs to.
 pub(super) fn cluster_of(dir: &Path) -> Result<String, OpenError> {
     let path = format_file_path(dir);
-    at(
+    let json = at(&path, fs::read(&path))?;
+    let format_file: FormatFile = at(
         &path,
-        fs::read(&path).and_then(|json| Ok(serde_json::from_slice::<FormatFile>(&json)?.cluster)),
-    )
+        serde_json::from_slice(&json).map_err(io::Error::from),
+    )?;
+    Ok(format_file.cluster)
 }
 
 pub(super) fn format_file_path(dir: &Path) -> PathBuf {
     dir.join(FORMAT_FILE)
 }
 
+/// Converts the error of an operation on `path` into an [`OpenError`] that names the path.
 pub(super) fn at<T>(path: &Path, result: io::Result<T>) -> Result<T, OpenError> {
     result.map_err(|source| OpenError::Io {
         path: path.to_owned(),
@@ -339,10 +365,11 @@ pub fn make_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
-    let parent = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    // The parent of a relative path with one component is empty.
+    let parent = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        Some(_) | None => Path::new("."),
+    };
     make_dir(parent)?;
     DirBuilder::new().mode(0o700).create(path)?;
     sync_dir(parent)

@@ -1,10 +1,10 @@
-//! Receives large blocks (blob contents) from other nodes, in downloads that can be resumed.
+//! Receives large blocks from other nodes, in downloads that can be resumed.
 //!
 //! 1. Bytes are verified against the block's Merkle tree in groups of 16 KiB. Only verified
 //!    groups are written, counted and shown to readers.
 //! 2. Verified bytes are kept, so another transfer can resume from them, even after a restart
 //!    ([`arrivals`]).
-//! 3. A transfer asks one peer for one missing part after the other ([`progress`]), and then makes
+//! 3. A transfer asks one peer for one missing range after the other ([`progress`]), and then makes
 //!    the block durable.
 
 pub(super) mod arrivals;
@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
 use super::blocks::PutError;
-use super::blocks::tree::{BLOCK, TREELESS_MAX, chunks};
+use super::blocks::tree::{BAO_GROUP, TREE_NODE, TREELESS_MAX, chunks};
 use super::writer::queue::{BlockRow, Request};
 use super::{INLINE_MAX, Shared, Store, Stripe};
 
@@ -49,7 +49,7 @@ pub struct TrafficCounts {
     pub redundant: u64,
     /// Bytes that did not match their hash.
     pub wrong: u64,
-    /// Parts of large blocks that were completed.
+    /// Requests for ranges of large blocks that were completed.
     pub parts: u64,
     /// Bytes of blocks that an earlier run left, that were verified, and that were not fetched
     /// again.
@@ -58,7 +58,7 @@ pub struct TrafficCounts {
     pub computed_shards: u64,
 }
 
-/// Why a part did not arrive whole. The bytes verified before stay.
+/// Why a requested range did not arrive whole. The bytes verified before stay.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
     /// The bytes do not match the hash: the holder misbehaves.
@@ -78,8 +78,8 @@ pub enum ReceiveError {
 /// What a transfer does next.
 #[derive(Debug)]
 pub enum Next {
-    /// It fetches this part.
-    Part(Part),
+    /// It fetches this range.
+    Fetch(RangeRequest),
     /// All bytes are here: call [`Incoming::finish`].
     Whole,
     /// The block arrived another way, or is no longer missing. [`Incoming::finish`] tells which.
@@ -88,8 +88,8 @@ pub enum Next {
 
 impl Store {
     /// Begins a transfer of a large block that continues where earlier ones stopped. Fails if the
-    /// block is arriving in another size, or if there is no room for its missing bytes. Blocks
-    /// while it reads what an earlier run left of the block.
+    /// block is arriving in another size, or if there is no room for its missing bytes. Blocks the
+    /// thread while it reads what an earlier run left of the block.
     pub fn incoming(&self, hash: ContentHash, size: u64) -> Result<Incoming, StoreError> {
         let arrival = self.shared.arrivals.join(&self.shared, hash, size)?;
         Ok(Incoming {
@@ -118,13 +118,13 @@ impl Incoming {
         self.arrival.state().holder = holder;
     }
 
-    /// What this transfer does next.
+    /// Returns what this transfer does next.
     pub fn next(&self) -> Next {
         let state = self.arrival.state();
         match state.progress.next() {
             None => Next::Whole,
-            Some(_) if self.arrival.is_pointless(&state) => Next::Over,
-            Some(range) => Next::Part(Part {
+            Some(_) if self.arrival.is_unwanted(&state) => Next::Over,
+            Some(range) => Next::Fetch(RangeRequest {
                 shared: Arc::clone(&self.shared),
                 arrival: Arc::clone(&self.arrival),
                 range,
@@ -139,12 +139,13 @@ impl Incoming {
         while !self.is_over() && changed.changed().await.is_ok() {}
     }
 
-    /// Whether that is so now.
+    /// Returns whether the transfer can stop: the block is no longer missing, and has no readers.
     pub fn is_over(&self) -> bool {
-        self.arrival.is_pointless(&self.arrival.state())
+        self.arrival.is_unwanted(&self.arrival.state())
     }
 
-    /// An empty block has no group to verify, so this compares its hash.
+    /// Returns whether all bytes have arrived. An empty block has no group to verify, so its hash
+    /// is compared here.
     fn is_complete(&self) -> bool {
         let Arrival { hash, size, .. } = &*self.arrival;
         self.arrival.state().progress.is_complete() && (*size > 0 || *hash == ContentHash::of(&[]))
@@ -164,20 +165,24 @@ impl Incoming {
                 Err(PutError::Incomplete)
             };
         }
+
         // This runs to its end on the blocking pool, so that a caller who gives up leaves nothing
         // half done.
         let durable = spawn_blocking(move || {
             // After a failure only one of the two files may have its final name. The next transfer
-            // begins anew.
-            let result = self
-                .make_durable()
-                .inspect_err(|_| self.shared.arrivals.forget(self.arrival.hash));
+            // begins again.
+            let result = self.make_durable();
+            if result.is_err() {
+                self.shared.arrivals.forget(self.arrival.hash);
+            }
             *placed = result.is_ok();
             result
         });
         durable.await.map_err(io::Error::other)?
     }
 
+    /// Gives the complete file its final name, or reads a small block for the database, and waits
+    /// for the commit of its row.
     fn make_durable(&self) -> Result<(), PutError> {
         let Self {
             shared, arrival, ..
@@ -203,38 +208,39 @@ impl Incoming {
             arrival.data.file.read_exact_at(0, &mut bytes)?;
             BlockRow::small(shared, hash, bytes.into())
         };
+
         let row = BlockRow {
             is_cache: shared.space.is_for_cache(hash),
             ..row
         };
-        Ok(Handle::current()
-            .block_on(shared.queue.ask(|reply| Request::Block(row, Some(reply))))?)
+        let commit = shared.queue.ask(|reply| Request::Block(row, Some(reply)));
+        Ok(Handle::current().block_on(commit)?)
     }
 }
 
-/// The bytes of a block that one request fetches.
-pub struct Part {
+/// One request of a transfer: the range of a block that it fetches, and the means to store it.
+pub struct RangeRequest {
     shared: Arc<Shared>,
     arrival: Arc<Arrival>,
     range: Range<u64>,
 }
 
-impl std::fmt::Debug for Part {
+impl std::fmt::Debug for RangeRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Part")
+        f.debug_struct("RangeRequest")
             .field("hash", &self.arrival.hash)
             .field("range", &self.range)
             .finish_non_exhaustive()
     }
 }
 
-impl Part {
-    /// The range to ask the holder for, in bytes.
+impl RangeRequest {
+    /// Returns the range to ask the holder for, in bytes.
     pub fn range(&self) -> Range<u64> {
         self.range.clone()
     }
 
-    /// Only its beginning, for a transfer that must not send long bursts.
+    /// Cuts the range down to its first 4 MiB, for a transfer that must not send long bursts.
     #[must_use]
     pub fn shortened(self) -> Self {
         Self {
@@ -244,22 +250,27 @@ impl Part {
     }
 
     /// Takes a holder's bao encoding of [`Self::range`]. Ends early if other bytes have become more
-    /// urgent. Blocks.
+    /// urgent. Blocks the thread.
     pub fn receive(&self, encoded: impl Read) -> Result<(), ReceiveError> {
         let mut sink = Sink::new(&self.shared, &self.arrival, self.range.start);
         let decoded = self.decode(&self.range, encoded, &mut sink);
         // The groups before a wrong or missing one are kept.
-        sink.flush().map_err(|error| self.unwritten(error))?;
-        decoded.inspect(|()| self.shared.traffic.lock().parts += 1)
+        sink.flush().map_err(|error| self.on_write_error(error))?;
+        decoded?;
+        self.shared.traffic.lock().parts += 1;
+        Ok(())
     }
 
-    /// Takes a stripe that overlaps [`Self::range`]. Several threads may do so at once. Blocks.
+    /// Takes a stripe that overlaps [`Self::range`]. Several threads may do so at once. Blocks the
+    /// thread.
     pub fn receive_stripe(&self, stripe: &Stripe) -> Result<(), ReceiveError> {
         let mut sink = Sink::new(&self.shared, &self.arrival, stripe.range.start);
         self.decode(&stripe.range, &stripe.encoded[..], &mut sink)?;
-        sink.flush().map_err(|error| self.unwritten(error))
+        sink.flush().map_err(|error| self.on_write_error(error))
     }
 
+    /// Verifies the Bao encoding of `range`, and writes its tree nodes to the outboard and its
+    /// groups to `sink`. Stops early if a reader needs other bytes.
     fn decode(
         &self,
         range: &Range<u64>,
@@ -273,26 +284,27 @@ impl Part {
             ..
         } = &*self.arrival;
         let ranges = chunks(range);
-        let tree = BaoTree::new(*size, BLOCK);
+        let tree = BaoTree::new(*size, BAO_GROUP);
         let mut outboard = PostOrderOutboard {
             root: hash.0.into(),
             tree,
             data: outboard.file.clone(),
         };
+
         for item in DecodeResponseIter::new(hash.0.into(), tree, encoded, &ranges) {
-            let written = match item.map_err(|error| self.received(&error))? {
+            let written = match item.map_err(|error| self.on_decode_error(&error))? {
                 BaoContentItem::Parent(parent) => outboard.save(parent.node, &parent.pair),
-                BaoContentItem::Leaf(leaf) if self.gives_way_at(leaf.offset) => break,
+                BaoContentItem::Leaf(leaf) if self.should_yield_at(leaf.offset) => break,
                 BaoContentItem::Leaf(leaf) => sink.push(&leaf.data),
             };
-            written.map_err(|error| self.unwritten(error))?;
+            written.map_err(|error| self.on_write_error(error))?;
         }
         Ok(())
     }
 
-    /// Whether to break off before that offset, because a reader waits for bytes that are not about
-    /// to come.
-    fn gives_way_at(&self, offset: u64) -> bool {
+    /// Returns whether to break off before `offset`, because all waiting readers need bytes that
+    /// are not about to come. This is checked once in each [`STRIDE`].
+    fn should_yield_at(&self, offset: u64) -> bool {
         let is_due =
             offset > self.range.start && (offset - self.range.start).is_multiple_of(STRIDE);
         is_due
@@ -303,9 +315,9 @@ impl Part {
                 .is_awaited_only_outside(self.range.start..offset + STRIDE)
     }
 
-    /// After an error of a further disk, the next transfer begins again on the disk that is best
-    /// then.
-    fn unwritten(&self, error: io::Error) -> ReceiveError {
+    /// Converts the error of a write. If a further disk has failed, also forgets the partial block,
+    /// so that the next transfer begins again on the disk that is best then.
+    fn on_write_error(&self, error: io::Error) -> ReceiveError {
         if !self.arrival.data.disk().is_further() {
             return ReceiveError::Local(error);
         }
@@ -314,9 +326,10 @@ impl Part {
         ReceiveError::DiskLost
     }
 
-    fn received(&self, error: &DecodeError) -> ReceiveError {
+    /// Converts an error of the Bao decoder, and counts the bytes that did not match their hash.
+    fn on_decode_error(&self, error: &DecodeError) -> ReceiveError {
         let wrong = match error {
-            DecodeError::ParentHashMismatch(_) => 64,
+            DecodeError::ParentHashMismatch(_) => TREE_NODE as u64,
             DecodeError::LeafHashMismatch(_) => GROUP,
             DecodeError::ParentNotFound(_) | DecodeError::LeafNotFound(_) | DecodeError::Io(_) => {
                 return ReceiveError::Ended;
@@ -336,7 +349,7 @@ mod tests {
 
     use super::super::Stalled;
     use super::super::fixture::{Fixture, blob, content, noise, write};
-    use super::progress::PART;
+    use super::progress::MAX_REQUEST;
     use super::*;
 
     fn read(file: &crate::FileReader, length: u64) -> Vec<u8> {
@@ -354,7 +367,7 @@ mod tests {
 
     const SIZE: u64 = 20 * GROUP + 100;
     /// Size of a block with several parts.
-    const LARGE: u64 = PART + 5 * GROUP + 100;
+    const LARGE: u64 = MAX_REQUEST + 5 * GROUP + 100;
 
     fn bytes(size: u64, seed: u8) -> Vec<u8> {
         noise(usize::try_from(size).unwrap(), seed)
@@ -390,9 +403,9 @@ mod tests {
         node.store.incoming(hash, size).unwrap()
     }
 
-    fn part(incoming: &Incoming) -> Part {
+    fn part(incoming: &Incoming) -> RangeRequest {
         match incoming.next() {
-            Next::Part(part) => part,
+            Next::Fetch(part) => part,
             next @ (Next::Whole | Next::Over) => panic!("no part but {next:?}"),
         }
     }
@@ -401,7 +414,7 @@ mod tests {
     async fn bring_all(holder: &Fixture, node: &Fixture, hash: ContentHash, size: u64) -> u64 {
         let incoming = begin(node, hash, size);
         let mut brought = 0;
-        while let Next::Part(part) = incoming.next() {
+        while let Next::Fetch(part) = incoming.next() {
             let sent = encoded(holder, hash, part.range());
             part.receive(&sent[..]).unwrap();
             brought += sent.len() as u64;
@@ -417,8 +430,8 @@ mod tests {
         let (holder, node) = two_nodes(&bytes).await;
         assert_eq!(node.store.missing(None, 9).unwrap().len(), 1);
         let first = begin(&node, hash, LARGE);
-        let short = encoded(&holder, hash, 0..PART);
-        assert_eq!(part(&first).range(), 0..PART);
+        let short = encoded(&holder, hash, 0..MAX_REQUEST);
+        assert_eq!(part(&first).range(), 0..MAX_REQUEST);
         assert!(matches!(
             part(&first).receive(&short[..short.len() / 2]),
             Err(ReceiveError::Ended)
@@ -427,7 +440,7 @@ mod tests {
         drop(first);
         assert_eq!(
             part(&begin(&node, hash, LARGE)).range(),
-            here..PART,
+            here..MAX_REQUEST,
             "what was verified is not asked for again"
         );
         bring_all(&holder, &node, hash, LARGE).await;
@@ -447,7 +460,7 @@ mod tests {
 
         // A node that received a block in parts is a holder like any other, also after a crash.
         let node = node.after_a_crash();
-        for range in [0..LARGE, GROUP..2 * GROUP, PART..LARGE] {
+        for range in [0..LARGE, GROUP..2 * GROUP, MAX_REQUEST..LARGE] {
             assert!(encoded(&node, hash, range.clone()) == encoded(&holder, hash, range));
         }
     }
@@ -549,7 +562,7 @@ mod tests {
         let (holder, node) = two_nodes(&bytes).await;
         let incoming = begin(&node, hash, LARGE);
         part(&incoming)
-            .receive(&encoded(&holder, hash, 0..PART)[..])
+            .receive(&encoded(&holder, hash, 0..MAX_REQUEST)[..])
             .unwrap();
         // The damaged group is found, whatever part of the tree was written.
         let crashed = node.after_a_crash();
@@ -561,10 +574,13 @@ mod tests {
             .unwrap();
         data.write_all_at(&[0; 10], 3 * GROUP).unwrap();
         let sent = bring_all(&holder, &crashed, hash, LARGE).await;
-        let missing = LARGE - PART + GROUP;
+        let missing = LARGE - MAX_REQUEST + GROUP;
         assert!((missing..missing + missing / 50).contains(&sent), "{sent}");
         let traffic = crashed.store.traffic();
-        assert_eq!((traffic.resumed, traffic.kept), (PART - GROUP, missing));
+        assert_eq!(
+            (traffic.resumed, traffic.kept),
+            (MAX_REQUEST - GROUP, missing)
+        );
         assert!(crashed.bytes(hash) == Some(bytes));
         assert!(crashed.files("partial").is_empty());
     }
@@ -705,13 +721,17 @@ mod tests {
         let (holder, node) = two_nodes(&bytes).await;
         let incoming = begin(&node, hash, LARGE);
         let first = part(&incoming);
-        incoming.arrival.state().progress.begin_wait(PART - 1);
+        incoming
+            .arrival
+            .state()
+            .progress
+            .begin_wait(MAX_REQUEST - 1);
         first
             .receive(&encoded(&holder, hash, first.range())[..])
             .unwrap();
         assert_eq!(
             (incoming.received(), part(&incoming).range()),
-            (STRIDE, PART - GROUP..PART)
+            (STRIDE, MAX_REQUEST - GROUP..MAX_REQUEST)
         );
     }
 
@@ -867,7 +887,7 @@ mod tests {
                             node = node.reopened();
                         }
                         Step::Bring(count, flipped) => {
-                            let Some(Next::Part(part)) = transfers.get(which).map(Incoming::next) else { continue };
+                            let Some(Next::Fetch(part)) = transfers.get(which).map(Incoming::next) else { continue };
                             let mut sent = encoded(&holder, hash, part.range());
                             sent.truncate(count);
                             if let Some(byte) = sent.last_mut().filter(|_| flipped) {

@@ -112,7 +112,7 @@ use gossip_cdn_protocol::{
 };
 use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
-pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
+pub use incoming::{Incoming, Next, RangeRequest, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
 pub use log::{Log, LogSize, PAGE_BYTES};
 pub use objects::schedule::{ScheduledTask, Sighting, Subject};

@@ -61,51 +61,39 @@ use super::{Identity, OpenError, Options, Shared, Usage, log, unless_damaged};
 /// The state of an open store, and what its writer needs.
 type Opened = (Arc<Shared>, mpsc::Receiver<Request>, Committer);
 
-/// Opens a folder. If a block of the database fails its checksum meanwhile, begins again with a
-/// triage.
+/// Opens the store in `dir`. If a page of the database fails its checksum meanwhile, tries once
+/// more, beginning with a triage of the damage.
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<Opened, OpenError> {
     let health = Arc::<Health>::default();
-    let opened = try_open(dir, options.clone(), faults.clone(), Arc::clone(&health));
-    // The first attempt may have replaced the node's key already.
-    if opened.is_ok() || !health.has_mismatch() || options.new_key {
-        return opened;
+    let first_attempt = try_open(dir, options.clone(), faults.clone(), Arc::clone(&health));
+    let needs_triage = first_attempt.is_err() && health.has_mismatch();
+    // With `new_key` there is no second attempt: the first may have replaced the key already.
+    if !needs_triage || options.new_key {
+        return first_attempt;
     }
     health.recover_silently();
     try_open(dir, options, faults, health)
 }
 
+/// Makes one attempt to open the store: locks the folder, recovers the database and the journal,
+/// and commits the node's next incarnation.
 fn try_open(
     dir: &Path,
     options: Options,
     faults: Faults,
     health: Arc<Health>,
 ) -> Result<Opened, OpenError> {
-    let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
-    let refused = |error: Error| {
-        // Then nothing is wrong with the database, and room may come back.
-        if matches!(&error, Error::Io(source) if source.kind() == ErrorKind::StorageFull) {
-            return OpenError::Io {
-                path: dir.to_owned(),
-                source: ErrorKind::StorageFull.into(),
-            };
-        }
-        if health.blames_disk_for(&error) {
-            return OpenError::Disk {
-                dir: dir.to_owned(),
-                reason: error.to_string(),
-            };
-        }
-        OpenError::Database {
-            dir: dir.to_owned(),
-            reason: error.to_string(),
-        }
-    };
+    let folder = Folder::open(dir, &options.cluster, faults.clone())?;
+    let to_open_error = |error| open_error(dir, &health, error);
     let database = Database::new(options.cache_bytes, Arc::clone(&health), faults);
     let hasher = ItemHasher::new(&options.cluster);
-    let must_check = triage_if_due(&folder, &database, &hasher).map_err(refused)?;
+
+    // Recover the last commit. redb panics on some kinds of damage, hence `unless_damaged`.
+    let must_check = triage_if_due(&folder, &database, &hasher).map_err(to_open_error)?;
     let path = database_path(&folder)?;
-    // redb panics on some kinds of damage.
-    let db = unless_damaged(|| database.open(&path)).map_err(refused)?;
+    let db = unless_damaged(|| database.open(&path)).map_err(to_open_error)?;
+    let content = unless_damaged(|| recover(&folder, &db, &options, &hasher, must_check))
+        .map_err(to_open_error)?;
     let FolderContent {
         journal,
         bytes,
@@ -113,29 +101,26 @@ fn try_open(
         damage,
         summary,
         is_verified,
-    } = unless_damaged(|| find(&folder, &db, &options, &hasher, must_check)).map_err(refused)?;
+    } = content;
     database.put(db);
     if path != folder.database() {
         at(dir, folder.publish_database())?;
     }
+
+    // Decide who the node is, and whether it may use this folder.
     let view = || recent.view(|| database.begin_read());
-    let (identity, usage) =
-        unless_damaged(|| Ok((identity(&view()?, &options)?, view()?.meta(tables::USAGE)?)))
-            .map_err(refused)?;
-    unless_damaged(|| check_entry(&view()?, &identity, &options)).map_err(refused)??;
-    // A node that has found a new secret in its configuration has the fresh key already.
-    let identity =
-        if options.new_key && (identity.secret != options.fresh_key || identity.incarnation == 1) {
-            rotated(identity, options.fresh_key)?
-        } else {
-            identity
-        };
-    let invited = invited(&identity, options.entry.as_ref())?;
-    let layout: Option<Layout> =
-        unless_damaged(|| view()?.meta(tables::LAYOUT)).map_err(refused)?;
-    let offered = layout
-        .and_then(|layout| Some(layout.offers.get(&identity.id)?.space))
-        .unwrap_or(0);
+    let identity = unless_damaged(|| next_identity(&view()?, &options)).map_err(to_open_error)?;
+    let usage = unless_damaged(|| view()?.meta(tables::USAGE)).map_err(to_open_error)?;
+    let refusal = unless_damaged(|| reason_to_refuse(&view()?, &identity, &options))
+        .map_err(to_open_error)?;
+    if let Some(refusal) = refusal {
+        return Err(refusal);
+    }
+    let identity = replace_key_if_asked(identity, &options)?;
+    let contacts = invited_contacts(&identity, options.entry.as_ref())?;
+    let offered_space =
+        unless_damaged(|| offered_space(&view()?, &identity)).map_err(to_open_error)?;
+
     let damages = Damages::default();
     damages.count(|counts| *counts = damage);
     let (queue, requests) = Queue::new();
@@ -159,7 +144,7 @@ fn try_open(
         shard_hashes: Default::default(),
         computed_trees: Default::default(),
         buffer_budget: Arc::new(tokio::sync::Semaphore::new(crate::upload::BUFFER_BUDGET)),
-        space: SpaceState::new(offered),
+        space: SpaceState::new(offered_space),
         remote: Default::default(),
         commits: 0.into(),
         generations: 0.into(),
@@ -174,32 +159,76 @@ fn try_open(
         disks: Disks::new(identity.incarnation),
         folder,
     });
+
     let mut committer = Committer::new(Arc::clone(&shared), journal);
-    let begin = || {
-        // The uploads of these blocks ended with the previous process.
-        let unowned = unowned(&shared.view()?)?;
-        let rows = rows_of_entry(&shared.view()?, &identity, invited)?;
-        committer.begin_generation(identity, unowned.into_iter().collect(), rows)?;
-        sweep(&shared)?;
-        // Otherwise the first turn of the data folder does that.
-        if is_verified {
-            give_up_gone_files(&shared, &mut committer)
-        } else {
-            Ok(())
-        }
-    };
-    unless_damaged(begin).map_err(refused)?;
+    unless_damaged(|| begin_incarnation(&shared, &mut committer, identity, contacts))
+        .map_err(to_open_error)?;
     Ok((shared, requests, committer))
 }
 
-/// Opens a store again that failed or could not be read. Returns its journal. Nothing can be read
-/// meanwhile.
+/// Converts an error of the database, depending on whether the disk or the content is to blame.
+fn open_error(dir: &Path, health: &Health, error: Error) -> OpenError {
+    let dir = dir.to_owned();
+    if matches!(&error, Error::Io(source) if source.kind() == ErrorKind::StorageFull) {
+        // Nothing is wrong with the database, and space may become free.
+        return OpenError::Io {
+            path: dir,
+            source: ErrorKind::StorageFull.into(),
+        };
+    }
+    let reason = error.to_string();
+    if health.blames_disk_for(&error) {
+        OpenError::Disk { dir, reason }
+    } else {
+        OpenError::Database { dir, reason }
+    }
+}
+
+/// Returns the bytes that the stored layout says this node offers, or 0 if it has no offer.
+fn offered_space(view: &View, identity: &Identity) -> Result<u64, Error> {
+    let Some(layout) = view.meta::<Layout>(tables::LAYOUT)? else {
+        return Ok(0);
+    };
+    Ok(layout
+        .offers
+        .get(&identity.id)
+        .map_or(0, |offer| offer.space))
+}
+
+/// Makes the first commit after a start, which stores `identity`, and cleans up after the previous
+/// process.
+fn begin_incarnation(
+    shared: &Shared,
+    committer: &mut Committer,
+    identity: Identity,
+    contacts: Option<Vec<String>>,
+) -> Result<(), Error> {
+    // The uploads of these blocks ended with the previous process.
+    let abandoned = unreferenced_blocks(&shared.view()?)?;
+    let rows = enrolment_rows(&shared.view()?, &identity, contacts)?;
+    committer.begin_generation(identity, abandoned.into_iter().collect(), rows)?;
+    sweep_at_start(shared)?;
+
+    // A large store has skipped its checks, and looks for lost files in the background.
+    if shared.is_verified.load(Ordering::Relaxed) {
+        mark_gone_files_missing(shared, committer)?;
+    }
+    Ok(())
+}
+
+/// Closes the database of a store that has failed, recovers it from the disk as at a start, and
+/// returns the journal. Nothing can be read meanwhile.
 pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
     let Shared {
-        folder, database, ..
+        folder,
+        database,
+        options,
+        hasher,
+        ..
     } = shared;
     database.close();
-    triage_if_due(folder, database, &shared.hasher)?;
+    triage_if_due(folder, database, hasher)?;
+    // After a failed sync, the page cache may hold writes that never reached the disk.
     for path in [
         folder.database(),
         sums_path(&folder.database()),
@@ -207,76 +236,82 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
     ] {
         database::drop_page_cache(&File::open(path)?);
     }
+
     let db = unless_damaged(|| database.open(&folder.database()))?;
-    let FolderContent {
-        journal,
-        bytes,
-        recent,
-        damage,
-        summary,
-        is_verified,
-    } = unless_damaged(|| find(folder, &db, &shared.options, &shared.hasher, true))?;
-    shared.is_verified.store(is_verified, Ordering::Relaxed);
-    shared.recent.restart(recent);
-    shared.journal_backlog.store(bytes, Ordering::Relaxed);
+    let must_check = true;
+    let content = unless_damaged(|| recover(folder, &db, options, hasher, must_check))?;
+
+    // Replace everything in memory that describes the folder.
+    shared
+        .is_verified
+        .store(content.is_verified, Ordering::Relaxed);
+    shared.recent.restart(content.recent);
+    shared
+        .journal_backlog
+        .store(content.bytes, Ordering::Relaxed);
     shared
         .owed
-        .store(reserve::growth(bytes, 0), Ordering::Relaxed);
+        .store(reserve::growth(content.bytes, 0), Ordering::Relaxed);
     database.put(db);
     shared.damages.count(|counts| {
-        (counts.records, counts.indexes) = (
-            counts.records + damage.records,
-            counts.indexes + damage.indexes,
-        )
+        counts.records += content.damage.records;
+        counts.indexes += content.damage.indexes;
     });
-    *shared.counted.lock() = Some(summary);
+    *shared.counted.lock() = Some(content.summary);
     *shared.usage.lock() = shared.view()?.meta(tables::USAGE)?.unwrap_or_default();
-    Ok(journal)
+    Ok(content.journal)
 }
 
-/// The identity of this node in a new generation of the same process. The key in memory is used
-/// only if the disk has none.
-pub(super) fn identity_after_reopening(shared: &Shared) -> Result<Identity, Error> {
+/// Returns the identity of this node after its store was reopened in the same process. The key in
+/// memory is used only if the disk has none.
+pub(super) fn identity_again(shared: &Shared) -> Result<Identity, Error> {
     let options = Options {
         fresh_key: shared.identity.lock().secret,
         ..shared.options.clone()
     };
-    identity(&shared.view()?, &options)
+    next_identity(&shared.view()?, &options)
 }
 
-/// Cleans up after the first commit of a new generation in the same process. Blocks of uploads
-/// under way stay.
+/// Cleans up after the first commit of a reopened store. The blocks of running uploads stay.
 pub(super) fn keep_pinned(shared: &Shared) -> Result<(), Error> {
-    shared.guards.release_unguarded(unowned(&shared.view()?)?);
-    sweep_unpinned(shared)
+    shared
+        .guards
+        .release_unguarded(unreferenced_blocks(&shared.view()?)?);
+    sweep_unguarded(shared)
 }
 
-/// Removes block files without a row, unless something in this process is about to write that
-/// row.
-fn sweep_unpinned(shared: &Shared) -> Result<(), Error> {
+/// Removes the block files that have no row, unless they are guarded: then something in this
+/// process is about to write that row.
+fn sweep_unguarded(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
-    shared.folder.sweep(|hash| {
-        let is_needed = needs_file(&view, hash)? || !shared.guards.condemn_files(hash);
-        Ok::<_, Error>(is_needed)
+    shared.folder.sweep::<Error>(|hash| {
+        if needs_file(&view, hash)? {
+            return Ok(true);
+        }
+        let is_condemned = shared.guards.condemn_files(hash);
+        Ok(!is_condemned)
     })?;
     shared.guards.end_all_deletions();
     Ok(())
 }
 
-/// Examines a closed database if one of its blocks has failed its checksum, or if it has no
-/// checksums. Returns whether its records have to be checked because of this triage, or of an
-/// earlier one.
+/// Runs a triage of the closed database if one of its pages has failed its checksum, or if it has
+/// no checksums. Returns whether all records must be checked, because of this triage or an earlier
+/// one.
 fn triage_if_due(folder: &Folder, database: &Database, hasher: &ItemHasher) -> Result<bool, Error> {
     let path = folder.database();
-    let is_due =
-        path.try_exists()? && (database.health.has_mismatch() || !sums_path(&path).try_exists()?);
-    if is_due {
-        database.triage(&path, hasher)?;
+    if path.try_exists()? {
+        let is_due = database.health.has_mismatch() || !sums_path(&path).try_exists()?;
+        if is_due {
+            database.triage(&path, hasher)?;
+            return Ok(true);
+        }
     }
-    Ok(is_due || unchecked_path(&path).try_exists()?)
+    Ok(unchecked_path(&path).try_exists()?)
 }
 
-/// The path of the database, or the temporary one at which a new database is created.
+/// Returns the path of the database. If there is none yet, returns the temporary path at which a
+/// new database is created.
 fn database_path(folder: &Folder) -> Result<PathBuf, OpenError> {
     let named = folder.database();
     if at(&named, named.try_exists())? {
@@ -308,64 +343,28 @@ struct FolderContent {
     is_verified: bool,
 }
 
-fn find(
+/// A journal that was opened, with the rows that only it has.
+struct Replayed {
+    journal: Journal,
+    /// Length of these rows in the journal, in bytes.
+    bytes: u64,
+    recent: Memtables,
+}
+
+/// Replays the journal, checks all records and their indexes, and repairs the damage that it finds.
+/// Unless `must_check`, a large store skips the check, and relies on its stored summary.
+fn recover(
     folder: &Folder,
     db: &redb::Database,
     options: &Options,
     hasher: &ItemHasher,
     must_check: bool,
 ) -> Result<FolderContent, Error> {
-    let path = folder.journal();
-    // A database without a name has no tables yet.
-    let known = if folder.database().try_exists()? {
-        journal_key(db)?
-    } else {
-        None
-    };
-    let is_there = path.try_exists()?;
-    if known.is_some() && !is_there {
-        return Err(Error::Corrupted(
-            "the journal is missing (the write-ahead log, in the file `journal`)".to_owned(),
-        ));
-    }
-    // The journal has its full size before the database learns its key. Its lost end may have held
-    // acknowledged writes.
-    if known.is_some() && path.metadata()?.len() < CAPACITY as u64 {
-        return Err(Error::Corrupted(
-            "the journal is truncated (the write-ahead log, in the file `journal`)".to_owned(),
-        ));
-    }
-    let key = known.unwrap_or_else(|| {
-        blake3::derive_key(
-            "gossip-cdn 2026 journal of the message history",
-            &options.fresh_key,
-        )
-    });
-    let sequence = if known.is_some() {
-        tables::journaled(&db.begin_read()?)?
-    } else {
-        0
-    };
-    let (journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults.clone())?;
-    if !is_there {
-        folder.sync()?;
-    }
-    if known.is_none() {
-        change(db, Durability::Immediate, |transaction| {
-            tables::make(transaction)?;
-            transaction
-                .open_table(tables::META.definition)?
-                .insert(tables::JOURNAL_KEY, &key[..])?;
-            Ok(())
-        })?;
-    }
-    let bytes = bodies.iter().map(|body| body.len() as u64).sum();
-    let rows = Memtable::default();
-    (sequence..)
-        .zip(bodies)
-        .try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
-    tables::require_all(&db.begin_read()?)?;
-    let recent = Memtables::of(rows, journal.sequence());
+    let Replayed {
+        journal,
+        bytes,
+        recent,
+    } = replay_journal(folder, db, options)?;
     let view = || recent.view(|| Ok(db.begin_read()?));
     if !must_check && let Some(summary) = tables::summary::kept(&view()?, hasher.sketch())? {
         return Ok(FolderContent {
@@ -377,40 +376,113 @@ fn find(
             is_verified: false,
         });
     }
+
     let checked = rows::check(view, hasher)?;
-    let is_right = checked.damaged.is_empty() && checked.matches_indexes(&view()?)?;
+    let mut damage = DamageCounts::default();
+    if !checked.damaged.is_empty() {
+        damage.records = checked.damaged.len() as u64;
+    } else if !checked.matches_indexes(&view()?)? {
+        damage.indexes = 1;
+    }
+
     let Checked {
         damaged, summary, ..
     } = checked;
-    let counts = DamageCounts {
-        records: damaged.len() as u64,
-        indexes: u64::from(!is_right && damaged.is_empty()),
-        ..DamageCounts::default()
-    };
-    let mut found = FolderContent {
+    let mut content = FolderContent {
         journal,
         bytes,
         recent,
-        damage: counts,
+        damage,
         summary,
         is_verified: true,
     };
-    if !is_right {
-        found.repair(db, &damaged, hasher)?;
+    if damage.records > 0 || damage.indexes > 0 {
+        content.repair(db, &damaged, hasher)?;
     }
-    // If it stays, the next start only takes longer.
+    // If this marker cannot be removed, the next start only takes longer.
     std::fs::remove_file(unchecked_path(&folder.database())).ok();
-    Ok(found)
+    Ok(content)
+}
+
+/// Opens the journal, and reads the rows that the database lacks into memory. For a new database,
+/// creates the journal and the tables.
+fn replay_journal(
+    folder: &Folder,
+    db: &redb::Database,
+    options: &Options,
+) -> Result<Replayed, Error> {
+    let path = folder.journal();
+    // A database that still has its temporary name has no tables yet.
+    let stored_key = if folder.database().try_exists()? {
+        journal_key(db)?
+    } else {
+        None
+    };
+    let has_journal_file = path.try_exists()?;
+
+    let (key, first_sequence) = if let Some(key) = stored_key {
+        require_whole_journal(&path, has_journal_file)?;
+        (key, tables::journaled(&db.begin_read()?)?)
+    } else {
+        let context = "gossip-cdn 2026 journal of the message history";
+        (blake3::derive_key(context, &options.fresh_key), 0)
+    };
+    let (journal, bodies) =
+        Journal::open(&path, key, first_sequence, CAPACITY, folder.faults.clone())?;
+    if !has_journal_file {
+        folder.sync()?;
+    }
+    if stored_key.is_none() {
+        change(db, Durability::Immediate, |transaction| {
+            tables::make(transaction)?;
+            transaction
+                .open_table(tables::META.definition)?
+                .insert(tables::JOURNAL_KEY, &key[..])?;
+            Ok(())
+        })?;
+    }
+
+    let bytes = bodies.iter().map(|body| body.len() as u64).sum();
+    let rows = Memtable::default();
+    for (sequence, body) in (first_sequence..).zip(bodies) {
+        read_rows(&body, &rows, sequence)?;
+    }
+    tables::require_all(&db.begin_read()?)?;
+    let recent = Memtables::of(rows, journal.sequence());
+    Ok(Replayed {
+        journal,
+        bytes,
+        recent,
+    })
+}
+
+/// Fails if the journal of a database that has used one is missing or truncated. What is lost may
+/// have held acknowledged writes.
+fn require_whole_journal(path: &Path, exists: bool) -> Result<(), Error> {
+    if !exists {
+        return Err(Error::Corrupted(
+            "the journal is missing (the write-ahead log, in the file `journal`)".to_owned(),
+        ));
+    }
+    // A journal has its full size before the database learns its key.
+    if path.metadata()?.len() < CAPACITY as u64 {
+        return Err(Error::Corrupted(
+            "the journal is truncated (the write-ahead log, in the file `journal`)".to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 impl FolderContent {
-    /// Puts everything into the tables, removes the damaged rows, and makes the indexes anew.
+    /// Moves the journal's rows into the tables, removes the `damaged` records, and rebuilds the
+    /// indexes. The journal is empty afterwards.
     fn repair(
         &mut self,
         db: &redb::Database,
         damaged: &[KeyBytes],
         hasher: &ItemHasher,
     ) -> Result<(), Error> {
+        // Only the last commit is durable, so a crash leaves no half of the repair.
         change(db, Durability::None, |transaction| {
             self.recent.freeze(0).put_into(transaction)?;
             rows::drop_damaged(transaction, damaged)
@@ -425,40 +497,35 @@ impl FolderContent {
             }
             tables::note_journaled(transaction, self.journal.sequence())
         })?;
-        // A row with a damaged key may be out of order, and then a search does not find it.
-        if !damaged.is_empty()
-            && !rows::check(
-                || Memtables::default().view(|| Ok(db.begin_read()?)),
-                hasher,
-            )?
-            .damaged
-            .is_empty()
-        {
-            return Err(Error::Corrupted(
-                "a damaged record cannot be removed".to_owned(),
-            ));
-        }
-        match damaged.len() {
-            0 => tracing::error!(
+
+        if damaged.is_empty() {
+            tracing::error!(
                 "the indexes did not match the records and were rebuilt; check the disk that \
                  holds the data folder"
-            ),
-            found => tracing::error!(
-                found,
+            );
+        } else {
+            // A row with a damaged key may be out of order, and then its removal does not find it.
+            let view = || Memtables::default().view(|| Ok(db.begin_read()?));
+            if !rows::check(view, hasher)?.damaged.is_empty() {
+                return Err(Error::Corrupted(
+                    "a damaged record cannot be removed".to_owned(),
+                ));
+            }
+            tracing::error!(
+                found = damaged.len(),
                 "removed corrupt records (blob metadata); they will be fetched again from other \
                  nodes"
-            ),
+            );
         }
+
         self.journal.restart();
-        (self.bytes, self.recent) = (
-            0,
-            Memtables::of(Memtable::default(), self.journal.sequence()),
-        );
+        self.bytes = 0;
+        self.recent = Memtables::of(Memtable::default(), self.journal.sequence());
         Ok(())
     }
 }
 
-/// Makes one commit.
+/// Runs `change` in a write transaction of `db`, and commits that.
 pub(super) fn change(
     db: &redb::Database,
     durability: Durability,
@@ -473,39 +540,40 @@ pub(super) fn change(
     Ok(transaction.commit()?)
 }
 
+/// Returns the key of the journal's checksums, or `None` if the database has never had a journal.
 pub(super) fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error> {
-    let row = db
-        .begin_read()?
-        .open_table(tables::META.definition)?
-        .get(tables::JOURNAL_KEY)?
-        .map(|row| row.value().try_into());
-    row.transpose()
-        .map_err(|_| Error::Corrupted("the journal's checksum key is not 32 bytes long".to_owned()))
+    let meta = db.begin_read()?.open_table(tables::META.definition)?;
+    let Some(row) = meta.get(tables::JOURNAL_KEY)? else {
+        return Ok(None);
+    };
+    match row.value().try_into() {
+        Ok(key) => Ok(Some(key)),
+        Err(_) => Err(Error::Corrupted(
+            "the journal's checksum key is not 32 bytes long".to_owned(),
+        )),
+    }
 }
 
-/// The identity of this node in its next incarnation.
-fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
-    let known = rows
-        .get(tables::META, tables::SECRET)?
-        .and_then(|row| <[u8; 32]>::try_from(row.value()).ok());
-    let (mut secret, incarnation) = match known {
-        Some(secret) => (
-            secret,
-            rows.meta::<u64>(tables::INCARNATION)?.unwrap_or_default(),
-        ),
-        None => (options.fresh_key, 0),
-    };
-    let mut node_credentials = rows.meta::<NodeCredentials>(tables::CREDENTIALS)?;
-    if let Some(credentials) = &mut node_credentials
-        && options
-            .entry
-            .as_ref()
-            .is_some_and(|entry| credentials.are_exposed_by(entry))
+/// Returns the identity of this node in its next incarnation. The node takes the fresh key of
+/// `options` if it has no key yet, or if its network's secret has been replaced.
+fn next_identity(view: &View, options: &Options) -> Result<Identity, Error> {
+    let mut secret = options.fresh_key;
+    let mut incarnation: u64 = 0;
+    if let Some(row) = view.get(tables::META, tables::SECRET)?
+        && let Ok(stored_secret) = <[u8; 32]>::try_from(row.value())
     {
-        // A node that can sign no further key becomes another node.
-        if let Some(rotated) =
-            credentials.rotated(&secret.into(), SecretKey::from(options.fresh_key).public())
-        {
+        secret = stored_secret;
+        incarnation = view.meta(tables::INCARNATION)?.unwrap_or_default();
+    }
+
+    let mut node_credentials = view.meta::<NodeCredentials>(tables::CREDENTIALS)?;
+    if let Some(credentials) = &mut node_credentials
+        && let Some(entry) = &options.entry
+        && credentials.are_exposed_by(entry)
+    {
+        // The old key signs the new one. If it can sign no further key, the node gets a new id.
+        let new_key = SecretKey::from(options.fresh_key).public();
+        if let Some(rotated) = credentials.rotated(&secret.into(), new_key) {
             *credentials = rotated;
         }
         secret = options.fresh_key;
@@ -518,122 +586,133 @@ fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
     ))
 }
 
-/// The same node with another key.
-fn rotated(identity: Identity, secret: [u8; 32]) -> Result<Identity, OpenError> {
-    let node_credentials = identity.node_credentials.and_then(|node_credentials| {
-        node_credentials.rotated(&identity.secret.into(), SecretKey::from(secret).public())
-    });
+/// Gives the node the fresh key of `options`, if they ask for a new key. The old key signs the new
+/// one, so the node keeps its id.
+fn replace_key_if_asked(identity: Identity, options: &Options) -> Result<Identity, OpenError> {
+    // A node that has found a new secret in its configuration has the fresh key already.
+    let is_replaced = identity.secret == options.fresh_key && identity.incarnation > 1;
+    if !options.new_key || is_replaced {
+        return Ok(identity);
+    }
+
+    let credentials = identity.node_credentials.ok_or(OpenError::NoSuccessor)?;
+    let new_key = SecretKey::from(options.fresh_key).public();
+    let rotated = credentials
+        .rotated(&identity.secret.into(), new_key)
+        .ok_or(OpenError::NoSuccessor)?;
     Ok(Identity {
-        secret,
-        node_credentials: Some(node_credentials.ok_or(OpenError::NoSuccessor)?),
+        secret: options.fresh_key,
+        node_credentials: Some(rotated),
         ..identity
     })
 }
 
-/// Whether what the folder holds allows the node the place in a network that it is about to take.
-fn check_entry(
-    rows: &View,
+/// Returns why the content of the folder keeps the node from taking its place in a network, or
+/// `None` if nothing does.
+fn reason_to_refuse(
+    view: &View,
     identity: &Identity,
     options: &Options,
-) -> Result<Result<(), OpenError>, Error> {
+) -> Result<Option<OpenError>, Error> {
+    // Only the folder of a node in a closed network has credentials.
     if options.refuses_open_folder
-        && rows.has(tables::META, tables::SECRET)?
-        && !rows.has(tables::META, tables::CREDENTIALS)?
+        && view.has(tables::META, tables::SECRET)?
+        && !view.has(tables::META, tables::CREDENTIALS)?
     {
-        return Ok(Err(OpenError::OpenNetwork));
+        return Ok(Some(OpenError::OpenNetwork));
     }
-    if matches!(options.entry, Some(Enrolment::Configured(_)))
-        && identity.node_credentials.is_none()
-    {
+    // A configured secret without a network to enter needs the credentials in the database.
+    let needs_credentials = matches!(options.entry, Some(Enrolment::Configured(_)));
+    if needs_credentials && identity.node_credentials.is_none() {
         return Err(Error::Corrupted(
             "the database file store.redb is missing or empty".to_owned(),
         ));
     }
-    let usage: Usage = rows.meta(tables::USAGE)?.unwrap_or_default();
-    let brings_blobs =
-        usage.live_blobs + usage.tombstones > 0 && !rows.has(tables::META, tables::CREDENTIALS)?;
-    Ok(match &identity.node_credentials {
-        Some(node_credentials)
-            if brings_blobs && node_credentials.admission.owner() != OwnerId::FOUNDER =>
-        {
-            Err(OpenError::NotEmpty)
-        }
-        Some(_) | None => Ok(()),
-    })
+
+    // A guest may not bring blobs into the network that it joins.
+    let usage: Usage = view.meta(tables::USAGE)?.unwrap_or_default();
+    let has_records = usage.live_blobs + usage.tombstones > 0;
+    let brings_blobs = has_records && !view.has(tables::META, tables::CREDENTIALS)?;
+    let is_guest = identity.owner() != OwnerId::FOUNDER;
+    Ok((brings_blobs && is_guest).then_some(OpenError::NotEmpty))
 }
 
-/// The addresses of members in an invitation that the node has taken; `None` without one.
-fn invited(
+/// Returns the addresses of the members that the node's invitation names, or `None` if it has no
+/// invitation. Fails if `entry` is for another network or owner than the node's credentials.
+fn invited_contacts(
     identity: &Identity,
     entry: Option<&Enrolment>,
 ) -> Result<Option<Vec<String>>, OpenError> {
-    match (&identity.node_credentials, entry) {
-        (Some(node_credentials), Some(entry)) if !node_credentials.fit(entry) => {
-            Err(OpenError::OtherNetwork)
-        }
-        (Some(_), Some(Enrolment::Invited(invitation))) => Ok(Some(
-            invitation
-                .entrances
-                .iter()
-                .map(|entrance| entrance.address.clone())
-                .collect(),
-        )),
-        _ => Ok(None),
+    let (Some(credentials), Some(entry)) = (&identity.node_credentials, entry) else {
+        return Ok(None);
+    };
+    if !credentials.fit(entry) {
+        return Err(OpenError::OtherNetwork);
     }
+    let Enrolment::Invited(invitation) = entry else {
+        return Ok(None);
+    };
+    let addresses = invitation
+        .entrances
+        .iter()
+        .map(|entrance| entrance.address.clone());
+    Ok(Some(addresses.collect()))
 }
 
-/// The rows that change with a node's place in its network. `contacts` are addresses of nodes that
-/// it has to meet.
-fn rows_of_entry(
-    rows: &View,
+/// Returns the names and values of the metadata rows that change with the node's place in its
+/// network: the `contacts` that it has to meet, and its access keys if its owner's secret has
+/// changed.
+fn enrolment_rows(
+    view: &View,
     identity: &Identity,
     contacts: Option<Vec<String>>,
 ) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
-    let mut changed = Vec::new();
+    let mut rows = Vec::new();
     if let Some(contacts) = contacts {
-        changed.push((tables::CONTACTS, tables::to_json(&[], &contacts)?));
+        rows.push((tables::CONTACTS, tables::to_json(&[], &contacts)?));
     }
-    let before = rows
-        .meta::<NodeCredentials>(tables::CREDENTIALS)?
-        .map(|credentials| credentials.owner_fingerprint());
-    if let Some(fingerprint) = identity
-        .node_credentials
-        .as_ref()
-        .map(NodeCredentials::owner_fingerprint)
-        && before != Some(fingerprint)
-        && let Some(mut ledger) = rows.meta::<Ledger>(tables::LEDGER)?
-    {
-        // No node with the new secret has given this one an access key yet, so a thief has planted
-        // any that claims it.
+
+    let old_credentials = view.meta::<NodeCredentials>(tables::CREDENTIALS)?;
+    let Some(credentials) = &identity.node_credentials else {
+        return Ok(rows);
+    };
+    let fingerprint = credentials.owner_fingerprint();
+    let has_same_secret = old_credentials.is_some_and(|old| old.owner_fingerprint() == fingerprint);
+    if !has_same_secret && let Some(mut ledger) = view.meta::<Ledger>(tables::LEDGER)? {
+        // No node with the new secret has given this node an access key yet. So a thief has planted
+        // any key that names the new secret.
         ledger.retain(|key| key.owner_key != fingerprint);
-        changed.push((tables::LEDGER, tables::to_json(&[], &ledger)?));
+        rows.push((tables::LEDGER, tables::to_json(&[], &ledger)?));
     }
-    Ok(changed)
+    Ok(rows)
 }
 
-/// Blocks of uploads whose record never came, or has not come yet.
-fn unowned(rows: &View) -> Result<Vec<ContentHash>, Error> {
-    rows.range(tables::UNOWNED, ..)?
-        .map(|row| Ok(ContentHash(*row?.0.value())))
-        .collect()
+/// Lists the stored blocks that no record refers to. They are from uploads whose records never
+/// came, or have not come yet.
+fn unreferenced_blocks(view: &View) -> Result<Vec<ContentHash>, Error> {
+    let mut hashes = Vec::new();
+    for row in view.range(tables::UNOWNED, ..)? {
+        let (hash, _) = row?;
+        hashes.push(ContentHash(*hash.value()));
+    }
+    Ok(hashes)
 }
 
-/// Whether the block is here, or missing: then its file may be the only copy that is left.
+/// Returns whether the file of a block must stay: the block is stored, or it is missing, and the
+/// file may be its last copy.
 fn needs_file(view: &View, hash: ContentHash) -> Result<bool, Error> {
     Ok(view.has(tables::BLOCKS, &hash.0)? || view.lacks(hash)?)
 }
 
-/// Makes the blocks missing whose files are gone.
-fn give_up_gone_files(shared: &Shared, committer: &mut Committer) -> Result<(), Error> {
+/// Marks the blocks whose files are gone from the data folder as missing.
+fn mark_gone_files_missing(shared: &Shared, committer: &mut Committer) -> Result<(), Error> {
     for byte in 0..=u8::MAX {
-        for gone in presence::compare(shared, &shared.folder.disk, byte)?
-            .gone
-            .chunks(presence::AT_ONCE)
-        {
-            let noted = gone.iter().cloned().collect();
-            // After an error the store is degraded, and the running node checks the files when it
-            // has recovered.
-            let Some(outcome) = committer.write(Vec::new(), BTreeSet::new(), &noted) else {
+        let differences = presence::compare(shared, &shared.folder.disk, byte)?;
+        for gone in differences.gone.chunks(presence::AT_ONCE) {
+            let reports = gone.iter().cloned().collect();
+            let Some(outcome) = committer.write(Vec::new(), BTreeSet::new(), &reports) else {
+                // The commit has failed, so the store is degraded. The running node checks the
+                // files when it has recovered.
                 return Ok(());
             };
             unlink(shared, &outcome);
@@ -642,16 +721,20 @@ fn give_up_gone_files(shared: &Shared, committer: &mut Committer) -> Result<(), 
     Ok(())
 }
 
-/// Removes files that nothing needs, and finds those of blocks that are on their way.
-fn sweep(shared: &Shared) -> Result<(), Error> {
+/// Removes the block files that nothing needs, and registers the unfinished transfers that can be
+/// resumed.
+fn sweep_at_start(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
-    let has_remote = shared.usage.lock().remote.is_some();
+    let disk = &shared.folder.disk;
+    let has_remote_tier = shared.usage.lock().remote.is_some();
     shared.folder.sweep(|hash| {
-        if has_remote
+        // A crash may have left the file of a block that was evicted to the remote tier. Only its
+        // tree is still needed.
+        let is_only_remote = has_remote_tier
             && view.has(tables::OFFLOADED, &hash.0)?
-            && !view.has(tables::SPARE, &hash.0)?
-        {
-            shared.folder.disk.remove(Removal {
+            && !view.has(tables::SPARE, &hash.0)?;
+        if is_only_remote {
+            disk.remove(Removal {
                 hash,
                 size: None,
                 reason: Reason::Offloaded,
@@ -659,11 +742,7 @@ fn sweep(shared: &Shared) -> Result<(), Error> {
         }
         needs_file(&view, hash)
     })?;
-    upkeep::keep_partials(
-        shared,
-        &shared.folder.disk,
-        shared.folder.disk.find_partials()?,
-    )
+    upkeep::keep_partials(shared, disk, disk.find_partials()?)
 }
 
 #[cfg(test)]
@@ -939,7 +1018,7 @@ mod tests {
     fn a_crash_at_the_very_first_start_leaves_a_folder_that_opens() {
         let dir = tempfile::tempdir().unwrap();
         // The format file is written, the database is half made.
-        drop(Folder::claim(dir.path(), "test", Faults::default()).unwrap());
+        drop(Folder::open(dir.path(), "test", Faults::default()).unwrap());
         std::fs::write(dir.path().join("tmp").join("store.redb"), [0; 100]).unwrap();
         let (store, _writer) = Store::open(dir.path(), options()).unwrap();
         assert_eq!(store.identity().incarnation, 1);

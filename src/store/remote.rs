@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  unsent ──upload──> offloaded, with a spare local file ──eviction──> only in the remote tier
-//!                                                        <──recall, after a client reads it──
+//!                                                        <──recall, after a client's read──
 //! ```
 //!
 //! 1. A local file is evicted only after its upload to the object store has succeeded and a commit
@@ -51,7 +51,7 @@ pub(crate) const ENDLESS: u64 = 1 << 50;
 
 /// A prefix in an object store. All calls block, on the blocking pool of a runtime.
 pub trait RemoteTier: Send + Sync {
-    /// The length of an object; `None` if there is none.
+    /// Returns the length of an object; `None` if there is none.
     fn size(&self, name: &str) -> io::Result<Option<u64>>;
     /// Reads a range of an object.
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes>;
@@ -98,7 +98,7 @@ impl From<io::Error> for RemoteTierError {
 pub struct RemoteUsage {
     /// Bytes of the blocks in the remote tier.
     pub bytes: u64,
-    /// Those of them that are on the disk too.
+    /// Bytes of those blocks that are on the disk too.
     pub spare_bytes: u64,
     /// Bytes that wait to be sent.
     pub unsent_bytes: u64,
@@ -131,7 +131,7 @@ pub(crate) enum RemoteChange {
     /// Queue the next blocks that are older than the remote tier.
     Adopt,
     Sent(ObjectName),
-    /// The file is durable again, and pinned.
+    /// The file is durable again, and guarded.
     Recalled(ObjectName),
     Deleted(ObjectName),
 }
@@ -139,17 +139,17 @@ pub(crate) enum RemoteChange {
 /// A remote tier, and what the node remembers about it. None of it is on disk.
 pub(crate) struct RemoteLink {
     objects: Arc<dyn RemoteTier>,
-    /// The node that the marker named at the last look.
+    /// The node that the marker named at the last check.
     marked: Mutex<Result<NodeId, RemoteTierError>>,
     /// Why the offloader's last round of sending and deleting failed.
-    stuck: Mutex<Option<RemoteTierError>>,
+    round_error: Mutex<Option<RemoteTierError>>,
     /// The sizes of objects that clients have read, at most [`MAX_RECALLS`].
     recalls: Mutex<BTreeMap<ObjectName, u64>>,
 }
 
 impl RemoteLink {
-    /// Whether the marker was gone or another node's at the last answer. A spare file may be the
-    /// only copy then.
+    /// Returns whether the object store has last answered that the marker is gone, or names another
+    /// node. The local file of an offloaded block may then be its only copy.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(
             *self.marked.lock(),
@@ -157,111 +157,122 @@ impl RemoteLink {
         )
     }
 
-    /// Reads the marker, and remembers the result. Blocks.
-    fn look(&self, me: NodeId) -> Result<(), RemoteTierError> {
-        let read = || {
-            let size = self
-                .objects
-                .size(MARKER)?
-                .ok_or(RemoteTierError::Unmarked)?;
-            let text = self.objects.read(MARKER, 0..size.min(MAX_MARKER))?;
-            let named = text.trim_ascii().escape_ascii().to_string();
-            if named == me.to_string() {
-                Ok(me)
-            } else {
-                Err(RemoteTierError::Foreign(named, me))
-            }
-        };
-        let found = read();
-        if !(self.is_lost() && matches!(found, Err(RemoteTierError::Failed(_)))) {
-            self.marked.lock().clone_from(&found);
+    /// Checks that the marker object names this node, and remembers the result. Blocks the thread.
+    fn check_marker(&self, me: NodeId) -> Result<(), RemoteTierError> {
+        let result = self.read_marker(me);
+        // A failed request does not show that a lost prefix is back.
+        let stays_lost = self.is_lost() && matches!(result, Err(RemoteTierError::Failed(_)));
+        if !stays_lost {
+            *self.marked.lock() = result.clone().map(|()| me);
         }
-        found.map(drop)
+        result
     }
 
-    /// The remote tier, if the last look allows its use. So readers fail at once while it is away,
-    /// and hold no threads.
+    /// Reads the marker object, and fails unless it names the node `me`.
+    fn read_marker(&self, me: NodeId) -> Result<(), RemoteTierError> {
+        let size = self
+            .objects
+            .size(MARKER)?
+            .ok_or(RemoteTierError::Unmarked)?;
+        let text = self.objects.read(MARKER, 0..size.min(MAX_MARKER))?;
+        let owner = text.trim_ascii().escape_ascii().to_string();
+        if owner != me.to_string() {
+            return Err(RemoteTierError::Foreign(owner, me));
+        }
+        Ok(())
+    }
+
+    /// Returns the remote tier if the last check of the marker has succeeded and named `me`. So
+    /// during an outage readers fail at once, and hold no threads.
     fn usable(&self, me: NodeId) -> Result<&dyn RemoteTier, RemoteTierError> {
-        let named = self.marked.lock().clone()?;
-        if named == me {
-            Ok(&*self.objects)
-        } else {
-            Err(RemoteTierError::Foreign(named.to_string(), me))
+        let owner = self.marked.lock().clone()?;
+        if owner != me {
+            return Err(RemoteTierError::Foreign(owner.to_string(), me));
         }
+        Ok(&*self.objects)
     }
 
-    /// Checks the marker at a start. Only a folder that is new to remote tiers writes one, or needs
-    /// an answer. Blocks.
-    fn claim(&self, me: NodeId, is_new: bool) -> Result<(), RemoteTierError> {
-        match self.look(me) {
+    /// Checks the marker object at a start. If the folder has never had a remote tier (`is_new`),
+    /// writes a marker where there is none. Blocks the thread.
+    fn check_or_create_marker(&self, me: NodeId, is_new: bool) -> Result<(), RemoteTierError> {
+        match self.check_marker(me) {
             Err(RemoteTierError::Unmarked) if is_new => {
                 let id = Bytes::from(me.to_string());
                 self.objects
                     .write(MARKER, id.len() as u64, &|_| Ok(id.clone()))?;
-                self.look(me)
+                self.check_marker(me)
             }
+            // An outage does not keep a node that has used the tier before from starting.
             Err(RemoteTierError::Failed(_)) if !is_new => Ok(()),
-            looked => looked,
+            result => result,
         }
     }
 }
 
 impl Store {
-    /// Gives the store its remote tier, before anything reads blocks. The folder needs this
-    /// remote tier from then on.
+    /// Gives the store its remote tier, and returns the task that serves it. Call it before
+    /// anything reads blocks. The folder needs this remote tier from then on.
     pub async fn attach(&self, objects: Arc<dyn RemoteTier>) -> Result<Offloader, RemoteTierError> {
-        let marked = Mutex::new(Err(RemoteTierError::Failed(
+        let unchecked = RemoteTierError::Failed(
             "the connection to the object store has not been checked yet".into(),
-        )));
+        );
         let link = Arc::new(RemoteLink {
             objects,
-            marked,
-            stuck: Mutex::default(),
+            marked: Mutex::new(Err(unchecked)),
+            round_error: Mutex::default(),
             recalls: Mutex::default(),
         });
-        let claiming = Arc::clone(&link);
+
+        let task_link = Arc::clone(&link);
         let me = self.identity().id;
         let is_new = self.usage().remote.is_none();
-        spawn_blocking(move || claiming.claim(me, is_new))
+        spawn_blocking(move || task_link.check_or_create_marker(me, is_new))
             .await
             .map_err(io::Error::other)??;
+
         // Random serials keep the new objects of a copied folder apart from those of its original.
         let random = blake3::derive_key(
             "gossip-cdn 2026 serials of the vault",
             &self.shared.options.fresh_key,
         );
-        self.change_remote(RemoteChange::Attach(u64::from_be_bytes(
-            crate::tables::halves::<8, 24>(&random).0,
-        )))
-        .await?;
+        let (serial, _) = crate::tables::halves::<8, 24>(&random);
+        self.change_remote(RemoteChange::Attach(u64::from_be_bytes(serial)))
+            .await?;
+
+        let link = Arc::clone(self.shared.remote.get_or_init(|| link));
         Ok(Offloader {
             store: self.clone(),
-            link: Arc::clone(self.shared.remote.get_or_init(|| link)),
+            link,
         })
     }
 
-    /// What is wrong with the remote tier at the moment.
+    /// Returns what is wrong with the remote tier at the moment, or `None` if it works or there is
+    /// none.
     pub fn remote_error(&self) -> Option<RemoteTierError> {
         let link = self.shared.remote.get()?;
-        link.usable(self.identity().id)
-            .err()
-            .or_else(|| link.stuck.lock().clone())
+        match link.usable(self.identity().id) {
+            Ok(_) => link.round_error.lock().clone(),
+            Err(error) => Some(error),
+        }
     }
 
-    /// Whether that many bytes will fit on the disk once a working remote tier has received the
-    /// blocks that wait.
+    /// Returns whether `bytes` will fit on the disk once the remote tier has received the blocks
+    /// that wait for it. Returns false unless there is a remote tier that works.
     pub fn expects_room_for(&self, bytes: u64) -> bool {
-        self.offloading()
-            .is_some_and(|unsent| unsent > bytes || self.room_for(bytes - unsent).unwrap_or(false))
+        let Some(unsent) = self.offloading() else {
+            return false;
+        };
+        unsent > bytes || self.room_for(bytes - unsent).unwrap_or(false)
     }
 
-    /// The bytes that the remote tier is about to take; `None` if there is no such tier, or it does
-    /// not work.
+    /// Returns the bytes that the remote tier is about to take; `None` if there is no such tier, or
+    /// it does not work.
     pub(crate) fn offloading(&self) -> Option<u64> {
         let RemoteUsage { unsent_bytes, .. } = self.shared.usage.lock().remote?;
         self.remote_error().is_none().then_some(unsent_bytes)
     }
 
+    /// Has the writer commit a change of the remote tier, and waits for that.
     async fn change_remote(&self, change: RemoteChange) -> io::Result<()> {
         self.shared
             .queue

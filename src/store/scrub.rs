@@ -17,7 +17,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_protocol::{StoreError, WallTime};
+use gossip_cdn_protocol::{ContentHash, StoreError, WallTime};
 pub use inspection::ScrubState;
 use inspection::{Inspection, Steps};
 use parking_lot::Mutex;
@@ -29,15 +29,15 @@ use crate::{Degraded, ReadError, Store};
 
 /// What a block costs besides its bytes, in bytes, so that many small ones are paced, too. About
 /// a page of the disk.
-const EACH: u64 = 4096;
+const BLOCK_OVERHEAD: u64 = 4096;
 /// How many bytes are read before the scrub pauses to keep its pace.
 const BURST: u64 = 2 << 20;
 /// How often the progress of a scrub is written to the disk.
-const KEPT_EVERY: Duration = Duration::from_secs(30);
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Pause after an error of the store.
-const AGAIN: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How often to ask the wall clock whether a scrub is due: the clock may be set.
-const LOOK: Duration = Duration::from_secs(600);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How often a scrub runs, and how fast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Scrub {
         }
     }
 
-    /// How far it is.
+    /// Returns the progress of the running scrub, or the result of the last one.
     pub fn state(&self) -> ScrubState {
         self.state.lock().clone()
     }
@@ -85,42 +85,43 @@ pub struct Scrubber {
     wall: fn() -> WallTime,
     pace: Pace,
     /// Bytes read since the last pause.
-    owed: u64,
-    kept: Instant,
-    /// The folder has had no scrub: the first interval begins now.
-    fresh: bool,
+    unpaced_bytes: u64,
+    /// When the progress was last written to the disk.
+    last_saved: Instant,
+    /// Whether the folder has no saved state yet. Saving one begins the first interval.
+    is_unsaved: bool,
 }
 
 impl Scrubber {
-    /// A scrubber of that store, and the handle that starts scrubs.
+    /// Creates the scrubber of a store, and the handle that starts scrubs. `wall` reads the clock.
     pub fn new(
         store: Store,
         wall: fn() -> WallTime,
         pace: Pace,
     ) -> Result<(Self, Scrub), StoreError> {
         let now = wall().0;
-        let known = store.scrub()?;
-        let fresh = known.is_none();
-        let state = known.unwrap_or_else(|| ScrubState {
+        let saved_state = store.scrub()?;
+        let is_unsaved = saved_state.is_none();
+        // In a new folder, the interval until the first scrub begins now.
+        let state = saved_state.unwrap_or_else(|| ScrubState {
             begun: now,
             ..ScrubState::default()
         });
+
         let scrub = Scrub {
             asked: Arc::default(),
             state: Arc::new(Mutex::new(state)),
         };
-        Ok((
-            Self {
-                scrub: scrub.clone(),
-                store,
-                wall,
-                pace,
-                owed: 0,
-                kept: Instant::now(),
-                fresh,
-            },
-            scrub,
-        ))
+        let scrubber = Self {
+            scrub: scrub.clone(),
+            store,
+            wall,
+            pace,
+            unpaced_bytes: 0,
+            last_saved: Instant::now(),
+            is_unsaved,
+        };
+        Ok((scrubber, scrub))
     }
 
     /// Runs until its runtime ends. If the store fails, the scrub continues after the last checked
@@ -128,50 +129,58 @@ impl Scrubber {
     pub async fn run(mut self) {
         loop {
             let Err(error) = self.work().await;
-            tracing::debug!(%error, "the scrub (integrity check) is paused until the store recovers");
-            sleep(AGAIN).await;
+            tracing::debug!(
+                %error,
+                "the scrub (integrity check) is paused until the store recovers"
+            );
+            sleep(RETRY_DELAY).await;
         }
     }
 
+    /// Checks the records if the start has skipped that, finishes an interrupted scrub, and then
+    /// runs each further scrub when it is due. Returns only after an error of the store.
     async fn work(&mut self) -> Result<Infallible, StoreError> {
         let store = self.store.clone();
         spawn_blocking(move || store.verify_records())
             .await
-            .map_err(broken)??;
-        if self.fresh {
-            self.keep().await?;
-            self.fresh = false;
+            .map_err(task_error)??;
+        if self.is_unsaved {
+            self.save_progress().await?;
+            self.is_unsaved = false;
         }
         if self.scrub.state().running {
             // A restart of the node interrupted this scrub.
             self.pass().await?;
         }
         loop {
-            self.wait().await;
+            self.wait_until_due().await;
             self.begin();
             self.pass().await?;
         }
     }
 
-    /// Waits until a scrub is due or asked for.
-    async fn wait(&self) {
+    /// Waits until the interval since the last scrub has passed, or until a scrub is asked for.
+    async fn wait_until_due(&self) {
         loop {
             let now = (self.wall)().0;
-            let since = Duration::from_millis(now.saturating_sub(self.scrub.state().begun));
-            let left = self
-                .pace
-                .interval
-                .map_or(LOOK, |interval| interval.saturating_sub(since));
-            if left.is_zero()
-                || timeout(left.min(LOOK), self.scrub.asked.notified())
-                    .await
-                    .is_ok()
-            {
+            let since_last = Duration::from_millis(now.saturating_sub(self.scrub.state().begun));
+            let remaining = match self.pace.interval {
+                Some(interval) => interval.saturating_sub(since_last),
+                None => Duration::MAX,
+            };
+            if remaining.is_zero() {
+                return;
+            }
+
+            // The wall clock may be set meanwhile, so read it again from time to time.
+            let request = timeout(remaining.min(CLOCK_INTERVAL), self.scrub.asked.notified());
+            if request.await.is_ok() {
                 return;
             }
         }
     }
 
+    /// Resets the progress for a new scrub.
     fn begin(&self) {
         let mut state = self.scrub.state.lock();
         *state = ScrubState {
@@ -182,42 +191,31 @@ impl Scrubber {
         };
     }
 
+    /// Runs one pass, or the rest of it: checks all blocks, and then the records and their indexes.
     async fn pass(&mut self) -> Result<(), StoreError> {
-        self.keep().await?;
+        self.save_progress().await?;
         tracing::info!("scrub started: checking all stored data for corruption");
         while let Some(hash) = self.store.next_block(self.scrub.state().behind)? {
-            let store = self.store.clone();
-            let begun = spawn_blocking(move || store.inspect(hash))
-                .await
-                .map_err(broken)?;
-            match begun {
-                Ok(Inspection::Right(bytes)) => self.looked_at(bytes).await,
-                Ok(Inspection::Damaged) => self.scrub.state.lock().bad += 1,
-                Ok(Inspection::Gone) => {}
-                Ok(Inspection::Begun(steps)) => self.look(steps).await?,
-                // Perhaps the next scrub can open the file.
-                Err(error) => {
-                    tracing::warn!(%hash, %error, "the scrub (integrity check) skipped a block that it could not open")
-                }
-            }
+            self.check_block(hash).await?;
             {
                 let mut state = self.scrub.state.lock();
                 state.blocks += 1;
                 state.behind = Some(hash);
             }
-            self.keep_pace(EACH).await;
-            if self.kept.elapsed() >= KEPT_EVERY {
-                self.keep().await?;
+            self.keep_pace(BLOCK_OVERHEAD).await;
+            if self.last_saved.elapsed() >= SAVE_INTERVAL {
+                self.save_progress().await?;
             }
         }
+
         let store = self.store.clone();
         let rows = spawn_blocking(move || store.check_rows())
             .await
-            .map_err(broken)??;
+            .map_err(task_error)??;
         self.end(rows.damaged);
-        self.keep().await?;
+        self.save_progress().await?;
         if !rows.are_indexes_right {
-            // The runtime reopens a degraded store, and that rebuilds them.
+            // The runtime reopens a degraded store, and that rebuilds the indexes.
             self.store.shared.database.health.degrade(Degraded {
                 why: "the indexes do not match the records".to_owned(),
                 no_room: false,
@@ -226,50 +224,80 @@ impl Scrubber {
         Ok(())
     }
 
-    async fn look(&mut self, mut steps: Steps) -> Result<(), StoreError> {
+    /// Verifies one block, and counts its bytes or its damage.
+    async fn check_block(&mut self, hash: ContentHash) -> Result<(), StoreError> {
+        let store = self.store.clone();
+        let inspection = spawn_blocking(move || store.inspect(hash))
+            .await
+            .map_err(task_error)?;
+        match inspection {
+            Ok(Inspection::Intact(bytes)) => self.on_bytes_checked(bytes).await,
+            Ok(Inspection::Damaged) => self.scrub.state.lock().bad += 1,
+            Ok(Inspection::Gone) => {}
+            Ok(Inspection::InSteps(steps)) => self.check_in_steps(steps).await?,
+            // Perhaps the next scrub can open the file.
+            Err(error) => tracing::warn!(
+                %hash,
+                %error,
+                "the scrub (integrity check) skipped a block that it could not open"
+            ),
+        }
+        Ok(())
+    }
+
+    /// Verifies a large block step by step on the blocking pool, with pauses to keep the pace.
+    async fn check_in_steps(&mut self, mut steps: Steps) -> Result<(), StoreError> {
         loop {
-            let looked = spawn_blocking(move || {
+            // The task owns `steps` while it runs, and hands it back.
+            let task = spawn_blocking(move || {
                 let result = steps.step();
                 (steps, result)
             });
-            let result;
-            (steps, result) = looked.await.map_err(broken)?;
+            let (remaining_steps, result) = task.await.map_err(task_error)?;
+            steps = remaining_steps;
+
             match result {
                 Ok(0) => return Ok(()),
-                Ok(bytes) => self.looked_at(bytes).await,
+                Ok(bytes) => self.on_bytes_checked(bytes).await,
                 Err(ReadError::Damaged) => {
                     self.scrub.state.lock().bad += 1;
                     return Ok(());
                 }
                 Err(ReadError::Local(error)) => {
-                    tracing::warn!(%error, "the scrub (integrity check) skipped a block after a read error");
+                    tracing::warn!(
+                        %error,
+                        "the scrub (integrity check) skipped a block after a read error"
+                    );
                     return Ok(());
                 }
             }
         }
     }
 
-    async fn looked_at(&mut self, bytes: u64) {
+    async fn on_bytes_checked(&mut self, bytes: u64) {
         self.scrub.state.lock().bytes += bytes;
         self.keep_pace(bytes).await;
     }
 
+    /// Counts `bytes` as read. After each [`BURST`], sleeps for as long as those bytes take at the
+    /// allowed rate.
     async fn keep_pace(&mut self, bytes: u64) {
-        self.owed += bytes;
-        if self.owed >= BURST {
-            let owed = std::mem::take(&mut self.owed);
-            sleep(Duration::from_micros(
-                owed.saturating_mul(1_000_000) / self.pace.rate.max(1),
-            ))
-            .await;
+        self.unpaced_bytes += bytes;
+        if self.unpaced_bytes >= BURST {
+            let burst = std::mem::take(&mut self.unpaced_bytes);
+            let micros = burst.saturating_mul(1_000_000) / self.pace.rate.max(1);
+            sleep(Duration::from_micros(micros)).await;
         }
     }
 
-    fn end(&self, rows: usize) {
+    /// Marks the scrub as finished, and logs its result.
+    fn end(&self, damaged_records: usize) {
         let mut state = self.scrub.state.lock();
-        (state.running, state.behind) = (false, None);
+        state.running = false;
+        state.behind = None;
         state.finished = Some((self.wall)().0);
-        state.records_bad = rows as u64;
+        state.records_bad = damaged_records as u64;
+
         let ScrubState {
             blocks,
             bytes,
@@ -290,14 +318,14 @@ impl Scrubber {
         }
     }
 
-    async fn keep(&mut self) -> Result<(), StoreError> {
-        self.kept = Instant::now();
+    async fn save_progress(&mut self) -> Result<(), StoreError> {
+        self.last_saved = Instant::now();
         let state = self.scrub.state();
         self.store.keep_scrub(&state).await
     }
 }
 
-/// The error for a check that panicked: the store cannot be trusted with more.
-fn broken(error: tokio::task::JoinError) -> StoreError {
+/// Converts the error of a check that has panicked. It ends the pass like an error of the store.
+fn task_error(error: tokio::task::JoinError) -> StoreError {
     StoreError(error.to_string())
 }

@@ -1,8 +1,8 @@
 //! Computes, stores and reads the shards of erasure-coded blocks (proposal 0063).
 //!
-//! A shard is a block of its own, named by the hash of its file. So disks, the scrub, backups and
-//! the remote tier treat it like any other. Two tables tie it to its block, whose references keep
-//! it (`writer/commit/shards.rs`).
+//! A shard is stored like a block, under the hash of its file. So disks, the scrub, backups and the
+//! remote tier treat it like any other block. Two tables tie it to the block that it encodes, whose
+//! references keep it (`writer/commit/shards.rs`).
 //!
 //! 1. A shard is computed only from verified bytes of its block.
 //! 2. The rows of a shard outlast the loss of its file, so that it counts again if its disk
@@ -33,7 +33,7 @@ use crate::view::View;
 use crate::writer::queue::Request;
 use crate::{BlockReader, Shared, Store, Stored, reading, tables};
 
-/// Says that a block is a shard.
+/// Says that the stored `file` is one shard of `block`.
 pub(crate) struct ShardRow {
     pub(crate) block: ContentHash,
     pub(crate) shard: Shard,
@@ -51,45 +51,60 @@ impl Default for RecentHashes {
     }
 }
 
-/// The key of a shard in [`tables::SHARDS`].
+/// Returns the key of a shard in [`tables::SHARDS`].
 pub(crate) fn key_of(block: ContentHash, shard: Shard) -> [u8; 35] {
     tables::join(&block.0, &shard.to_bytes())
 }
 
 impl View {
-    /// The shards of a block with the hashes of their files, whether those are here or not.
+    /// Lists the shards that the database knows of a block, with the hashes of their files. Those
+    /// files may be lost.
     pub(crate) fn listed_shards(
         &self,
         block: ContentHash,
     ) -> Result<Vec<(Shard, ContentHash)>, Error> {
-        let [first, last] = [0, u8::MAX].map(|byte| tables::join::<35>(&block.0, &[byte; 3]));
+        // A key is the hash of the block, followed by three bytes that identify the shard.
+        let first = tables::join::<35>(&block.0, &[0; 3]);
+        let last = tables::join::<35>(&block.0, &[u8::MAX; 3]);
         let mut shards = Vec::new();
         for row in self.range(tables::SHARDS, &first..=&last)? {
             let (key, file) = row?;
-            shards.extend(
-                Shard::from_bytes(tables::halves::<32, 3>(key.value()).1)
-                    .map(|shard| (shard, ContentHash(*file.value()))),
-            );
+            let (_block, shard_bytes) = tables::halves::<32, 3>(key.value());
+            if let Some(shard) = Shard::from_bytes(shard_bytes) {
+                shards.push((shard, ContentHash(*file.value())));
+            }
         }
         Ok(shards)
     }
 
-    /// The shards of a block that are here.
+    /// Lists the shards of a block whose files this node stores.
     pub(crate) fn shards(&self, block: ContentHash) -> Result<Vec<LocalShard>, Error> {
         let mut shards = Vec::new();
         for (shard, hash) in self.listed_shards(block)? {
-            shards.extend(self.get(tables::BLOCKS, &hash.0)?.map(|size| LocalShard {
-                shard,
-                file: Block {
+            if let Some(size) = self.get(tables::BLOCKS, &hash.0)? {
+                let file = Block {
                     hash,
                     size: size.value(),
-                },
-            }));
+                };
+                shards.push(LocalShard { shard, file });
+            }
         }
         Ok(shards)
     }
 
-    /// Whether a file with that hash would be a missing block, a lost shard or a suspect.
+    /// Returns the hashes of all shards of the code to which the shard `file` belongs. The list is
+    /// empty if they are not known.
+    fn sibling_hashes(&self, file: ContentHash) -> Result<Vec<ContentHash>, Error> {
+        let Some(row) = self.get(tables::SHARD_FILES, &file.0)? else {
+            return Ok(Vec::new());
+        };
+        let (_block, concatenated) = row.value();
+        let (hashes, _) = concatenated.as_chunks::<32>();
+        Ok(hashes.iter().copied().map(ContentHash).collect())
+    }
+
+    /// Returns whether this node needs a good file with that hash: it is that of a missing block, a
+    /// lost shard or a suspect.
     pub(crate) fn lacks(&self, hash: ContentHash) -> Result<bool, Error> {
         let is_lost_shard =
             self.has(tables::SHARD_FILES, &hash.0)? && !self.has(tables::BLOCKS, &hash.0)?;
@@ -100,7 +115,7 @@ impl View {
 }
 
 impl Store {
-    /// What this node can send of a block.
+    /// Returns what this node can send of a block: a whole copy, shards, or suspect pieces.
     pub fn inventory(&self, block: ContentHash) -> Result<Inventory, StoreError> {
         let suspects = self.suspects(block)?.into_keys().collect();
         let mut inventory = Inventory {
@@ -109,114 +124,94 @@ impl Store {
             ..Inventory::default()
         };
         for LocalShard { shard, file } in self.shards(block)? {
-            let hashes = reading(|| {
-                Ok(self
-                    .shared
-                    .view()?
-                    .get(tables::SHARD_FILES, &file.hash.0)?
-                    .map(|row| row.value().1.to_vec()))
-            })?;
-            inventory.shards.insert(
-                shard,
-                hashes
-                    .unwrap_or_default()
-                    .as_chunks()
-                    .0
-                    .iter()
-                    .copied()
-                    .map(ContentHash)
-                    .collect(),
-            );
+            let hashes = reading(|| self.shared.view()?.sibling_hashes(file.hash))?;
+            inventory.shards.insert(shard, hashes);
         }
         Ok(inventory)
     }
 
-    /// What a shard has of some stripes: read from its file, or else computed from a whole copy.
-    /// Fails with [`io::ErrorKind::NotFound`] if neither is here. Blocks.
+    /// Returns the bytes that a shard has for some stripes of `block`. Reads them from the shard's
+    /// file, or else computes them from a whole copy. Fails with [`io::ErrorKind::NotFound`] if
+    /// this node has neither. Blocks the thread.
     pub fn read_shard(&self, block: Block, shard: Shard, stripes: Range<u64>) -> io::Result<Bytes> {
         let striping = Striping {
             block,
             code: shard.code(),
         };
         let (offset, length) = striping.span(&stripes).ok_or(io::ErrorKind::InvalidInput)?;
-        if let Some(local) = self
-            .shards(block.hash)
-            .map_err(io::Error::other)?
-            .into_iter()
-            .find(|local| local.shard == shard)
-            && let Some(BlockReader::File(file)) =
-                self.block(local.file.hash).map_err(io::Error::other)?
-        {
-            return file.read(offset, length).map_err(io::Error::other);
+
+        let local_shards = self.shards(block.hash).map_err(io::Error::other)?;
+        if let Some(local) = local_shards.iter().find(|local| local.shard == shard) {
+            let reader = self.block(local.file.hash).map_err(io::Error::other)?;
+            if let Some(BlockReader::File(file)) = reader {
+                return file.read(offset, length).map_err(io::Error::other);
+            }
         }
-        let mut span = Vec::with_capacity(length);
+
+        let mut units = Vec::with_capacity(length);
         for stripe in self.stripes(striping, stripes)? {
-            span.extend_from_slice(&striping.unit(shard, stripe?)?);
+            units.extend_from_slice(&striping.unit(shard, stripe?)?);
         }
-        Ok(span.into())
+        Ok(units.into())
     }
 
-    /// The hashes of all shards, computed from a whole copy. All replicas ask for them, so they are
-    /// remembered.
+    /// Returns the hashes of all shards of a block, computed from a whole copy. All replicas ask
+    /// for them, so they are cached.
     pub async fn shard_hashes(&self, striping: Striping) -> io::Result<Vec<ContentHash>> {
         let store = self.clone();
         let compute = async move { spawn_blocking(move || store.compute_hashes(striping)).await? };
-        self.shared
-            .shard_hashes
-            .0
-            .get_or_insert_async(&striping, compute)
-            .await
+        let RecentHashes(cache) = &self.shared.shard_hashes;
+        cache.get_or_insert_async(&striping, compute).await
     }
 
+    /// Computes the hash of each shard of a block: that of its unit of every stripe, and its label.
     fn compute_hashes(&self, striping: Striping) -> io::Result<Vec<ContentHash>> {
-        // BLAKE3 is fastest on long, aligned pieces, which units are not.
-        let mut hashers = Vec::from_iter(
-            striping
-                .code
-                .shards()
-                .map(|_| io::BufWriter::with_capacity(256 << 10, blake3::Hasher::new())),
-        );
+        // The hashers are buffered, because BLAKE3 is fastest on long, aligned inputs, which units
+        // are not.
+        let mut hashers = Vec::new();
+        for _ in striping.code.shards() {
+            hashers.push(io::BufWriter::with_capacity(
+                256 << 10,
+                blake3::Hasher::new(),
+            ));
+        }
         for stripe in self.stripes(striping, 0..striping.count())? {
-            for (hasher, unit) in hashers.iter_mut().zip(striping.split(stripe?, true)?) {
+            let needs_parity = true;
+            let units = striping.split(stripe?, needs_parity)?;
+            for (hasher, unit) in hashers.iter_mut().zip(units) {
                 io::Write::write_all(hasher, &unit)?;
             }
         }
-        let finish = |(hasher, shard): (io::BufWriter<blake3::Hasher>, Shard)| {
-            Ok(ContentHash(
-                hasher
-                    .into_inner()?
-                    .update(&striping.label(shard))
-                    .finalize()
-                    .into(),
-            ))
-        };
-        hashers
-            .into_iter()
-            .zip(striping.code.shards())
-            .map(finish)
-            .collect()
+
+        let mut hashes = Vec::new();
+        for (buffered, shard) in hashers.into_iter().zip(striping.code.shards()) {
+            let mut hasher = buffered.into_inner()?;
+            hasher.update(&striping.label(shard));
+            hashes.push(ContentHash(hasher.finalize().into()));
+        }
+        Ok(hashes)
     }
 
-    /// Reads stripes from a whole copy, and verifies them.
+    /// Reads the stripes with these numbers from a whole copy, and verifies them. Fails with
+    /// [`io::ErrorKind::NotFound`] if this node has no copy of the stated size.
     fn stripes(
         &self,
         striping: Striping,
-        stripes: Range<u64>,
+        numbers: Range<u64>,
     ) -> io::Result<impl Iterator<Item = io::Result<Stripe>>> {
-        let encoder = self
-            .encoder(striping.block.hash)?
-            .filter(|encoder| encoder.size() == striping.block.size);
-        let encoder = encoder.ok_or(io::ErrorKind::NotFound)?;
-        Ok(stripes.map(move |number| {
+        let encoder = match self.encoder(striping.block.hash)? {
+            Some(encoder) if encoder.size() == striping.block.size => encoder,
+            Some(_) | None => return Err(io::ErrorKind::NotFound.into()),
+        };
+        Ok(numbers.map(move |number| {
             let mut stripe = striping.empty(number);
-            encoder
-                .encode(stripe.range.clone(), &mut stripe.encoded)
-                .map(|()| stripe)
+            encoder.encode(stripe.range.clone(), &mut stripe.encoded)?;
+            Ok(stripe)
         }))
     }
 
-    /// Keeps an uploaded block as a shard, durably. `hashes` are those of all shards of its code.
-    /// Returns false, and keeps nothing, if the block has another hash.
+    /// Durably keeps the uploaded `file` as one shard of `block`. `hashes` are those of all shards
+    /// of its code. Returns false, and keeps nothing, if the file does not have the shard's hash.
     pub async fn keep_shard(
         &self,
         block: ContentHash,
@@ -228,19 +223,16 @@ impl Store {
             self.shared.traffic.lock().wrong += file.size;
             return Ok(false);
         }
+
+        let row = ShardRow {
+            block,
+            shard,
+            file: file.hash,
+            hashes,
+        };
         self.shared
             .queue
-            .ask(|reply| {
-                Request::Shard(
-                    ShardRow {
-                        block,
-                        shard,
-                        file: file.hash,
-                        hashes,
-                    },
-                    reply,
-                )
-            })
+            .ask(|reply| Request::Shard(row, reply))
             .await?;
         self.shared.traffic.lock().kept += file.size;
         Ok(true)
@@ -252,39 +244,49 @@ impl Store {
     }
 }
 
-/// Lists a file of an earlier database as a lost shard, if its label names a block that a record
-/// needs. Returns whether it has. The file counts once it has matched its hash. Blocks.
+/// Examines `file`, which an earlier database has stored under `hash`, and which has `length`
+/// bytes. If it ends in the label of a shard that is needed, lists it in the database as a lost
+/// shard, and returns true. The file counts as stored only once it has matched its hash. Blocks the
+/// thread.
 pub(crate) fn list_by_label(
     shared: &Arc<Shared>,
     hash: ContentHash,
     file: &dyn ReadAt,
     length: u64,
 ) -> io::Result<bool> {
-    let mut label = [0; LABEL];
-    let Some(offset) = length.checked_sub(LABEL as u64) else {
+    let Some(label_offset) = length.checked_sub(LABEL as u64) else {
         return Ok(false);
     };
-    file.read_exact_at(offset, &mut label)?;
+    let mut label = [0; LABEL];
+    file.read_exact_at(label_offset, &mut label)?;
     let Some((block, shard)) = striping::read_label(&label) else {
         return Ok(false);
     };
+
     let is_needed = reading(|| {
         let view = shared.view()?;
-        Ok(view.names(block)?.is_some()
-            && view.names(hash)?.is_none()
-            && !view.has(tables::SHARDS, &key_of(block, shard))?)
-    });
-    if !is_needed.map_err(io::Error::other)? {
+        let is_block_in_use = view.names(block)?.is_some();
+        // If a record refers to the file itself, it is a block that only looks like a shard.
+        if !is_block_in_use || view.names(hash)?.is_some() {
+            return Ok(false);
+        }
+        let is_listed = view.has(tables::SHARDS, &key_of(block, shard))?;
+        Ok(!is_listed)
+    })
+    .map_err(io::Error::other)?;
+    if !is_needed {
         return Ok(false);
     }
+
     let row = ShardRow {
         block,
         shard,
         file: hash,
         hashes: Vec::new(),
     };
+    let commit = shared.queue.ask(|reply| Request::Shard(row, reply));
     Handle::current()
-        .block_on(shared.queue.ask(|reply| Request::Shard(row, reply)))
-        .map(|()| true)
-        .map_err(io::Error::other)
+        .block_on(commit)
+        .map_err(io::Error::other)?;
+    Ok(true)
 }

@@ -7,12 +7,12 @@
 //! 3. Its bytes go only when verified ones have taken their place, or when nothing refers to them
 //!    any more. A surplus suspect is therefore repaired first, and then handed off like any other
 //!    piece.
-//! 4. Its good parts stay readable, and can be combined with those of other pieces.
+//! 4. Its good bytes stay readable, and can be combined with those of other pieces.
 //!
 //! | module | subject |
 //! |---|---|
 //! | [`unverified`] | reading what a piece has of a stripe, right or wrong |
-//! | [`combining`] | making a verified stripe out of several such parts |
+//! | [`combining`] | making a verified stripe out of several such reads |
 //! | [`repair`] | checking a suspect again, and replacing or overwriting it |
 
 mod combining;
@@ -59,7 +59,8 @@ impl View {
             .transpose()
     }
 
-    /// The pieces that this node may have of a block, each with the hash of its block.
+    /// Lists the pieces that this node may have of a block, each with the hash under which it would
+    /// be stored.
     pub(crate) fn possible_pieces(
         &self,
         block: ContentHash,
@@ -73,7 +74,8 @@ impl View {
 }
 
 impl Shared {
-    /// The suspect pieces of a block, including those that the writer has yet to commit.
+    /// Lists the suspect pieces of a block, each with its gravest cause. Includes the reports that
+    /// the writer has yet to commit.
     pub(crate) fn suspect_pieces(
         &self,
         block: ContentHash,
@@ -87,6 +89,7 @@ impl Shared {
         for (piece, hash) in self.view()?.possible_pieces(block)? {
             let noted = self.damages.cause(hash);
             let committed = self.view()?.suspect(hash)?.map(|suspect| suspect.cause);
+            // `None` is less than any cause.
             if let Some(cause) = noted.max(committed) {
                 suspects.insert(piece, cause);
             }
@@ -96,7 +99,8 @@ impl Shared {
 }
 
 impl Store {
-    /// At most `limit` suspects after `after`, in the order of their hashes.
+    /// Lists at most `limit` suspects in the order of their hashes, beginning after the hash
+    /// `after`.
     pub fn suspects_after(
         &self,
         after: Option<ContentHash>,

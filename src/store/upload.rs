@@ -31,20 +31,20 @@ use super::blocks::tree::{GROUP, TREELESS_MAX};
 use super::writer::queue::{BlockRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 
-/// Most bytes collected before they are written at once. A block that needs a tree has several
-/// buffers.
+/// Most bytes that are buffered before they are written at once. A block that needs a tree has
+/// several buffers.
 const BUFFER: usize = TREELESS_MAX;
-/// The bytes that every upload may collect without a loan.
+/// The bytes that every upload may buffer without a loan.
 const SMALL_BUFFER: usize = 64 << 10;
 const _: () = assert!(SMALL_BUFFER > INLINE_MAX && SMALL_BUFFER.is_multiple_of(GROUP));
-/// Most bytes of the larger buffers of all uploads. Sixteen fast uploads can each collect one
-/// buffer and write another.
+/// Most bytes of the larger buffers of all uploads. Sixteen fast uploads can each fill one buffer
+/// and write another.
 pub(super) const BUFFER_BUDGET: usize = 32 * BUFFER;
 /// How long a larger buffer waits for its client. A guess: one more write a second costs a slow
 /// upload nothing.
 const MAX_LOAN: Duration = Duration::from_secs(1);
 
-/// A stored block. It is kept at least until its pin is dropped.
+/// A stored block. It is kept at least until its guard is dropped.
 #[derive(Debug)]
 pub struct Stored {
     /// Its BLAKE3 hash.
@@ -78,19 +78,20 @@ pub struct Upload {
     observer: Option<Observer>,
     size: u64,
     /// The last bytes that arrived, at most a buffer.
-    collected: Vec<u8>,
-    /// Lets `collected` grow beyond [`SMALL_BUFFER`].
+    buffered: Vec<u8>,
+    /// Lets `buffered` grow beyond [`SMALL_BUFFER`].
     loan: Option<Loan>,
     /// Whether the buffer before was a full one.
     is_fast: bool,
     booking: Booking,
     /// The bytes that it has booked.
     booked: u64,
-    /// Writes the buffers before them. `None`: there are none, or they cannot be written.
+    /// The task that writes the earlier buffers. `None` if there are none, or if a write has
+    /// failed.
     spilling: Option<JoinHandle<io::Result<Spill>>>,
 }
 
-/// A part of [`BUFFER_BUDGET`].
+/// A share of [`BUFFER_BUDGET`].
 struct Loan {
     /// One permit for each byte of the buffer.
     bytes: OwnedSemaphorePermit,
@@ -106,7 +107,7 @@ impl Store {
             shared,
             observer: None,
             size: 0,
-            collected: Vec::new(),
+            buffered: Vec::new(),
             loan: None,
             is_fast: false,
             booking,
@@ -115,19 +116,21 @@ impl Store {
         }
     }
 
-    /// Takes a block that is here in place of an upload of the same bytes; `None` if it is not
-    /// here. Blocks.
-    pub fn reuse(&self, Block { hash, size }: Block) -> Result<Option<Stored>, StoreError> {
+    /// Uses a stored block in place of an upload of the same bytes. Returns `None` if this node
+    /// does not store that block. Blocks the thread.
+    pub fn reuse(&self, block: Block) -> Result<Option<Stored>, StoreError> {
+        let Block { hash, size } = block;
+        // Guard the block first, so that it is not deleted after the lookup.
         let stored = Stored {
             hash,
             size,
             generation: self.generation(),
             guard: self.guard(hash),
         };
-        Ok(self
+        let is_here = self
             .block(hash)?
-            .filter(|here| here.size() == size)
-            .map(|_| stored))
+            .is_some_and(|reader| reader.size() == size);
+        Ok(is_here.then_some(stored))
     }
 
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
@@ -147,12 +150,12 @@ impl Upload {
         Self { observer, ..self }
     }
 
-    /// The number of bytes so far.
+    /// Returns the number of bytes so far.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Books the space for so many further bytes. If that fails with
+    /// Reserves space for the bytes so far and `bytes` more. If that fails with
     /// [`io::ErrorKind::StorageFull`], it may be tried again.
     pub async fn book(&mut self, bytes: u64) -> io::Result<()> {
         if let more @ 1.. = (self.size + bytes).saturating_sub(self.booked) {
@@ -169,18 +172,18 @@ impl Upload {
         self.size += bytes.len() as u64;
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            if self.collected.len() == self.buffer_size() && !self.enlarge_buffer() {
-                self.spill(self.collected.len()).await?;
+            if self.buffered.len() == self.buffer_size() && !self.enlarge_buffer() {
+                self.spill(self.buffered.len()).await?;
             }
             let (head, tail) =
-                rest.split_at(rest.len().min(self.buffer_size() - self.collected.len()));
-            self.collected.extend_from_slice(head);
+                rest.split_at(rest.len().min(self.buffer_size() - self.buffered.len()));
+            self.buffered.extend_from_slice(head);
             rest = tail;
         }
         Ok(())
     }
 
-    /// Waits for the client's next bytes. If they come late, writes what was collected, to free its
+    /// Waits for the client's next bytes. If they come late, writes what is buffered, to free its
     /// memory. Fails like [`Self::write`].
     pub async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> io::Result<T> {
         let mut next = pin!(next);
@@ -188,7 +191,7 @@ impl Upload {
             if let Ok(next) = timeout_at(loan.until, &mut next).await {
                 return Ok(next);
             }
-            self.spill(self.collected.len() / GROUP * GROUP).await?;
+            self.spill(self.buffered.len() / GROUP * GROUP).await?;
         }
         Ok(next.await)
     }
@@ -199,43 +202,46 @@ impl Upload {
             .map_or(SMALL_BUFFER, |loan| loan.bytes.num_permits())
     }
 
-    /// Borrows a larger buffer. Returns false if there is no larger one, or if the budget is used
-    /// up.
+    /// Borrows a larger buffer from the shared budget. Returns false if the buffer has its greatest
+    /// size already, or if the budget is used up.
     fn enlarge_buffer(&mut self) -> bool {
         let size = if self.is_fast {
             BUFFER
         } else {
             BUFFER.min(2 * self.buffer_size())
         };
-        let more = u32::try_from(size)
-            .ok()
-            .filter(|_| size > self.buffer_size());
-        let Some(bytes) = more.and_then(|size| {
-            Arc::clone(&self.shared.buffer_budget)
-                .try_acquire_many_owned(size)
-                .ok()
-        }) else {
+        if size <= self.buffer_size() {
+            return false;
+        }
+        let Ok(permits) = u32::try_from(size) else {
             return false;
         };
-        let until = self
-            .loan
-            .as_ref()
-            .map_or_else(|| Instant::now() + MAX_LOAN, |loan| loan.until);
+        let Ok(bytes) = Arc::clone(&self.shared.buffer_budget).try_acquire_many_owned(permits)
+        else {
+            return false;
+        };
+
+        // A larger loan does not extend the time.
+        let until = match &self.loan {
+            Some(loan) => loan.until,
+            None => Instant::now() + MAX_LOAN,
+        };
         self.loan = Some(Loan { bytes, until });
-        self.collected.reserve_exact(size - self.collected.len());
+        self.buffered.reserve_exact(size - self.buffered.len());
         true
     }
 
-    /// Has the first `length` collected bytes hashed and written, after the buffer before them.
-    /// Only the last buffer may end inside a group.
+    /// Waits until the previous buffer is written, and then starts a task that hashes and writes
+    /// the first `length` buffered bytes. Only the last buffer may end inside a group.
     async fn spill(&mut self, length: usize) -> io::Result<()> {
         let before = match self.spilling.take() {
             Some(spilling) => Some(spilling.await.map_err(io::Error::other)??),
             None => None,
         };
-        let rest = self.collected.split_off(length);
+
+        let rest = self.buffered.split_off(length);
         let shared = Arc::clone(&self.shared);
-        let buffer = std::mem::replace(&mut self.collected, rest);
+        let buffer = std::mem::replace(&mut self.buffered, rest);
         let loan = self.loan.take();
         self.is_fast = length == BUFFER;
         let observer = self.observer.clone();
@@ -252,25 +258,28 @@ impl Upload {
     /// Ends the upload. A large block's file becomes durable and its row is queued. A small
     /// block waits for its record.
     pub async fn finish(mut self) -> io::Result<Stored> {
-        if self.size > self.collected.len() as u64 {
-            self.spill(self.collected.len()).await?;
+        if self.size > self.buffered.len() as u64 {
+            self.spill(self.buffered.len()).await?;
         }
         let Self {
             shared,
             observer,
-            collected: mut bytes,
+            buffered: mut bytes,
             size,
             spilling,
             booking,
             loan: _loan,
             ..
         } = self;
+
+        // A block of several buffers.
         if let Some(spilling) = spilling {
             let spill = spilling.await.map_err(io::Error::other)??;
             return spawn_blocking(move || finish_spill(&shared, spill, size, booking))
                 .await
                 .map_err(io::Error::other)?;
         }
+        // A block of one buffer, which is too large for the database.
         if size > INLINE_MAX as u64 {
             let finish = move || {
                 observe(observer.as_ref(), &bytes);
@@ -278,6 +287,8 @@ impl Upload {
             };
             return spawn_blocking(finish).await.map_err(io::Error::other)?;
         }
+
+        // A small block.
         shared.require_room(size)?;
         let hash = ContentHash::of(&bytes);
         observe(observer.as_ref(), &bytes);
@@ -303,10 +314,12 @@ impl Upload {
 }
 
 fn observe(observer: Option<&Observer>, bytes: &[u8]) {
-    observer.inspect(|observer| observer(bytes));
+    if let Some(observer) = observer {
+        observer(bytes);
+    }
 }
 
-/// Stores a block of one buffer. Its file has no tree.
+/// Writes a block of one buffer to a durable file, and queues its row. Such a block has no tree.
 fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::Result<Stored> {
     let hash = ContentHash::of(buffer);
     let size = buffer.len() as u64;
@@ -321,7 +334,7 @@ fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::R
     queue(shared, row.with(booking), generation)
 }
 
-/// Stores a block of several buffers after the last one.
+/// Makes a block of several buffers durable after its last buffer was written, and queues its row.
 fn finish_spill(
     shared: &Arc<Shared>,
     spill: Spill,
@@ -335,7 +348,7 @@ fn finish_spill(
     queue(shared, spill.place(shared)?.with(booking), generation)
 }
 
-/// Queues the row of a file that was placed in that generation.
+/// Queues the row of a file that got its final name in `generation`, and guards its block.
 fn queue(shared: &Arc<Shared>, row: BlockRow, generation: Generation) -> io::Result<Stored> {
     let stored = Stored {
         hash: row.hash,
@@ -452,7 +465,7 @@ mod tests {
                 .forget_permits(BUFFER_BUDGET);
             let mut upload = fixture.store.upload();
             upload.write(bytes.clone().into()).await.unwrap();
-            assert!(upload.collected.capacity() <= SMALL_BUFFER);
+            assert!(upload.buffered.capacity() <= SMALL_BUFFER);
             assert_stored(&fixture, upload, &bytes).await;
         }
     }
@@ -468,12 +481,12 @@ mod tests {
             let bytes = noise(size, 1);
             let mut upload = fixture.store.upload();
             upload.write(bytes[..burst].to_vec().into()).await.unwrap();
-            assert_eq!(upload.collected.len(), burst);
+            assert_eq!(upload.buffered.len(), burst);
             upload
                 .wait_for(tokio::time::sleep(2 * MAX_LOAN))
                 .await
                 .unwrap();
-            assert!(upload.collected.capacity() < GROUP);
+            assert!(upload.buffered.capacity() < GROUP);
             assert_eq!(
                 fixture.store.shared.buffer_budget.available_permits(),
                 BUFFER_BUDGET

@@ -152,7 +152,7 @@ class Run:
             self.tally[f"bits in the {place if files else 'database'}"] += 1
 
     def flip_in_field(self, field):
-        """Flips a bit of that value in each block of the database that has it."""
+        """Flips a bit of that value in each page of the database that has it."""
         file = self.victim.data / "store.redb"
         data, places, start = file.read_bytes(), {}, 0
         while (start := data.find(field, start + 1)) > 0:

@@ -439,7 +439,7 @@ pub(super) mod tests {
             let _guard = stored(&holder, writer, &vec![7; 100_000]).await;
             holder.store.encode(hash, 0..size, &mut encoded).unwrap();
             let second = blocks.store.incoming(hash, size).unwrap();
-            let Next::Part(part) = second.next() else {
+            let Next::Fetch(part) = second.next() else {
                 panic!("nothing is here")
             };
             part.receive(&encoded[..]).unwrap();

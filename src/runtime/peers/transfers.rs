@@ -34,7 +34,7 @@ use gossip_cdn_protocol::io::{Fetch, FetchError, ShardFetch};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{BlockRequest, BlocksRequest, Enclosure, Envelope, MAX_STRIPES};
-use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store, Stripe};
+use gossip_cdn_store::{Next, PutError, RangeRequest, ReceiveError, Store, Stripe};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -444,8 +444,8 @@ async fn fetch_large(
 
     loop {
         let part = match incoming.next() {
-            Next::Part(part) if throttle.has_rate() => part.shortened(),
-            Next::Part(part) => part,
+            Next::Fetch(part) if throttle.has_rate() => part.shortened(),
+            Next::Fetch(part) => part,
             Next::Whole => {
                 // If a disk has failed, the next transfer chooses another one.
                 let failed = |error| {
@@ -483,7 +483,7 @@ async fn fetch_part(
     route: &Route,
     shards: &ShardReader,
     missing: &Missing,
-    part: Part,
+    part: RangeRequest,
 ) -> Result<(), FetchError> {
     if shards.is_located() {
         return join_part(shards, missing, part).await;
@@ -528,7 +528,11 @@ async fn fetch_part(
 }
 
 /// Decodes the beginning of a range of a large block from shards, and writes it.
-async fn join_part(shards: &ShardReader, missing: &Missing, part: Part) -> Result<(), FetchError> {
+async fn join_part(
+    shards: &ShardReader,
+    missing: &Missing,
+    part: RangeRequest,
+) -> Result<(), FetchError> {
     let part = Arc::new(part.shortened());
     let reads = runs(Stripe::covering(&part.range()), MAX_STRIPES).map(|stripes| {
         let part = Arc::clone(&part);

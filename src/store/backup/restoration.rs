@@ -16,14 +16,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, Member};
-use redb::{Durability, Error, ReadableDatabase as _};
+use redb::{Durability, Error, ReadableDatabase as _, WriteTransaction};
 use tokio::sync::mpsc;
 
-use super::{missing, predecessor, present};
+use super::{missing_blocks, predecessor, stored_blocks};
 use crate::blocks::damage::{Evidence, Noted};
 use crate::blocks::presence;
 use crate::blocks::tree::{TREELESS_MAX, TreeFile};
 use crate::database::Database;
+use crate::disks::Location;
 use crate::disks::disk::Disk;
 use crate::disks::file::TempFile;
 use crate::folder::faults::Faults;
@@ -31,7 +32,9 @@ use crate::folder::{self, Folder, at};
 use crate::view::{Memtables, View};
 use crate::writer::committer::Committer;
 use crate::writer::queue::{BlockRow, Request};
-use crate::{DiskSetting, INLINE_MAX, OpenError, Options, Store, opening, tables, unless_damaged};
+use crate::{
+    DiskSetting, INLINE_MAX, OpenError, Options, Shared, Store, opening, tables, unless_damaged,
+};
 
 /// Memory for the database's pages, in bytes.
 const CACHE: usize = 64 << 20;
@@ -53,82 +56,111 @@ pub struct Restoration {
     predecessor: Option<Member>,
 }
 
+/// A block that a dump lists.
+#[derive(Clone, Copy)]
+struct ListedBlock {
+    hash: ContentHash,
+    size: u64,
+    /// Whether the old node stored the block. If not, the dump lists it as missing.
+    was_stored: bool,
+}
+
+/// The state of a block's copy in the backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BackupCopy {
+    Intact,
+    Corrupt,
+    Absent,
+}
+
+/// A large block that was copied out of the backup, and does not have its final name yet.
+struct CopiedBlock {
+    data: TempFile,
+    /// `None` if the block is too short to need a Merkle tree.
+    tree: Option<TempFile>,
+}
+
 /// What became of the blocks of a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Imported {
-    /// Those that are in the data folder now.
+    /// The blocks that are in the data folder now.
     pub blocks: u64,
-    /// Those whose copy in the backup is corrupt, or is absent although the node had them.
+    /// The blocks whose copy in the backup is corrupt, or is absent although the node had them.
     pub damaged: u64,
 }
 
 impl Restoration {
-    /// Begins with a folder that is a copy of a data folder. `fresh_key` comes from a secure random
-    /// source.
+    /// Begins to restore a folder that is a copy of a data folder. `fresh_key` must come from a
+    /// secure random source.
     pub fn of_copy(dir: &Path, fresh_key: [u8; 32]) -> Result<Self, OpenError> {
-        let mut restoration = Self::open(dir, &folder::cluster_of(dir)?, fresh_key)?;
-        let Store { shared } = &restoration.store;
+        let cluster = folder::cluster_of(dir)?;
+        let mut restoration = Self::open(dir, &cluster, fresh_key)?;
+        let store = &restoration.store;
         restoration.predecessor = in_database(dir, || {
-            predecessor(&shared.view()?, &restoration.store.identity())
+            predecessor(&store.shared.view()?, &store.identity())
         })?;
         Ok(restoration)
     }
 
-    /// Begins with a dump, whose hash the caller has checked, and copies its blocks. With
-    /// `is_local`, it leaves out those that the old node did not have. Any database in the folder
-    /// is replaced. The large blocks go to `disks`, if there are any.
+    /// Begins to restore a dump into `dir`, and copies the dump's blocks from `source`. The caller
+    /// has checked the hash of the dump. Any database in the folder is replaced.
+    ///
+    /// The large blocks go to `disks`, or into `dir` if there are no disks. With `is_local`, the
+    /// blocks that the old node did not store are left out.
     pub fn of_dump(
-        (dir, disks): (&Path, &[DiskSetting]),
+        dir: &Path,
+        disks: &[DiskSetting],
         cluster: &str,
         fresh_key: [u8; 32],
         dump: impl BufRead,
         source: Source<'_>,
         is_local: bool,
     ) -> Result<(Self, Imported), OpenError> {
-        let folder = Folder::claim(dir, cluster, Faults::default())?;
-        let listed = in_database(dir, || load(&folder, fresh_key, dump, is_local))?;
+        let folder = Folder::open(dir, cluster, Faults::default())?;
+        let listed = in_database(dir, || load_dump(&folder, fresh_key, dump, is_local))?;
+
+        // Files for the data folder are copied now. The other blocks need an open store.
         let mut imported = Imported::default();
         let mut for_database = Vec::new();
         let mut for_disks = Vec::new();
-        for (hash, size, was_here) in listed {
-            if size <= INLINE_MAX as u64 {
-                for_database.push((hash, size, was_here));
-                continue;
+        for block in listed {
+            if block.size <= INLINE_MAX as u64 {
+                for_database.push(block);
             } else if !disks.is_empty() {
-                for_disks.push((hash, size, was_here));
-                continue;
-            }
-            let place = |(data, tree): (TempFile, Option<TempFile>)| {
-                folder.disk.place(hash, &data, tree.as_ref()).map(|()| true)
-            };
-            let copy = |file| copy_file(&folder.disk, hash, size, &file)?.map_or(Ok(false), place);
-            let is_intact = at(
-                dir,
-                source(hash).and_then(|file| file.map(copy).transpose()),
-            )?;
-            if imported.count(is_intact, was_here) && !was_here {
-                for_database.push((hash, size, was_here));
+                for_disks.push(block);
+            } else {
+                let copy = at(dir, copy_to_folder(&folder, block, source))?;
+                imported.count(block, copy);
+                // The dump has rows only for the blocks that the old node stored.
+                if copy == BackupCopy::Intact && !block.was_stored {
+                    for_database.push(block);
+                }
             }
         }
         at(dir, folder.publish_database())?;
         drop(folder);
-        // The opening notices the files that are absent.
+
+        // Opening the store marks the blocks whose files are absent as missing.
         let mut restoration = Self::open(dir, cluster, fresh_key)?;
         for blocks in for_database.chunks(BLOCKS_AT_ONCE) {
-            in_database(dir, || restoration.commit(blocks, source, &mut imported))?;
+            in_database(dir, || {
+                restoration.import_into_database(blocks, source, &mut imported)
+            })?;
         }
-        restoration.attach(disks).map_err(|error| OpenError::Io {
-            path: dir.to_owned(),
-            source: io::Error::other(error),
-        })?;
+
+        at(
+            dir,
+            restoration.attach_disks(disks).map_err(io::Error::other),
+        )?;
         for blocks in for_disks.chunks(BLOCKS_AT_ONCE) {
             in_database(dir, || {
-                restoration.commit_on_disks(blocks, source, &mut imported)
+                restoration.import_onto_disks(blocks, source, &mut imported)
             })?;
         }
         Ok((restoration, imported))
     }
 
+    /// Opens the store without a writer thread. The restoration makes its commits itself.
     fn open(dir: &Path, cluster: &str, fresh_key: [u8; 32]) -> Result<Self, OpenError> {
         let options = Options {
             cache_bytes: CACHE,
@@ -144,99 +176,101 @@ impl Restoration {
         })
     }
 
-    /// Stores small blocks, and the rows of large ones whose files are in place.
-    fn commit(
+    /// Commits the bytes of small blocks, and the rows of large blocks whose files are in place. A
+    /// small block without an intact copy in the backup becomes missing.
+    fn import_into_database(
         &mut self,
-        blocks: &[(ContentHash, u64, bool)],
-        source: Source<'_>,
-        imported: &mut Imported,
-    ) -> Result<(), Error> {
-        let mut batch = Vec::new();
-        let mut lost = Noted::new();
-        for &(hash, size, was_here) in blocks {
-            let inline = if size <= INLINE_MAX as u64 {
-                source(hash)?.map(read_small).transpose()?
-            } else {
-                None
-            };
-            let is_intact = inline.as_ref().map(|bytes| ContentHash::of(bytes) == hash);
-            if size > INLINE_MAX as u64 || imported.count(is_intact, was_here) {
-                let size = inline.as_ref().map_or(size, |bytes| bytes.len() as u64);
-                let row = BlockRow {
-                    inline,
-                    ..BlockRow::of_file(&self.store.shared, hash, size, Default::default())
-                };
-                batch.push(Request::Block(row, None));
-            } else {
-                lost.insert(hash, Evidence::Inline);
-            }
-        }
-        self.write(batch, &lost)
-    }
-
-    /// Fails unless all disks can be used.
-    fn attach(&self, disks: &[DiskSetting]) -> Result<(), String> {
-        self.store
-            .attach_disks(disks)
-            .map_err(|error| error.to_string())?;
-        let unusable = self
-            .store
-            .disks()
-            .into_iter()
-            .find_map(|disk| Some(format!("Disk {}: {}", disk.path.display(), disk.reason?)));
-        unusable.map_or(Ok(()), Err)
-    }
-
-    /// Stores large blocks on the further disks. One that a disk has already is not copied.
-    fn commit_on_disks(
-        &mut self,
-        blocks: &[(ContentHash, u64, bool)],
+        blocks: &[ListedBlock],
         source: Source<'_>,
         imported: &mut Imported,
     ) -> Result<(), Error> {
         let shared = &self.store.shared;
         let mut batch = Vec::new();
-        for &(hash, size, was_here) in blocks {
-            let copy = |file: File| {
-                shared.on_any_disk(size, &mut Vec::new(), |disk| {
-                    let Some((data, tree)) = copy_file(disk, hash, size, &file)? else {
-                        return Ok(None);
-                    };
-                    data.grow(shared.usage_of(disk), size, 0)?;
-                    shared.place(hash, size, &data, tree.as_ref()).map(Some)
-                })
+        let mut lost = Noted::new();
+        for &block in blocks {
+            let ListedBlock { hash, size, .. } = block;
+            if size > INLINE_MAX as u64 {
+                let row = BlockRow::of_file(shared, hash, size, Location::default());
+                batch.push(Request::Block(row, None));
+                continue;
+            }
+
+            let Some(file) = source(hash)? else {
+                imported.count(block, BackupCopy::Absent);
+                lost.insert(hash, Evidence::Inline);
+                continue;
             };
-            let found = shared
-                .disks
-                .further()
-                .iter()
-                .find_map(|disk| presence::recognise(shared, disk, hash).ok()?);
-            let row = if found.is_some() {
-                Some(found)
+            let bytes = read_small(file)?;
+            if ContentHash::of(&bytes) == hash {
+                imported.count(block, BackupCopy::Intact);
+                batch.push(Request::Block(BlockRow::small(shared, hash, bytes), None));
             } else {
-                source(hash)?.map(copy).transpose()?
-            };
-            imported.count(row.as_ref().map(Option::is_some), was_here);
-            batch.extend(row.flatten().map(|row| Request::Block(row, None)));
+                imported.count(block, BackupCopy::Corrupt);
+                lost.insert(hash, Evidence::Inline);
+            }
         }
-        self.write(batch, &Noted::new())
+        self.commit(batch, &lost)
     }
 
-    fn write(&mut self, batch: Vec<Request>, lost: &Noted) -> Result<(), Error> {
+    /// Attaches the further disks to the store. Fails unless all of them can be used.
+    fn attach_disks(&self, disks: &[DiskSetting]) -> Result<(), String> {
+        self.store
+            .attach_disks(disks)
+            .map_err(|error| error.to_string())?;
+        for disk in self.store.disks() {
+            if let Some(reason) = disk.reason {
+                return Err(format!("Disk {}: {reason}", disk.path.display()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies large blocks to the further disks, and commits their rows. A block whose file is on
+    /// one of the disks already is not copied again.
+    fn import_onto_disks(
+        &mut self,
+        blocks: &[ListedBlock],
+        source: Source<'_>,
+        imported: &mut Imported,
+    ) -> Result<(), Error> {
+        let shared = &self.store.shared;
+        let mut batch = Vec::new();
+        for &block in blocks {
+            let mut row = adopt_from_any_disk(shared, block.hash);
+            if row.is_none() {
+                let Some(file) = source(block.hash)? else {
+                    imported.count(block, BackupCopy::Absent);
+                    continue;
+                };
+                row = copy_to_any_disk(shared, block, &file)?;
+            }
+
+            if let Some(row) = row {
+                imported.count(block, BackupCopy::Intact);
+                batch.push(Request::Block(row, None));
+            } else {
+                imported.count(block, BackupCopy::Corrupt);
+            }
+        }
+        self.commit(batch, &Noted::new())
+    }
+
+    /// Makes one commit of `batch`, and of the reports that the blocks in `lost` are damaged.
+    fn commit(&mut self, batch: Vec<Request>, lost: &Noted) -> Result<(), Error> {
         self.committer.write(batch, BTreeSet::new(), lost);
-        self.committer
-            .error
-            .clone()
-            .map_or(Ok(()), |error| Err(io::Error::other(error).into()))
+        match &self.committer.error {
+            Some(error) => Err(io::Error::other(error.clone()).into()),
+            None => Ok(()),
+        }
     }
 
-    /// The store, for reading. Do not keep a clone of it.
+    /// Returns the store, for reading. Do not keep a clone of it.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Gives the folder its new key, and opens it again. Unless `keeps_log`, the node no longer
-    /// belongs to any log, and has never left one.
+    /// Gives the folder its new key, and opens the store again. Unless `keeps_log`, it also deletes
+    /// the log, so that the node is like one that has never belonged to a log.
     pub fn finish(self, keeps_log: bool) -> Result<Store, OpenError> {
         let Self {
             store,
@@ -247,6 +281,7 @@ impl Restoration {
         } = self;
         let dir = store.shared.folder.dir.clone();
         let options = store.shared.options.clone();
+
         in_database(&dir, || {
             committer.checkpoint_all()?;
             let transaction = store.shared.database.begin_write()?;
@@ -266,21 +301,28 @@ impl Restoration {
             }
             Ok(transaction.commit()?)
         })?;
+
+        // The folder stays locked until these are dropped.
         drop((store, committer, _requests));
-        Ok(Store::open(&dir, options)?.0)
+        let (store, _writer) = Store::open(&dir, options)?;
+        Ok(store)
     }
 }
 
 impl Imported {
-    /// Counts a block; `is_intact` is `None` if the backup does not have it. Returns whether it
-    /// can be used.
-    fn count(&mut self, is_intact: Option<bool>, was_here: bool) -> bool {
-        self.blocks += u64::from(is_intact == Some(true));
-        self.damaged += u64::from(is_intact.map_or(was_here, |is_intact| !is_intact));
-        is_intact == Some(true)
+    /// Counts a block of the backup.
+    fn count(&mut self, block: ListedBlock, copy: BackupCopy) {
+        match copy {
+            BackupCopy::Intact => self.blocks += 1,
+            BackupCopy::Corrupt => self.damaged += 1,
+            BackupCopy::Absent if block.was_stored => self.damaged += 1,
+            // The backup need not have a block that the old node lacked.
+            BackupCopy::Absent => {}
+        }
     }
 }
 
+/// Runs `act`, which uses the database in `dir`, and converts its errors and panics.
 fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<T, OpenError> {
     unless_damaged(act).map_err(|error| {
         if let Error::Io(source) = error {
@@ -296,50 +338,82 @@ fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<
     })
 }
 
-/// Creates a database without a name from a dump. Returns its blocks, each with its size and
-/// whether the old node had it.
-fn load(
+/// Creates the temporary database of `folder` from a dump, with `key` as the node's secret key.
+/// Returns the blocks that the old node stored and, unless `is_local`, those that it lacked.
+fn load_dump(
     folder: &Folder,
     key: [u8; 32],
     mut dump: impl BufRead,
     is_local: bool,
-) -> Result<Vec<(ContentHash, u64, bool)>, Error> {
+) -> Result<Vec<ListedBlock>, Error> {
     folder.remove_database()?;
     let db = Database::new(CACHE, Arc::default(), Faults::default())
         .open(&folder.temporary_database())?;
     opening::change(&db, Durability::Immediate, |transaction| {
         tables::make(transaction)?;
-        while let Some(&table) = dump.fill_buf()?.first() {
-            let mut rows = Vec::new();
-            while rows.len() < ROWS_AT_ONCE && dump.fill_buf()?.first() == Some(&table) {
-                dump.consume(1);
-                rows.push((read_field(&mut dump)?, Some(read_field(&mut dump)?)));
-            }
-            tables::put(table, transaction, &mut rows.into_iter())?;
-        }
+        insert_rows(&mut dump, transaction)?;
         transaction
             .open_table(tables::META.definition)?
             .insert(tables::SECRET, &key[..])?;
         Ok(())
     })?;
+
     let view: View = Memtables::default().view(|| Ok(db.begin_read()?))?;
-    let own = present(&view)?.map(|row| row.map(|(hash, size)| (hash, size, true)));
-    let others = missing(&view)?
-        .filter(|_| !is_local)
-        .map(|row| row.map(|(hash, size)| (hash, size, false)));
-    own.chain(others).collect()
+    let mut blocks = Vec::new();
+    for row in stored_blocks(&view)? {
+        let (hash, size) = row?;
+        blocks.push(ListedBlock {
+            hash,
+            size,
+            was_stored: true,
+        });
+    }
+    if !is_local {
+        for row in missing_blocks(&view)? {
+            let (hash, size) = row?;
+            blocks.push(ListedBlock {
+                hash,
+                size,
+                was_stored: false,
+            });
+        }
+    }
+    Ok(blocks)
 }
 
-fn read_field(dump: &mut impl Read) -> io::Result<Bytes> {
-    let mut length = [0; 4];
-    let mut field = Vec::new();
-    dump.read_exact(&mut length)?;
-    let length = u64::from(u32::from_be_bytes(length));
-    if dump.take(length).read_to_end(&mut field)? as u64 == length {
-        Ok(field.into())
-    } else {
-        Err(io::ErrorKind::UnexpectedEof.into())
+/// Inserts all rows of a dump into their tables.
+fn insert_rows(dump: &mut impl BufRead, transaction: &WriteTransaction) -> Result<(), Error> {
+    // A row begins with the number of its table. Consecutive rows of a table form a batch.
+    while let Some(table) = peek(dump)? {
+        let mut rows = Vec::new();
+        while rows.len() < ROWS_AT_ONCE && peek(dump)? == Some(table) {
+            dump.consume(1);
+            let key = read_field(dump)?;
+            let value = read_field(dump)?;
+            rows.push((key, Some(value)));
+        }
+        tables::put(table, transaction, &mut rows.into_iter())?;
     }
+    Ok(())
+}
+
+/// Returns the next byte without consuming it, or `None` at the end of the dump.
+fn peek(dump: &mut impl BufRead) -> io::Result<Option<u8>> {
+    Ok(dump.fill_buf()?.first().copied())
+}
+
+/// Reads a key or a value of a dump: a length of four bytes, and then that many bytes.
+fn read_field(dump: &mut impl Read) -> io::Result<Bytes> {
+    let mut prefix = [0; 4];
+    dump.read_exact(&mut prefix)?;
+    let length = u64::from(u32::from_be_bytes(prefix));
+
+    let mut field = Vec::new();
+    dump.take(length).read_to_end(&mut field)?;
+    if field.len() as u64 != length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(field.into())
 }
 
 fn read_small(file: File) -> io::Result<Bytes> {
@@ -348,20 +422,73 @@ fn read_small(file: File) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// Copies a large block into a temporary file, with its tree if it needs one. `None` if the file
-/// is not that block.
+/// Copies a large block from the backup into the data folder, if the backup has an intact copy.
+fn copy_to_folder(
+    folder: &Folder,
+    block: ListedBlock,
+    source: Source<'_>,
+) -> io::Result<BackupCopy> {
+    let Some(file) = source(block.hash)? else {
+        return Ok(BackupCopy::Absent);
+    };
+    let Some(copied) = copy_file(&folder.disk, block, &file)? else {
+        return Ok(BackupCopy::Corrupt);
+    };
+    folder
+        .disk
+        .place(block.hash, &copied.data, copied.tree.as_ref())?;
+    Ok(BackupCopy::Intact)
+}
+
+/// Returns the row for a file of the block that one of the further disks has already.
+fn adopt_from_any_disk(shared: &Arc<Shared>, hash: ContentHash) -> Option<BlockRow> {
+    for disk in shared.disks.further() {
+        if let Ok(Some(row)) = presence::adopt_file(shared, &disk, hash) {
+            return Some(row);
+        }
+    }
+    None
+}
+
+/// Copies a large block from `file` to a disk that has room, and returns the row to commit. Returns
+/// `None` if `file` is corrupt.
+fn copy_to_any_disk(
+    shared: &Arc<Shared>,
+    block: ListedBlock,
+    file: &File,
+) -> io::Result<Option<BlockRow>> {
+    shared.on_any_disk(block.size, &mut Vec::new(), |disk| {
+        let Some(CopiedBlock { data, tree }) = copy_file(disk, block, file)? else {
+            return Ok(None);
+        };
+        // The bytes are written already, but do not count against the disk's limit yet.
+        data.grow(shared.usage_of(disk), block.size, 0)?;
+        let row = shared.place(block.hash, block.size, &data, tree.as_ref())?;
+        Ok(Some(row))
+    })
+}
+
+/// Copies a large block from `source` into temporary files on `disk`. Returns `None` if `source`
+/// does not match the block's size and hash.
 fn copy_file(
     disk: &Arc<Disk>,
-    hash: ContentHash,
-    size: u64,
+    block: ListedBlock,
     source: &File,
-) -> io::Result<Option<(TempFile, Option<TempFile>)>> {
-    if source.metadata()?.len() != size {
+) -> io::Result<Option<CopiedBlock>> {
+    if source.metadata()?.len() != block.size {
         return Ok(None);
     }
+
     let data = disk.temporary()?;
-    let (found, outboard) = TreeFile::of(source, size, disk.temporary()?, |offset, block| {
-        data.file.write(offset, block)
-    })?;
-    Ok((found == hash).then(|| (data, (size > TREELESS_MAX as u64).then_some(outboard))))
+    let write_chunk = |offset, chunk: &[u8]| data.file.write(offset, chunk);
+    let (hash, tree) = TreeFile::of(source, block.size, disk.temporary()?, write_chunk)?;
+    if hash != block.hash {
+        return Ok(None);
+    }
+
+    let needs_tree = block.size > TREELESS_MAX as u64;
+    Ok(Some(CopiedBlock {
+        data,
+        tree: needs_tree.then_some(tree),
+    }))
 }

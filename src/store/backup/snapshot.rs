@@ -12,7 +12,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
 use redb::Error;
 
-use super::{missing, predecessor, present};
+use super::{missing_blocks, predecessor, stored_blocks};
 use crate::view::View;
 use crate::{BlockGuard, INLINE_MAX, Identity, Store, Usage, reading, tables};
 
@@ -58,62 +58,67 @@ pub struct Needed {
 }
 
 impl Store {
-    /// Takes a snapshot, and lists its blocks: all that are here, and the missing ones of
-    /// `owner`'s blobs and of common blobs. Those for which `is_saved` returns true are listed too,
-    /// but not protected from garbage collection. Blocks.
+    /// Takes a snapshot, and lists its blocks: all that this node stores, and the missing blocks of
+    /// blobs that belong to `owner` or to no owner.
+    ///
+    /// The blocks are protected from garbage collection, except those for which `is_saved` returns
+    /// true. Blocks the thread.
     pub fn snapshot(
         &self,
         owner: OwnerId,
         is_saved: impl Fn(ContentHash) -> bool,
     ) -> Result<(Snapshot, Vec<Needed>), StoreError> {
-        // Otherwise a file could be collected after the view has begun, and before the file is
-        // pinned.
+        // Without the pause, a file could be deleted after the view has begun and before the file
+        // is guarded.
         let _pause = self.shared.pause_gc();
         reading(|| {
             let view = self.shared.view()?;
+
             let mut blocks = Vec::new();
-            let mut add = |hash, size, is_here| {
-                let is_in_view = is_here && size <= INLINE_MAX as u64;
-                let _guard =
-                    (!is_in_view && !is_saved(hash)).then(|| BlockGuard::new(&self.shared, hash));
+            for block in stored_blocks(&view)? {
+                let (hash, size) = block?;
+                // The view itself keeps the small blocks.
+                let needs_guard = size > INLINE_MAX as u64 && !is_saved(hash);
+                let _guard = needs_guard.then(|| BlockGuard::new(&self.shared, hash));
                 blocks.push(Needed {
                     hash,
                     size,
-                    is_here,
+                    is_here: true,
                     _guard,
                 });
-            };
-            for block in present(&view)? {
-                let (hash, size) = block?;
-                add(hash, size, true);
             }
-            for block in missing(&view)? {
+            for block in missing_blocks(&view)? {
                 let (hash, size) = block?;
-                if is_claimed_by(&view, hash, owner)? {
-                    add(hash, size, false);
+                if is_needed_by(&view, hash, owner)? {
+                    let needs_guard = !is_saved(hash);
+                    let _guard = needs_guard.then(|| BlockGuard::new(&self.shared, hash));
+                    blocks.push(Needed {
+                        hash,
+                        size,
+                        is_here: false,
+                        _guard,
+                    });
                 }
             }
+
             let usage = view.meta(tables::USAGE)?.unwrap_or_default();
-            Ok((
-                Snapshot {
-                    view,
-                    identity: self.identity(),
-                    usage,
-                },
-                blocks,
-            ))
+            let snapshot = Snapshot {
+                view,
+                identity: self.identity(),
+                usage,
+            };
+            Ok((snapshot, blocks))
         })
     }
 }
 
-fn is_claimed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool, Error> {
+/// Returns whether a blob of `owner`, or a blob without an owner, refers to the block.
+fn is_needed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool, Error> {
     let (first, last) = tables::owners_of(hash);
     for row in view.range(tables::OWNERS, &first..=&last)? {
-        if tables::key_of(&tables::owner_key(row?.0.value()))
-            .blob
-            .owner()
-            .is_none_or(|of| of == owner)
-        {
+        let (reference, _is_live) = row?;
+        let blob = tables::key_of(&tables::owner_key(reference.value())).blob;
+        if blob.owner().is_none_or(|blob_owner| blob_owner == owner) {
             return Ok(true);
         }
     }
@@ -124,67 +129,64 @@ impl Snapshot {
     /// The format of the dump. Raise it when a table that the dump includes changes its layout.
     pub const FORMAT: u32 = 17;
 
-    /// The node whose store it shows.
+    /// Returns the node whose store it shows.
     pub fn node(&self) -> NodeId {
         self.identity.id
     }
 
-    /// The number of blobs that are not deleted.
+    /// Returns the number of blobs that are not deleted.
     pub fn live_blobs(&self) -> u64 {
         self.usage.live_blobs
     }
 
-    /// The bytes of a small block; `None` if it was not here, is a file, or is corrupt.
+    /// Returns the bytes of a small block. Returns `None` if the node did not store the block, if
+    /// the block is a file, or if it is corrupt.
     pub fn small_block(&self, hash: ContentHash) -> Result<Option<Bytes>, StoreError> {
-        Ok(reading(|| tables::inline::get(&self.view, hash))?
-            .filter(|bytes| ContentHash::of(bytes) == hash))
+        let bytes = reading(|| tables::inline::get(&self.view, hash))?;
+        Ok(bytes.filter(|bytes| ContentHash::of(bytes) == hash))
     }
 
-    /// Writes the dump. Blocks.
+    /// Writes the dump to `sink`. Blocks the thread.
     pub fn dump(&self, sink: &mut impl Write) -> Result<(), StoreError> {
-        let is_omitted = |table, key: &[u8]| {
-            table == tables::META.number && OMITTED_VALUES.iter().any(|name| name.as_bytes() == key)
-        };
         reading(|| {
-            tables::visit(
-                &self.view,
-                &OMITTED_TABLES,
-                &mut |table, key, value| match is_omitted(table, key) {
-                    true => Ok(()),
-                    false => write_row(sink, table, key, value),
-                },
-            )?;
-            let usage = tables::to_json(
-                &[],
-                &Usage {
-                    remote: None,
-                    suspects: 0,
-                    disks: Default::default(),
-                    ..self.usage.clone()
-                },
-            )?;
-            write_row(sink, tables::META.number, tables::USAGE.as_bytes(), &usage)?;
+            tables::visit(&self.view, &OMITTED_TABLES, &mut |table, key, value| {
+                if is_omitted_value(table, key) {
+                    return Ok(());
+                }
+                write_row(sink, table, key, value)
+            })?;
+
+            // These counters describe tables that the dump omits.
+            let usage = Usage {
+                remote: None,
+                suspects: 0,
+                disks: Default::default(),
+                ..self.usage.clone()
+            };
+            let json = tables::to_json(&[], &usage)?;
+            write_row(sink, tables::META.number, tables::USAGE.as_bytes(), &json)?;
+
             if let Some(member) = predecessor(&self.view, &self.identity)? {
-                write_row(
-                    sink,
-                    tables::MEMBERS.number,
-                    member.id.0.as_bytes(),
-                    &tables::to_json(&[], &member)?,
-                )?;
+                let json = tables::to_json(&[], &member)?;
+                write_row(sink, tables::MEMBERS.number, member.id.0.as_bytes(), &json)?;
             }
             Ok(sink.flush()?)
         })
     }
 }
 
+/// Returns whether a row is one of the [`OMITTED_VALUES`].
+fn is_omitted_value(table: u8, key: &[u8]) -> bool {
+    table == tables::META.number && OMITTED_VALUES.iter().any(|name| name.as_bytes() == key)
+}
+
+/// Writes a row of a dump: the number of its table, then its key and its value with their lengths.
 fn write_row(sink: &mut impl Write, table: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
     sink.write_all(&[table])?;
-    [key, value].into_iter().try_for_each(|field| {
-        sink.write_all(
-            &u32::try_from(field.len())
-                .map_err(io::Error::other)?
-                .to_be_bytes(),
-        )?;
-        sink.write_all(field)
-    })
+    for field in [key, value] {
+        let length = u32::try_from(field.len()).map_err(io::Error::other)?;
+        sink.write_all(&length.to_be_bytes())?;
+        sink.write_all(field)?;
+    }
+    Ok(())
 }

@@ -20,7 +20,8 @@ fn restored(
     });
     let source = |hash: ContentHash| Ok(File::open(dir.path().join(hash.to_string())).ok());
     let (restoration, imported) = Restoration::of_dump(
-        (&dir.path().join("data"), &[]),
+        &dir.path().join("data"),
+        &[],
         CLUSTER,
         [9; 32],
         dump,

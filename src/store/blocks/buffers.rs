@@ -3,7 +3,7 @@
 //! Allocating a new buffer costs more than reading into it, because the operating system has to
 //! provide and clear every page.
 //!
-//! 1. A thread keeps at most [`KEPT`] bytes of idle buffers. Further buffers are freed.
+//! 1. A thread keeps at most [`MAX_IDLE_BYTES`] bytes of idle buffers. Further buffers are freed.
 //! 2. A reused buffer still contains data from its previous use. Only the bytes that were newly
 //!    read into it are exposed, so one client never receives another client's data.
 
@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use bytes::Bytes;
 
 /// Idle bytes that a thread keeps: a few of the largest chunks.
-const KEPT: usize = 4 << 20;
+const MAX_IDLE_BYTES: usize = 4 << 20;
 
 thread_local! {
     static IDLE: RefCell<Idle> = const { RefCell::new(Idle { buffers: Vec::new(), bytes: 0 }) };
@@ -25,22 +25,24 @@ struct Idle {
 }
 
 impl Idle {
-    /// The smallest buffer that is large enough, but less than twice as large as needed.
+    /// Removes and returns the smallest buffer that has at least `length` bytes, and less than
+    /// twice as many.
     fn take(&mut self, length: usize) -> Option<Box<[u8]>> {
-        let fits = length..length.saturating_mul(2);
-        let fitting = self
+        let usable_lengths = length..length.saturating_mul(2);
+        let (index, _) = self
             .buffers
             .iter()
             .enumerate()
-            .filter(|(_, buffer)| fits.contains(&buffer.len()));
-        let (place, _) = fitting.min_by_key(|(_, buffer)| buffer.len())?;
-        let buffer = self.buffers.swap_remove(place);
+            .filter(|(_, buffer)| usable_lengths.contains(&buffer.len()))
+            .min_by_key(|(_, buffer)| buffer.len())?;
+        let buffer = self.buffers.swap_remove(index);
         self.bytes -= buffer.len();
         Some(buffer)
     }
 
+    /// Keeps a buffer for reuse, unless the thread has enough idle bytes.
     fn put(&mut self, buffer: Box<[u8]>) {
-        if self.bytes + buffer.len() <= KEPT {
+        if self.bytes + buffer.len() <= MAX_IDLE_BYTES {
             self.bytes += buffer.len();
             self.buffers.push(buffer);
         }
@@ -55,7 +57,7 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
-    /// A buffer for `length` bytes, which may contain old data.
+    /// Returns a buffer for `length` bytes, an idle one if possible. It may contain old data.
     pub(super) fn new(length: usize) -> Self {
         let idle = IDLE.with_borrow_mut(|idle| idle.take(length));
         Self {
@@ -64,13 +66,13 @@ impl Buffer {
         }
     }
 
-    /// The memory to read into.
+    /// Returns the memory to read into.
     pub(super) fn room(&mut self) -> &mut [u8] {
         let length = self.length.min(self.memory.len());
         &mut self.memory[..length]
     }
 
-    /// The first `length` bytes, which were read into it.
+    /// Converts the first `length` bytes, which the caller has filled, into [`Bytes`].
     pub(super) fn filled(mut self, length: usize) -> Bytes {
         self.length = self.length.min(length);
         Bytes::from_owner(self)
@@ -86,7 +88,7 @@ impl AsRef<[u8]> for Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         let memory = std::mem::take(&mut self.memory);
-        // A thread that ends keeps nothing.
+        // Return the memory to the pool. This fails only if the thread is ending.
         IDLE.try_with(|idle| idle.borrow_mut().put(memory)).ok();
     }
 }
@@ -138,7 +140,7 @@ mod tests {
         afresh();
         let many: Vec<Buffer> = (0..10).map(|_| Buffer::new(1 << 20)).collect();
         drop(many);
-        assert_eq!(idle(), KEPT);
+        assert_eq!(idle(), MAX_IDLE_BYTES);
     }
 
     #[test]

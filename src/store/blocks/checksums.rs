@@ -37,49 +37,43 @@ impl Default for Checksums {
 }
 
 impl Checksums {
-    /// Remembers the checksums of whole, verified groups that begin at `offset`.
+    /// Remembers the checksums of `groups`: whole, verified groups that begin at `offset` of the
+    /// block.
     pub(crate) fn learn(&self, hash: ContentHash, offset: u64, groups: &[u8]) {
-        for Run {
-            entry,
-            first,
-            bytes,
-        } in runs(offset, groups)
-        {
+        for run in split_by_entry(offset, groups) {
             // Two readers may overwrite each other's additions. That only costs another
             // verification.
+            let key = (hash, run.entry);
             let mut sums = self
                 .entries
-                .get(&(hash, entry))
+                .get(&key)
                 .unwrap_or_else(|| Box::new([UNKNOWN; GROUPS]));
-            for (sum, group) in sums[first..].iter_mut().zip(bytes.chunks(GROUP)) {
+            for (sum, group) in sums[run.first..].iter_mut().zip(run.bytes.chunks(GROUP)) {
                 *sum = crc32_iscsi(group);
             }
-            self.entries.insert((hash, entry), sums);
+            self.entries.insert(key, sums);
         }
     }
 
-    /// Whether the checksums of whole groups that begin at `offset` are all known, and match.
+    /// Returns whether all `groups`, which begin at `offset` of the block, have known checksums and
+    /// match them.
     pub(crate) fn confirm(&self, hash: ContentHash, offset: u64, groups: &[u8]) -> bool {
-        runs(offset, groups).all(
-            |Run {
-                 entry,
-                 first,
-                 bytes,
-             }| {
-                let Some(sums) = self.entries.get(&(hash, entry)) else {
+        for run in split_by_entry(offset, groups) {
+            let Some(sums) = self.entries.get(&(hash, run.entry)) else {
+                return false;
+            };
+            for (&sum, group) in sums[run.first..].iter().zip(run.bytes.chunks(GROUP)) {
+                if sum == UNKNOWN || sum != crc32_iscsi(group) {
                     return false;
-                };
-                sums[first..]
-                    .iter()
-                    .zip(bytes.chunks(GROUP))
-                    .all(|(sum, group)| *sum != UNKNOWN && *sum == crc32_iscsi(group))
-            },
-        )
+                }
+            }
+        }
+        true
     }
 
-    /// Whether the checksum of the group at `offset` is known.
+    /// Returns whether the checksum of the group at `offset` is known.
     pub(crate) fn knows(&self, hash: ContentHash, offset: u64) -> bool {
-        let (entry, group) = place(offset);
+        let (entry, group) = locate_group(offset);
         self.entries
             .get(&(hash, entry))
             .is_some_and(|sums| sums[group] != UNKNOWN)
@@ -94,14 +88,18 @@ struct Run<'a> {
     bytes: &'a [u8],
 }
 
-/// Cuts groups that begin at `offset` at the ends of entries.
-fn runs(mut offset: u64, mut groups: &[u8]) -> impl Iterator<Item = Run<'_>> {
+/// Splits `groups`, which begin at `offset` of their block, into one run for each cache entry.
+fn split_by_entry(mut offset: u64, mut groups: &[u8]) -> impl Iterator<Item = Run<'_>> {
     std::iter::from_fn(move || {
-        let (entry, first) = place(offset);
-        let (bytes, rest) = groups.split_at(groups.len().min((GROUPS - first) * GROUP));
+        if groups.is_empty() {
+            return None;
+        }
+        let (entry, first) = locate_group(offset);
+        let bytes_left_in_entry = (GROUPS - first) * GROUP;
+        let (bytes, rest) = groups.split_at(groups.len().min(bytes_left_in_entry));
         offset += bytes.len() as u64;
         groups = rest;
-        (!bytes.is_empty()).then_some(Run {
+        Some(Run {
             entry,
             first,
             bytes,
@@ -109,13 +107,12 @@ fn runs(mut offset: u64, mut groups: &[u8]) -> impl Iterator<Item = Run<'_>> {
     })
 }
 
-/// The entry of the group at `offset`, and its position there.
-fn place(offset: u64) -> (u64, usize) {
+/// Returns the number of the cache entry for the group at `offset`, and the group's index in it.
+fn locate_group(offset: u64) -> (u64, usize) {
     let group = offset / GROUP as u64;
-    (
-        group / GROUPS as u64,
-        usize::try_from(group % GROUPS as u64).unwrap_or_default(),
-    )
+    let entry = group / GROUPS as u64;
+    let index = usize::try_from(group % GROUPS as u64).unwrap_or_default();
+    (entry, index)
 }
 
 #[cfg(test)]

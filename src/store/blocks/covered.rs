@@ -1,4 +1,4 @@
-//! Keeps the block of an overwritten (*covered*) version for a short time, for readers at other
+//! Keeps the blocks of an overwritten (*covered*) version for a short time, for readers at other
 //! nodes.
 //!
 //! Another node may not know of the overwrite yet, or may be relaying the old block to a client
@@ -7,8 +7,8 @@
 //! 1. A covered block stays for [`GRACE`] after the overwrite, and after each request of a peer
 //!    for it.
 //! 2. It stays as cache, so it is evicted when space is short. A restart removes it too.
-//! 3. Nothing stays at a node that no peer has asked for any block within [`GRACE`]. The block
-//!    of a deleted blob never stays, and neither does one that is only in the remote tier.
+//! 3. Nothing stays at a node that no peer has asked for any block within [`GRACE`]. The blocks of
+//!    a deleted blob never stay, and neither does a block that is only in the remote tier.
 //! 4. At most [`MOST_COVERED`] blocks stay. Beyond that the oldest one goes, preferably one that
 //!    was not requested.
 
@@ -26,7 +26,7 @@ const GRACE: Duration = Duration::from_secs(30);
 /// MiB of the database.
 const MOST_COVERED: usize = 4096;
 
-/// How long a block stays. The least lease is the first to be given up.
+/// How long a block stays. The lowest lease is given up first, so the order of the fields matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Lease {
     was_requested: bool,
@@ -38,46 +38,47 @@ struct Lease {
 pub(crate) struct Covered {
     /// At most [`MOST_COVERED`].
     leases: BTreeMap<ContentHash, Lease>,
-    /// The same leases, in order.
+    /// The entries of `leases`, sorted so that the first is the next to be given up.
     ranked: BTreeSet<(Lease, ContentHash)>,
     /// When a peer last asked for any block.
     last_request: Option<Instant>,
 }
 
 impl Covered {
-    /// Notes that the version of a block was overwritten. Returns the block that has to make
-    /// way for it.
+    /// Lets a block stay after its version was overwritten, if peers have been reading from this
+    /// node. If too many blocks stay now, removes one of them and returns it.
     pub(crate) fn on_covered(&mut self, hash: ContentHash, now: Instant) -> Option<ContentHash> {
-        self.last_request.filter(|last| now < *last + GRACE)?;
-        self.grant(
-            hash,
-            Lease {
-                was_requested: false,
-                until: now + GRACE,
-            },
-        );
-        let (_, least) = *self
-            .ranked
-            .first()
-            .filter(|_| self.leases.len() > MOST_COVERED)?;
-        self.remove(least);
-        Some(least)
+        let has_recent_request = self.last_request.is_some_and(|last| now < last + GRACE);
+        if !has_recent_request {
+            return None;
+        }
+        let lease = Lease {
+            was_requested: false,
+            until: now + GRACE,
+        };
+        self.grant(hash, lease);
+
+        if self.leases.len() <= MOST_COVERED {
+            return None;
+        }
+        let &(_, displaced) = self.ranked.first()?;
+        self.remove(displaced);
+        Some(displaced)
     }
 
-    /// Notes a peer's request for any block. Returns whether it is a covered one.
+    /// Notes a peer's request for a block. If it is a covered block that stays, renews its lease
+    /// and returns true.
     pub(crate) fn on_request(&mut self, hash: ContentHash, now: Instant) -> bool {
         self.last_request = Some(now);
-        let is_covered = self.contains(hash);
-        if is_covered {
-            self.grant(
-                hash,
-                Lease {
-                    was_requested: true,
-                    until: now + GRACE,
-                },
-            );
+        if !self.contains(hash) {
+            return false;
         }
-        is_covered
+        let lease = Lease {
+            was_requested: true,
+            until: now + GRACE,
+        };
+        self.grant(hash, lease);
+        true
     }
 
     pub(crate) fn contains(&self, hash: ContentHash) -> bool {
@@ -90,7 +91,7 @@ impl Covered {
         }
     }
 
-    /// Removes and returns the blocks whose time is over.
+    /// Removes and returns the blocks whose leases have expired.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<ContentHash> {
         let expired: Vec<_> = self
             .ranked
@@ -98,7 +99,9 @@ impl Covered {
             .filter(|(lease, _)| lease.until <= now)
             .map(|(_, hash)| *hash)
             .collect();
-        expired.iter().for_each(|hash| self.remove(*hash));
+        for &hash in &expired {
+            self.remove(hash);
+        }
         expired
     }
 
@@ -110,16 +113,16 @@ impl Covered {
 }
 
 impl Store {
-    /// Notes that a peer asks for a block, whether it is here or not. If its version was
-    /// overwritten, it stays longer.
+    /// Notes that a peer asks for a block, whether this node stores it or not. If the block's
+    /// version was overwritten, the block stays longer.
     pub fn on_peer_request(&self, hash: ContentHash) {
         if self.shared.guards.on_peer_request(hash) {
             self.shared.space.on_read(hash);
         }
     }
 
-    /// Has the blocks of overwritten versions collected, if their time is over. Call it about
-    /// once a second.
+    /// Hands the blocks of overwritten versions to garbage collection once their leases have
+    /// expired. Call it about once a second.
     pub fn expire_covered(&self, now: Instant) {
         if self.shared.guards.expire_covered(now) {
             self.shared.queue.wake();

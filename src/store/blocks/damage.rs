@@ -36,7 +36,7 @@ pub(crate) enum Evidence {
 }
 
 impl Evidence {
-    /// Why the copy is suspect; `None` if nothing is left of it.
+    /// Returns why the copy becomes a suspect, or `None` if nothing is left of the copy.
     pub(crate) fn cause(&self) -> Option<SuspectCause> {
         match self {
             Self::Inline | Self::Object(_) => Some(SuspectCause::Mismatch),
@@ -72,7 +72,7 @@ pub(crate) type Noted = BTreeMap<ContentHash, Evidence>;
 pub(crate) struct Damages {
     noted: Mutex<Noted>,
     /// Whether anything is noted. While nothing is, readers do not take the lock.
-    any: AtomicBool,
+    has_notes: AtomicBool,
     counts: Mutex<DamageCounts>,
 }
 
@@ -81,27 +81,28 @@ impl Damages {
     pub(crate) fn note(&self, hash: ContentHash, evidence: Evidence) {
         let mut noted = self.noted.lock();
         noted.insert(hash, evidence);
-        self.any.store(true, Ordering::Release);
+        self.has_notes.store(true, Ordering::Release);
     }
 
-    /// Whether the copy of that block was found damaged and still has its rows.
+    /// Returns whether the copy of a block was reported as damaged, and the writer has not handled
+    /// the report yet.
     pub(crate) fn is_noted(&self, hash: ContentHash) -> bool {
-        self.any.load(Ordering::Acquire) && self.noted.lock().contains_key(&hash)
+        self.has_notes.load(Ordering::Acquire) && self.noted.lock().contains_key(&hash)
     }
 
-    /// Whether any damage is noted.
+    /// Returns whether any damage is noted.
     pub(crate) fn has_notes(&self) -> bool {
-        self.any.load(Ordering::Acquire)
+        self.has_notes.load(Ordering::Acquire)
     }
 
-    /// Why the copy of that block is about to become a suspect.
+    /// Returns why the copy of a block is about to become a suspect, if it is.
     pub(crate) fn cause(&self, hash: ContentHash) -> Option<SuspectCause> {
         self.noted.lock().get(&hash)?.cause()
     }
 
-    /// What is noted. It stays until it is [cleared](Self::clear).
+    /// Returns all reports. They stay until they are [cleared](Self::clear).
     pub(crate) fn noted(&self) -> Noted {
-        if self.any.load(Ordering::Acquire) {
+        if self.has_notes.load(Ordering::Acquire) {
             self.noted.lock().clone()
         } else {
             Noted::new()
@@ -110,10 +111,10 @@ impl Damages {
 
     /// Removes notes that the writer has checked. If the damage was noted again meanwhile, the next
     /// read notes it again.
-    pub(crate) fn clear(&self, looked_at: &Noted) {
+    pub(crate) fn clear(&self, checked: &Noted) {
         let mut noted = self.noted.lock();
-        noted.retain(|hash, _| !looked_at.contains_key(hash));
-        self.any.store(!noted.is_empty(), Ordering::Release);
+        noted.retain(|hash, _| !checked.contains_key(hash));
+        self.has_notes.store(!noted.is_empty(), Ordering::Release);
     }
 
     /// Changes or reads the counts.

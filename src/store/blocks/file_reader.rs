@@ -43,7 +43,8 @@ pub enum ReadError {
 /// Reads a block from its file, or from its object in the remote tier.
 #[derive(Clone)]
 pub struct FileReader {
-    /// Is told of damage. Weak, so that a slow reader does not keep the store from being closed.
+    /// Receives the reports of damage. Weak, so that a slow reader does not keep the store from
+    /// being closed.
     shared: Weak<Shared>,
     checksums: Arc<Checksums>,
     hash: ContentHash,
@@ -61,23 +62,25 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Adds the tree on that disk to the file or object of a block. Returns `None` and notes the
-    /// damage if the tree is gone or the file has another length.
+    /// Opens the Merkle tree of a block on `disk`, if the block needs one, and pairs it with
+    /// `medium`. If the tree is gone or the block's file has the wrong length, reports the damage
+    /// and returns `None`.
     pub(super) fn with_tree(
         shared: &Shared,
         disk: &Arc<Disk>,
-        (hash, size): (ContentHash, u64),
+        hash: ContentHash,
+        size: u64,
         medium: Medium,
     ) -> io::Result<Option<Self>> {
-        let has_tree = size > TREELESS_MAX as u64;
-        let tree = if has_tree {
+        let needs_tree = size > TREELESS_MAX as u64;
+        let tree = if needs_tree {
             disk.open(disk.outboard(hash))?
         } else {
             None
         };
-        if has_tree != tree.is_some()
-            || matches!(&medium, Medium::File(file, _) if file.length().is_ok_and(|length| length != size))
-        {
+
+        let lacks_tree = needs_tree && tree.is_none();
+        if lacks_tree || medium.has_other_length_than(size) {
             shared.note_damage(hash, medium.evidence());
             return Ok(None);
         }
@@ -95,25 +98,28 @@ impl std::fmt::Debug for FileReader {
 }
 
 impl FileReader {
-    /// Without `files`, the first read opens them.
+    /// Creates a reader of a stored block. If `files` is `None`, the first read opens them.
     pub(super) fn new(
         shared: &Arc<Shared>,
         hash: ContentHash,
         size: u64,
         files: Option<Files>,
     ) -> Self {
-        let files = Arc::new(files.map(OnceLock::from).unwrap_or_default());
+        let files = match files {
+            Some(files) => OnceLock::from(files),
+            None => OnceLock::new(),
+        };
         Self {
             shared: Arc::downgrade(shared),
             checksums: Arc::clone(&shared.checksums),
             hash,
             size,
-            files,
+            files: Arc::new(files),
         }
     }
 
-    /// Reads the groups that a transfer has written so far. It notes no damage, because the store
-    /// has no copy yet.
+    /// Creates a reader of the groups that a transfer has written so far. It reports no damage,
+    /// because the store has no copy yet.
     pub(crate) fn of_transfer(
         checksums: Arc<Checksums>,
         hash: ContentHash,
@@ -134,50 +140,53 @@ impl FileReader {
         }
     }
 
-    /// Opens the files, unless they are open. Blocks.
+    /// Returns the block's files, and opens them first if necessary. Blocks the thread.
     pub(super) fn files(&self) -> Result<&Files, ReadError> {
         if let Some(files) = self.files.get() {
             return Ok(files);
         }
+
         let shared = self.shared.upgrade().ok_or(ReadError::Damaged)?;
-        let Some(BlockReader::File(opened)) =
-            super::open_now(&shared, self.hash).map_err(io::Error::other)?
-        else {
+        let block = super::open_blocking(&shared, self.hash).map_err(io::Error::other)?;
+        let Some(BlockReader::File(opened)) = block else {
             return Err(ReadError::Damaged);
         };
         let files = opened.files.get().cloned().ok_or(ReadError::Damaged)?;
-        // The cache could not look at the file before it was open.
+
+        // Offer the block to the memory cache, which could not read the file before it was open.
         shared.hot.keep(self.hash, BlockReader::File(opened));
         Ok(self.files.get_or_init(|| files))
     }
 
-    /// Runs `work` where the disk wants it, so that its many small reads need not each change
-    /// threads.
-    fn on_disk<T: Send + 'static>(
+    /// Runs `work` on a thread that may access the block's disk, so that the many small reads of
+    /// `work` need not each change threads.
+    fn run_on_disk_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        match &self.files()?.medium {
-            Medium::File(file, _) if !file.disk().is_at_hand() => {
-                let reader = self.clone();
-                file.disk()
-                    .run(move || Ok(work(&reader)))
-                    .map_err(|error| self.judge(error))?
-            }
-            Medium::File(..) | Medium::Object(_) => work(self),
+        let Medium::File(file, _) = &self.files()?.medium else {
+            return work(self);
+        };
+        if file.disk().is_usable_from_this_thread() {
+            return work(self);
+        }
+
+        let reader = self.clone();
+        match file.disk().run(move || Ok(work(&reader))) {
+            Ok(result) => result,
+            Err(disk_error) => Err(self.classify_error(disk_error)),
         }
     }
 
-    /// The object that it reads, if it reads from the remote tier.
+    /// Returns the object in the remote tier, if the block is read from there.
     pub(crate) fn object(&self) -> Option<&RemoteObject> {
-        if let Medium::Object(object) = &self.files.get()?.medium {
-            Some(object)
-        } else {
-            None
+        match &self.files.get()?.medium {
+            Medium::Object(object) => Some(object),
+            Medium::File(..) => None,
         }
     }
 
-    /// Whether it reads from the remote tier.
+    /// Returns whether the block is read from the remote tier.
     pub fn is_from_remote(&self) -> bool {
         self.object().is_some()
     }
@@ -187,53 +196,67 @@ impl FileReader {
         self.size
     }
 
-    /// Reads `length` bytes from `offset` on, and verifies them. Blocks.
+    /// Reads `length` bytes from `offset` on, and verifies them. Blocks the thread.
     pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, ReadError> {
         let wanted = self.range(offset, length)?;
-        self.on_disk(move |reader| reader.read_range(wanted))
+        self.run_on_disk_thread(move |reader| reader.read_range(wanted))
     }
 
+    /// Reads a range, and verifies it: by the remembered checksums if they are known and match, and
+    /// otherwise by the block's hash.
     fn read_range(&self, wanted: Range<u64>) -> Result<Bytes, ReadError> {
-        let groups = tree::groups(&wanted, self.size);
         // A CRC finds rot, but whoever can write to a remote tier could forge one.
+        let groups = tree::groups(&wanted, self.size);
         if !self.is_from_remote() && self.checksums.knows(self.hash, groups.start) {
             let bytes = self.load(&groups)?;
             if self.checksums.confirm(self.hash, groups.start, &bytes) {
                 return Ok(excerpt(&bytes, &groups, &wanted));
             }
         }
-        let groups = self.hashed_with(&wanted);
-        let bytes = self.load_and_hash(&groups)?;
-        self.checksums.learn(self.hash, groups.start, &bytes);
-        Ok(excerpt(&bytes, &groups, &wanted))
+
+        let hashed = self.range_to_hash(&wanted);
+        let bytes = self.load_and_hash(&hashed)?;
+        self.checksums.learn(self.hash, hashed.start, &bytes);
+        Ok(excerpt(&bytes, &hashed, &wanted))
     }
 
-    /// The same without blocking. `None` unless the system has all these bytes in memory, and their
-    /// checksums are known and match.
+    /// Reads and verifies `length` bytes from `offset` on without blocking. Returns `None` unless
+    /// they are all in the page cache, and their checksums are known and match.
     pub fn read_if_cached(&self, offset: u64, length: usize) -> Option<Bytes> {
         let Medium::File(file, _) = &self.files.get()?.medium else {
             return None;
         };
-        let wanted = self
-            .range(offset, length)
-            .ok()
-            .filter(|_| self.checksums.knows(self.hash, offset))?;
+        let wanted = self.range(offset, length).ok()?;
+        if !self.checksums.knows(self.hash, offset) {
+            return None;
+        }
+
         let groups = tree::groups(&wanted, self.size);
         let mut buffer = Buffer::new(length_of(&groups));
-        let is_right = file.fill_if_cached(groups.start, buffer.room())
-            && self
-                .checksums
-                .confirm(self.hash, groups.start, buffer.room());
-        is_right.then(|| excerpt(&buffer.filled(length_of(&groups)), &groups, &wanted))
+        if !file.fill_if_cached(groups.start, buffer.room()) {
+            return None;
+        }
+        if !self
+            .checksums
+            .confirm(self.hash, groups.start, buffer.room())
+        {
+            return None;
+        }
+        let bytes = buffer.filled(length_of(&groups));
+        Some(excerpt(&bytes, &groups, &wanted))
     }
 
-    /// Compares `length` bytes from `offset` on with the hash, whatever is known of them. So it
-    /// checks the tree too. Blocks.
+    /// Verifies `length` bytes from `offset` on by the block's hash, even if their checksums are
+    /// known. That checks the Merkle tree too. Blocks the thread.
     pub(crate) fn verify(&self, offset: u64, length: usize) -> Result<(), ReadError> {
         let wanted = self.range(offset, length)?;
-        self.on_disk(move |reader| reader.load_and_hash(&reader.hashed_with(&wanted)).map(drop))
+        self.run_on_disk_thread(move |reader| {
+            reader.load_and_hash(&reader.range_to_hash(&wanted))?;
+            Ok(())
+        })
     }
 
+    /// Converts an offset and a length into a range. Fails if that is empty or outside the block.
     fn range(&self, offset: u64, length: usize) -> io::Result<Range<u64>> {
         let end = offset.saturating_add(length as u64);
         if end > self.size || length == 0 {
@@ -243,8 +266,9 @@ impl FileReader {
         Ok(offset..end)
     }
 
-    /// The groups that must be hashed in order to verify a range.
-    fn hashed_with(&self, wanted: &Range<u64>) -> Range<u64> {
+    /// Returns the bytes that must be hashed in order to verify `wanted`: the groups that it
+    /// touches, or the whole block if that has no Merkle tree.
+    fn range_to_hash(&self, wanted: &Range<u64>) -> Range<u64> {
         if self.files.get().is_some_and(|files| files.tree.is_some()) {
             tree::groups(wanted, self.size)
         } else {
@@ -258,39 +282,40 @@ impl FileReader {
         self.files()?
             .medium
             .read_exact_at(groups.start, buffer.room())
-            .map_err(|error| self.judge(error))?;
+            .map_err(|error| self.classify_error(error))?;
         Ok(buffer.filled(length_of(groups)))
     }
 
+    /// Reads groups, and verifies them by the block's hash. If the block has no Merkle tree,
+    /// `groups` must be the whole block.
     fn load_and_hash(&self, groups: &Range<u64>) -> Result<Bytes, ReadError> {
         let bytes = self.load(groups)?;
-        let verdict = match &self.files()?.tree {
-            Some(tree) => Tree {
+        if let Some(outboard) = &self.files()?.tree {
+            let tree = Tree {
                 hash: self.hash,
                 size: self.size,
-                outboard: tree,
-            }
-            .check(groups.start, &bytes)
-            .map_err(io::Error::from),
-            None if ContentHash::of(&bytes) == self.hash => Ok(()),
-            None => Err(io::ErrorKind::InvalidData.into()),
-        };
-        verdict.map(|()| bytes).map_err(|error| self.judge(error))
+                outboard,
+            };
+            tree.check(groups.start, &bytes)
+                .map_err(|error| self.classify_error(error.into()))?;
+        } else if ContentHash::of(&bytes) != self.hash {
+            return Err(self.classify_error(io::ErrorKind::InvalidData.into()));
+        }
+        Ok(bytes)
     }
 
-    /// Notes the damage, if that is what an error means.
-    fn judge(&self, error: io::Error) -> ReadError {
-        let Some(evidence) = self
-            .files
-            .get()
-            .and_then(|files| files.medium.evidence_in(&error))
-        else {
-            return error.into();
-        };
-        if let Some(shared) = self.shared.upgrade() {
-            shared.note_damage(self.hash, evidence);
+    /// Converts an error of a read. If the error means that the copy is damaged, also reports the
+    /// damage to the store.
+    fn classify_error(&self, error: io::Error) -> ReadError {
+        if let Some(files) = self.files.get()
+            && let Some(evidence) = files.medium.evidence_of_error(&error)
+        {
+            if let Some(shared) = self.shared.upgrade() {
+                shared.note_damage(self.hash, evidence);
+            }
+            return ReadError::Damaged;
         }
-        ReadError::Damaged
+        ReadError::Local(error)
     }
 }
 
@@ -298,25 +323,23 @@ fn length_of(range: &Range<u64>) -> usize {
     usize::try_from(range.end - range.start).unwrap_or(usize::MAX)
 }
 
-/// The `wanted` part of the bytes of `groups`.
+/// Cuts the range `wanted` out of `bytes`, which hold the range `groups` of the same block.
 fn excerpt(bytes: &Bytes, groups: &Range<u64>, wanted: &Range<u64>) -> Bytes {
     let start = length_of(&(groups.start..wanted.start));
     bytes.slice(start..start + length_of(wanted))
 }
 
-/// Fills a buffer from `offset` on, if the system has all these bytes in memory and can tell.
+/// Fills `buffer` from `offset` on if all those bytes are in the page cache, and returns whether it
+/// did. Never waits for the disk.
 #[cfg(target_os = "linux")]
 pub fn fill_if_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
     let length = buffer.len();
-    rustix::io::preadv2(
-        file,
-        &mut [io::IoSliceMut::new(buffer)],
-        offset,
-        rustix::io::ReadWriteFlags::NOWAIT,
-    ) == Ok(length)
+    let buffers = &mut [io::IoSliceMut::new(buffer)];
+    let read = rustix::io::preadv2(file, buffers, offset, rustix::io::ReadWriteFlags::NOWAIT);
+    read == Ok(length)
 }
 
-/// Other systems cannot tell.
+/// Returns false, because only Linux can restrict a read to the page cache.
 #[cfg(not(target_os = "linux"))]
 pub fn fill_if_cached(_: &File, _: u64, _: &mut [u8]) -> bool {
     false

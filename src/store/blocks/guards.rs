@@ -1,19 +1,20 @@
-//! Pins: temporary references that protect a block (blob content) from garbage collection. For
-//! example, an upload pins its block until a blob refers to it.
+//! Guards: references in memory that protect a block from garbage collection. For example, an
+//! upload guards its block until a record refers to it. Unlike the pin of an ordered write, a guard
+//! does not survive a restart.
 //!
-//! A block is *condemned* while the garbage collector removes its row and unlinks its file.
+//! A block is *condemned* while garbage collection removes its row and unlinks its file.
 //!
-//! 1. A pinned block is never condemned.
+//! 1. A guarded block is never condemned.
 //! 2. An upload or transfer of a condemned block waits until the old file is gone
-//!    ([`Pins::wait_for_deletion`]). Files are named by their hash, so the pending unlink would
+//!    ([`Guards::wait_for_deletion`]). Files are named by their hash, so the pending unlink would
 //!    otherwise delete the new file.
-//! 3. If garbage collection skipped a block only because of a pin, the store's writer checks the
-//!    block again when its last pin is dropped.
-//! 4. The bytes of a small upload are held here, in memory, until a record or a stored pin refers
-//!    to them. This puts the bytes and the reference into one commit. Without such a reference, the
-//!    bytes are discarded when the last pin is dropped.
-//! 5. During a [`Pause`], every block counts as pinned.
-//! 6. A *cache pin* lets its block be handed off. It may last for months, and must not hold up a
+//! 3. If garbage collection skipped a block only because of a guard, the store's writer checks the
+//!    block again when its last guard is dropped.
+//! 4. The bytes of a small upload wait here, in memory, until a record or a pin refers to them.
+//!    This puts the bytes and the reference into one commit. Without such a reference, the bytes
+//!    are discarded when the last guard is dropped.
+//! 5. During a [`Pause`], every block counts as guarded.
+//! 6. A *cache guard* lets its block be handed off. It may last for months, and must not hold up a
 //!    drain.
 //!
 //! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and
@@ -39,21 +40,21 @@ const WAITING_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
 struct GuardState {
-    /// How many pins a block has. Blocks without pins are absent.
+    /// How many guards each block has. Blocks without guards are absent.
     counts: BTreeMap<ContentHash, usize>,
-    /// How many of those are cache pins.
+    /// How many of those are cache guards.
     cache_counts: BTreeMap<ContentHash, usize>,
-    /// Blocks that are being collected.
+    /// Blocks that garbage collection is deleting.
     condemned: BTreeSet<ContentHash>,
-    /// Unclaimed blocks that are here only because they are pinned.
+    /// Unreferenced blocks that garbage collection has skipped because they are guarded.
     skipped: BTreeSet<ContentHash>,
-    /// Spared blocks whose last pin is gone. The writer looks at them next.
+    /// Unreferenced blocks that nothing protects any more. The writer checks them next.
     released: BTreeSet<ContentHash>,
-    /// The bytes of pinned blocks that are nowhere else yet.
+    /// The bytes of small uploads that wait for their records, and are not stored yet.
     waiting: BTreeMap<ContentHash, Bytes>,
     /// Total length of the waiting bytes.
     waiting_bytes: usize,
-    /// Unclaimed blocks that stay for readers at other nodes.
+    /// Unreferenced blocks that stay for readers at other nodes.
     covered: Covered,
     /// How many [`Pause`]s there are.
     pauses: usize,
@@ -71,7 +72,7 @@ impl GuardState {
     }
 }
 
-/// Which blocks are pinned, and which are condemned.
+/// Which blocks are guarded, and which are condemned.
 #[derive(Default)]
 pub(crate) struct Guards {
     state: Mutex<GuardState>,
@@ -79,15 +80,17 @@ pub(crate) struct Guards {
 }
 
 impl Guards {
-    /// Lets the bytes of a pinned block wait for a record that claims them. Gives them back if
-    /// too many wait.
+    /// Keeps the bytes of a guarded block in memory until a record refers to them. If too many
+    /// blocks or bytes are waiting already, returns the bytes as the error.
     pub(crate) fn await_record(&self, hash: ContentHash, bytes: Bytes) -> Result<(), Bytes> {
         let mut state = self.state.lock();
-        if state.waiting.len() >= MOST_WAITING || state.waiting_bytes + bytes.len() > WAITING_BYTES
-        {
+        let has_room = state.waiting.len() < MOST_WAITING
+            && state.waiting_bytes + bytes.len() <= WAITING_BYTES;
+        if !has_room {
             return Err(bytes);
         }
-        // The same bytes may wait already.
+
+        // Another upload of the same bytes may be waiting already.
         state.take_waiting(hash);
         state.waiting_bytes += bytes.len();
         state.waiting.insert(hash, bytes);
@@ -99,51 +102,53 @@ impl Guards {
         self.state.lock().take_waiting(hash)
     }
 
-    /// The bytes that wait. They go on waiting, because the record of another upload may reach the
-    /// queue first.
+    /// Returns the bytes that wait for their record, but leaves them waiting, because the record of
+    /// another upload may reach the queue first.
     pub(crate) fn peek_waiting(&self, hash: ContentHash) -> Option<Bytes> {
         self.state.lock().waiting.get(&hash).cloned()
     }
 
-    /// Condemns a block that no record claims, unless it is pinned. Returns whether it did.
+    /// Marks an unreferenced block as being deleted, and returns true. If the block is guarded,
+    /// returns false instead, and has the writer check it again after its last guard is dropped.
     pub(crate) fn condemn(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
-        let pinned = state.protects(hash);
-        if pinned {
+        if state.protects(hash) {
             state.skipped.insert(hash);
-        } else {
-            state.skipped.remove(&hash);
-            state.condemned.insert(hash);
+            return false;
         }
-        !pinned
+        state.skipped.remove(&hash);
+        state.condemned.insert(hash);
+        true
     }
 
-    /// Condemns the files of a block that has no row or loses it, unless it is pinned: then a
-    /// good copy may be taking their names. Returns whether it did.
+    /// Marks the files of a block as being deleted, and returns true. Returns false instead if the
+    /// block is guarded, because a good copy may be about to take the names of those files.
     pub(crate) fn condemn_files(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
-        let free = !state.protects(hash);
-        if free {
-            state.condemned.insert(hash);
+        if state.protects(hash) {
+            return false;
         }
-        free
+        state.condemned.insert(hash);
+        true
     }
 
     pub(crate) fn is_guarded(&self, hash: ContentHash) -> bool {
         self.state.lock().counts.contains_key(&hash)
     }
 
-    /// Whether the block has other pins than cache pins.
-    pub(crate) fn forbids_handoff(&self, hash: ContentHash) -> bool {
+    /// Returns whether the block has a guard that is not a cache guard.
+    pub(crate) fn forbid_handoff(&self, hash: ContentHash) -> bool {
         let state = self.state.lock();
-        state.counts.get(&hash) > state.cache_counts.get(&hash)
+        let all_guards = state.counts.get(&hash).copied().unwrap_or(0);
+        let cache_guards = state.cache_counts.get(&hash).copied().unwrap_or(0);
+        all_guards > cache_guards
     }
 
     pub(crate) fn is_condemned(&self, hash: ContentHash) -> bool {
         self.state.lock().condemned.contains(&hash)
     }
 
-    /// Notes that a record claims the block.
+    /// Notes that a record refers to the block, which therefore is no garbage any more.
     pub(crate) fn on_referenced(&self, hash: ContentHash) {
         let mut state = self.state.lock();
         state.skipped.remove(&hash);
@@ -151,11 +156,13 @@ impl Guards {
         state.covered.remove(hash);
     }
 
-    /// Notes that the version of a block was overwritten.
+    /// Notes that a version with this block was overwritten, so that the block may stay for readers
+    /// at other nodes.
     pub(crate) fn on_covered(&self, hash: ContentHash) {
         let mut state = self.state.lock();
-        let displaced = state.covered.on_covered(hash, Instant::now());
-        state.released.extend(displaced);
+        if let Some(displaced) = state.covered.on_covered(hash, Instant::now()) {
+            state.released.insert(displaced);
+        }
     }
 
     /// Notes a peer's request. Returns whether it is for a covered block.
@@ -163,24 +170,26 @@ impl Guards {
         self.state.lock().covered.on_request(hash, Instant::now())
     }
 
-    /// Whether an unclaimed block is to stay as cache. A pinned one is not, because a record may
-    /// be about to name it.
+    /// Returns whether an unreferenced block is to stay as cache. A guarded block is not, because a
+    /// record may be about to refer to it.
     pub(crate) fn stays_as_cache(&self, hash: ContentHash) -> bool {
         let state = self.state.lock();
         state.covered.contains(hash) && !state.counts.contains_key(&hash)
     }
 
-    /// Whether readers here or at other nodes may still need an unclaimed block. If so, the writer
-    /// looks at it again later.
+    /// Returns whether readers at this node or at others may still need an unreferenced block. If
+    /// so, the writer checks the block again later.
     pub(crate) fn is_still_read(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
-        let is_guarded = state.protects(hash);
-        state.skipped.extend(is_guarded.then_some(hash));
-        is_guarded || state.covered.contains(hash)
+        if state.protects(hash) {
+            state.skipped.insert(hash);
+            return true;
+        }
+        state.covered.contains(hash)
     }
 
-    /// Releases the covered blocks whose time is over. Returns whether the writer has any block
-    /// to look at.
+    /// Releases the covered blocks whose leases have expired. Returns whether the writer has any
+    /// released block to check.
     pub(crate) fn expire_covered(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         let expired = state.covered.take_expired(now);
@@ -188,7 +197,8 @@ impl Guards {
         !state.released.is_empty()
     }
 
-    /// Ends the garbage collection of these blocks, whether it succeeded or not.
+    /// Marks these blocks as no longer being deleted, whether the deletion succeeded or not, and
+    /// wakes the threads that wait for that.
     pub(crate) fn end_deletions(&self, hashes: &[ContentHash]) {
         let mut state = self.state.lock();
         for hash in hashes {
@@ -197,29 +207,30 @@ impl Guards {
         self.changed.notify_all();
     }
 
-    /// Ends all collections.
+    /// Marks all blocks as no longer being deleted.
     pub(crate) fn end_all_deletions(&self) {
         self.state.lock().condemned.clear();
         self.changed.notify_all();
     }
 
-    /// Takes the unclaimed blocks whose last pin went since the last call.
+    /// Takes the unreferenced blocks that have lost their protection since the last call.
     pub(crate) fn take_released(&self) -> BTreeSet<ContentHash> {
         std::mem::take(&mut self.state.lock().released)
     }
 
-    /// Takes over all unclaimed blocks of a reopened store. The writer looks at those without
-    /// pins next, and at the others when their pins are dropped.
-    pub(crate) fn release_unguarded(&self, unclaimed: Vec<ContentHash>) {
+    /// Schedules the garbage collection of all unreferenced blocks of a reopened store. The writer
+    /// checks those without guards next, and the others when their guards are dropped.
+    pub(crate) fn release_unguarded(&self, unreferenced: Vec<ContentHash>) {
         let mut state = self.state.lock();
-        let (skipped, released) = unclaimed
+        let (guarded, unguarded) = unreferenced
             .into_iter()
             .partition(|hash| state.counts.contains_key(hash));
-        (state.skipped, state.released) = (skipped, released);
+        state.skipped = guarded;
+        state.released = unguarded;
     }
 
-    /// Blocks while the block is being collected, at most for a commit and an unlink. The caller
-    /// must have pinned it.
+    /// Blocks the thread while garbage collection is deleting the block, at most for a commit and
+    /// an unlink. The caller must hold a guard of the block, so that no new deletion begins.
     pub(crate) fn wait_for_deletion(&self, hash: ContentHash) {
         let mut state = self.state.lock();
         while state.condemned.contains(&hash) {
@@ -228,11 +239,11 @@ impl Guards {
     }
 }
 
-/// Keeps all blocks from being collected or evicted until it is dropped.
+/// Protects all blocks from garbage collection and eviction until it is dropped.
 pub(crate) struct Pause<'a>(&'a Shared);
 
 impl Shared {
-    /// Begins a pause, and blocks until the collections under way have ended.
+    /// Pauses garbage collection, and blocks the thread until the deletions under way have ended.
     pub(crate) fn pause_gc(&self) -> Pause<'_> {
         let mut state = self.guards.state.lock();
         state.pauses += 1;
@@ -244,23 +255,25 @@ impl Shared {
 }
 
 impl Drop for Pause<'_> {
+    /// Ends the pause, and has the writer check the blocks that only the pause has protected.
     fn drop(&mut self) {
-        let mut state = self.0.guards.state.lock();
+        let Self(shared) = self;
+        let mut state = shared.guards.state.lock();
+        state.pauses -= 1;
         let GuardState {
-            pauses,
             skipped,
             released,
             counts,
             ..
         } = &mut *state;
-        *pauses -= 1;
-        released.extend(skipped.extract_if(.., |hash| !counts.contains_key(hash)));
+        let unguarded = skipped.extract_if(.., |hash| !counts.contains_key(hash));
+        released.extend(unguarded);
         drop(state);
-        self.0.queue.wake();
+        shared.queue.wake();
     }
 }
 
-/// Keeps a block from being collected until it is dropped.
+/// Protects a block from garbage collection until it is dropped.
 pub struct BlockGuard {
     shared: Arc<Shared>,
     hash: ContentHash,
@@ -270,6 +283,7 @@ pub struct BlockGuard {
 }
 
 impl BlockGuard {
+    /// Protects a block from garbage collection. A deletion that has already begun continues.
     pub(crate) fn new(shared: &Arc<Shared>, hash: ContentHash) -> Self {
         *shared.guards.state.lock().counts.entry(hash).or_default() += 1;
         Self {
@@ -280,20 +294,16 @@ impl BlockGuard {
         }
     }
 
-    /// Turns an ordinary pin into a cache pin.
+    /// Turns an ordinary guard into a cache guard, which does not prevent a handoff of the block.
     pub(crate) fn into_cache_guard(mut self) -> Self {
-        *self
-            .shared
-            .guards
-            .state
-            .lock()
-            .cache_counts
-            .entry(self.hash)
-            .or_default() += 1;
+        let mut state = self.shared.guards.state.lock();
+        *state.cache_counts.entry(self.hash).or_default() += 1;
+        drop(state);
         self.is_cache_guard = true;
         self
     }
 
+    /// Keeps the space of an upload booked for as long as this guard lives.
     pub(crate) fn with(mut self, booking: Booking) -> Self {
         self._booking = Some(booking);
         self
@@ -301,28 +311,39 @@ impl BlockGuard {
 }
 
 impl Drop for BlockGuard {
+    /// Releases the guard. After the last one, garbage collection may delete the block.
     fn drop(&mut self) {
         let mut state = self.shared.guards.state.lock();
-        if self.is_cache_guard
-            && let Some(count @ 2..) = state.cache_counts.remove(&self.hash)
-        {
-            state.cache_counts.insert(self.hash, count - 1);
+        if self.is_cache_guard {
+            decrement(&mut state.cache_counts, self.hash);
         }
-        let Some(count) = state.counts.get_mut(&self.hash) else {
-            return;
-        };
-        *count -= 1;
-        if *count > 0 {
+        let was_last_guard = decrement(&mut state.counts, self.hash);
+        if !was_last_guard {
             return;
         }
-        state.counts.remove(&self.hash);
+
+        // No record has taken the bytes of a small upload, so they are discarded.
         drop(state.take_waiting(self.hash));
+        // If garbage collection has skipped the block, the writer must check it again.
         if state.skipped.remove(&self.hash) {
             state.released.insert(self.hash);
             drop(state);
             self.shared.queue.wake();
         }
     }
+}
+
+/// Lowers the count of a block by one. Removes the count and returns true if it has reached zero.
+fn decrement(counts: &mut BTreeMap<ContentHash, usize>, hash: ContentHash) -> bool {
+    let Some(count) = counts.get_mut(&hash) else {
+        return false;
+    };
+    *count -= 1;
+    if *count > 0 {
+        return false;
+    }
+    counts.remove(&hash);
+    true
 }
 
 impl std::fmt::Debug for BlockGuard {

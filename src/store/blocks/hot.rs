@@ -39,7 +39,7 @@ impl Weighter<ContentHash, Option<Bytes>> for HotWeight {
 }
 
 impl Hot {
-    /// A cache of at most `capacity` bytes.
+    /// Creates a cache of at most `capacity` bytes.
     pub(crate) fn new(capacity: usize) -> Self {
         // With this number of expected entries, each shard of the cache has room for large
         // blocks.
@@ -53,27 +53,30 @@ impl Hot {
         self.blocks.get(&hash).flatten()
     }
 
-    /// Notes that a block is about to be read. From the second time on, caches its bytes and
-    /// returns them, if the system has them in memory.
+    /// Offers a block that is about to be read to the cache. Returns a reader of the cached bytes
+    /// if the cache takes the block, and otherwise `reader` itself.
+    ///
+    /// The cache takes a block of at most 1 MiB on its second read, unless that needs disk I/O.
     pub(crate) fn keep(&self, hash: ContentHash, reader: BlockReader) -> BlockReader {
-        let Some(length) = usize::try_from(reader.size())
-            .ok()
-            .filter(|length| *length <= TREELESS_MAX)
-        else {
+        let length = usize::try_from(reader.size()).unwrap_or(usize::MAX);
+        if length > TREELESS_MAX {
             return reader;
-        };
-        if self.blocks.get(&hash).is_none() {
+        }
+        let is_first_read = self.blocks.get(&hash).is_none();
+        if is_first_read {
             self.blocks.insert(hash, None);
             return reader;
         }
-        let cached = match &reader {
+
+        let in_memory = match &reader {
             BlockReader::Inline(bytes) => Some(bytes.clone()),
             BlockReader::File(file) => file.read_if_cached(0, length),
         };
-        // A copy, because these bytes may be a slice of a larger buffer.
-        let Some(bytes) = cached.as_deref().map(Bytes::copy_from_slice) else {
+        let Some(in_memory) = in_memory else {
             return reader;
         };
+        // Copy the bytes, because they may be a slice of a larger buffer.
+        let bytes = Bytes::copy_from_slice(&in_memory);
         self.blocks.insert(hash, Some(bytes.clone()));
         BlockReader::Inline(bytes)
     }

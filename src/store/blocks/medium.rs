@@ -21,7 +21,15 @@ pub(crate) enum Medium {
 }
 
 impl Medium {
-    /// What to note if its bytes are wrong.
+    /// Returns whether this is a file that is known not to have `size` bytes.
+    pub(crate) fn has_other_length_than(&self, size: u64) -> bool {
+        match self {
+            Self::File(file, _) => file.length().is_ok_and(|length| length != size),
+            Self::Object(_) => false,
+        }
+    }
+
+    /// Returns the damage to report if the bytes of this copy are wrong.
     pub(crate) fn evidence(&self) -> Evidence {
         match self {
             Self::File(_, location) => Evidence::File(*location, SuspectCause::Mismatch),
@@ -29,8 +37,9 @@ impl Medium {
         }
     }
 
-    /// What to note after that error, if it makes this copy suspect.
-    pub(crate) fn evidence_in(&self, error: &io::Error) -> Option<Evidence> {
+    /// Returns the damage to report after a read has failed with `error`, or `None` if the error
+    /// says nothing about this copy.
+    pub(crate) fn evidence_of_error(&self, error: &io::Error) -> Option<Evidence> {
         match (self, cause_of(error)?) {
             (Self::File(_, location), cause) => Some(Evidence::File(*location, cause)),
             (Self::Object(object), SuspectCause::Mismatch) => Some(Evidence::Object(object.name)),
@@ -40,8 +49,8 @@ impl Medium {
     }
 }
 
-/// What an error says about the file that was being read. `None` if it concerns the process, as too
-/// many open files do.
+/// Returns why an I/O error makes the file that was being read a suspect. Returns `None` if the
+/// error is not the file's fault, as when the process has too many open files.
 pub(crate) fn cause_of(error: &io::Error) -> Option<SuspectCause> {
     if matches!(
         error.kind(),
@@ -49,12 +58,18 @@ pub(crate) fn cause_of(error: &io::Error) -> Option<SuspectCause> {
     ) {
         return Some(SuspectCause::Mismatch);
     }
+    // A disk that is offline fails all work with this kind of error.
     if error.kind() == io::ErrorKind::ResourceBusy {
         return Some(SuspectCause::Offline);
     }
-    let concerns_process = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::INTR]
-        .contains(&Errno::from_io_error(error)?);
-    (!concerns_process).then_some(SuspectCause::ReadError)
+
+    let errno = Errno::from_io_error(error)?;
+    let concerns_process = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::INTR].contains(&errno);
+    if concerns_process {
+        None
+    } else {
+        Some(SuspectCause::ReadError)
+    }
 }
 
 impl ReadAt for Medium {

@@ -25,11 +25,12 @@ use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 use tokio::runtime::Handle;
 
-use super::damage::{Evidence, Noted};
+use super::damage::Evidence;
 use super::guards::BlockGuard;
 use super::medium::cause_of;
 use super::tree::{self, TREELESS_MAX};
 use crate::disks::disk::Disk;
+use crate::disks::file::DiskFile;
 use crate::disks::{DiskId, Location, upkeep};
 use crate::suspects::SuspectRow;
 use crate::view::View;
@@ -38,7 +39,7 @@ use crate::{INLINE_MAX, Shared, reading, shards, tables};
 
 /// Most rows that are read to find a block that has a file.
 const SAMPLED: usize = 64;
-/// Most blocks that one commit gives up.
+/// Most blocks that one commit marks as damaged or deletes as strays.
 pub(crate) const AT_ONCE: usize = 1024;
 
 /// A value that changes when a folder of blocks is replaced or loses a shelf.
@@ -55,146 +56,197 @@ pub(crate) struct Differences {
     strays: Vec<ContentHash>,
 }
 
-/// Compares the shelf of the hashes that begin with `byte`.
+/// Compares one shelf (subfolder) of a disk with the database: that of the blocks whose hashes
+/// begin with `byte`.
 pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Differences, Error> {
     let view = shared.view()?;
     let mut shelf = disk.shelf(byte)?;
     let has_other_disks = disk.is_further() || !shared.usage.lock().disks.is_empty();
-    let [first, last] = [0, u8::MAX].map(|rest| tables::join::<32>(&[byte], &[rest; 31]));
-    let mut found = Differences::default();
+    let mut differences = Differences::default();
+
+    // Cross off the files that the database lists on this disk.
+    let (first, last) = shelf_bounds(byte);
     for row in view.range(tables::BLOCKS, &first..=&last)? {
-        let (hash, size) = row.map(|(hash, size)| (ContentHash(*hash.value()), size.value()))?;
-        if size <= INLINE_MAX as u64 || has_other_disks && view.location(hash)?.disk != disk.id {
+        let (key, value) = row?;
+        let hash = ContentHash(*key.value());
+        let size = value.value();
+        if size <= INLINE_MAX as u64 {
             continue;
         }
+        if has_other_disks && view.location(hash)?.disk != disk.id {
+            continue;
+        }
+
         let has_tree = shelf.trees.remove(&hash);
-        if shelf.files.remove(&hash) {
-            found
-                .incomplete
-                .extend((size > TREELESS_MAX as u64 && !has_tree).then_some(hash));
-        } else if let Some(location) =
-            Some(view.location(hash)?).filter(|location| location.disk == disk.id)
-            && is_local(&view, hash)?
-        {
-            // A listing may lack a file because the disk is unmounted, or has failed to read a part
-            // of the folder.
-            match disk.open(disk.block(hash)) {
-                Ok(Some(_)) => {}
-                Ok(None) => found.gone.push((hash, Evidence::NoFile(location))),
-                Err(error) => found.gone.push((
-                    hash,
-                    Evidence::File(location, cause_of(&error).ok_or(error)?),
-                )),
+        let has_file = shelf.files.remove(&hash);
+        if has_file {
+            if size > TREELESS_MAX as u64 && !has_tree {
+                differences.incomplete.push(hash);
             }
+        } else if let Some(evidence) = confirm_absence(&view, disk, hash)? {
+            differences.gone.push((hash, evidence));
         }
     }
+
+    // The database does not list the remaining files on this disk.
     for &hash in shelf.files.union(&shelf.trees) {
-        if view.suspect(hash)?.is_some_and(|suspect| {
-            suspect.location.disk == disk.id && suspect.cause != SuspectCause::Offline
-        }) {
-            // It has its own schedule of checks.
+        if let Some(suspect) = view.suspect(hash)?
+            && suspect.location.disk == disk.id
+            && suspect.cause != SuspectCause::Offline
+        {
+            // A file that has failed a read or a check has its own schedule of checks.
             continue;
         }
-        let is_wanted = shelf.files.contains(&hash) && view.lacks(hash)?;
-        if is_wanted {
-            found.incomplete.push(hash)
+        let is_needed = shelf.files.contains(&hash) && view.lacks(hash)?;
+        if is_needed {
+            differences.incomplete.push(hash);
         } else {
-            found.strays.push(hash)
+            differences.strays.push(hash);
         }
     }
-    Ok(found)
+    Ok(differences)
 }
 
-/// Whether a large block should have a file: it is not only in the remote tier.
+/// Returns the lowest and the highest hash that begin with `byte`.
+fn shelf_bounds(byte: u8) -> ([u8; 32], [u8; 32]) {
+    let first = tables::join(&[byte], &[0; 31]);
+    let last = tables::join(&[byte], &[u8::MAX; 31]);
+    (first, last)
+}
+
+/// Examines a stored block whose file was not in the listing of `disk`. Returns the damage to
+/// report, or `None` if the file exists after all or is not expected there.
+fn confirm_absence(
+    view: &View,
+    disk: &Arc<Disk>,
+    hash: ContentHash,
+) -> Result<Option<Evidence>, Error> {
+    let location = view.location(hash)?;
+    if location.disk != disk.id || !is_local(view, hash)? {
+        return Ok(None);
+    }
+
+    // A listing may also lack a file because the disk is unmounted, or has failed to read some of
+    // the folder.
+    match disk.open(disk.block(hash)) {
+        Ok(Some(_)) => Ok(None),
+        Ok(None) => Ok(Some(Evidence::NoFile(location))),
+        Err(error) => match cause_of(&error) {
+            Some(cause) => Ok(Some(Evidence::File(location, cause))),
+            None => Err(error.into()),
+        },
+    }
+}
+
+/// Returns whether a large block should have a local file, which it does unless it is only in the
+/// remote tier.
 fn is_local(view: &View, hash: ContentHash) -> Result<bool, Error> {
     Ok(!view.has(tables::OFFLOADED, &hash.0)? || view.has(tables::SPARE, &hash.0)?)
 }
 
-/// Whether the file of one of the first blocks from that shelf on is gone from the data folder.
-pub(crate) fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
+/// Picks one block that should have a file in the data folder, and returns whether that file is
+/// gone. The search for the block begins at the hashes that begin with `byte`, and wraps around.
+pub(crate) fn is_sample_file_gone(shared: &Shared, byte: u8) -> Result<bool, Error> {
     let view = shared.view()?;
-    let first = tables::join::<32>(&[byte], &[0; 31]);
-    for row in view
-        .range(tables::BLOCKS, &first..)?
-        .chain(view.range(tables::BLOCKS, ..&first)?)
-        .take(SAMPLED)
-    {
-        let hash = ContentHash(*row?.0.value());
-        if view
-            .file(hash)?
-            .is_some_and(|(_, location)| location.disk == DiskId::FOLDER)
+    let (first, _) = shelf_bounds(byte);
+    let later_rows = view.range(tables::BLOCKS, &first..)?;
+    let earlier_rows = view.range(tables::BLOCKS, ..&first)?;
+
+    for row in later_rows.chain(earlier_rows).take(SAMPLED) {
+        let (key, _size) = row?;
+        let hash = ContentHash(*key.value());
+        if let Some((_, location)) = view.file(hash)?
+            && location.disk == DiskId::FOLDER
             && is_local(&view, hash)?
         {
-            return Ok(!shared.folder.disk.block(hash).try_exists()?);
+            let exists = shared.folder.disk.block(hash).try_exists()?;
+            return Ok(!exists);
         }
     }
     Ok(false)
 }
 
-/// Makes a file that the disk has the node's copy of its block, if it is that block. Writes its
-/// tree if necessary. Returns `None` if there is no such file, and fails with
-/// [`io::ErrorKind::InvalidData`] if it has other bytes. The caller queues the row. Blocks.
-pub(crate) fn recognise(
+/// Checks a file that `disk` already has under the name of a block, and returns the row that makes
+/// it this node's copy. The caller queues the row. Blocks the thread.
+///
+/// Returns `None` if there is no such file. Fails with [`io::ErrorKind::InvalidData`] if the file
+/// has the wrong bytes.
+pub(crate) fn adopt_file(
     shared: &Arc<Shared>,
     disk: &Arc<Disk>,
     hash: ContentHash,
 ) -> io::Result<Option<BlockRow>> {
+    // No deletion of the file may be pending when it is opened, or begin afterwards.
     let _guard = BlockGuard::new(shared, hash);
     shared.guards.wait_for_deletion(hash);
     disk.await_deletions()?;
+
     let Some(file) = disk.open(disk.block(hash))? else {
         return Ok(None);
     };
     let size = file.length()?;
-    let needs_tree = size > TREELESS_MAX as u64;
-    let wrong = || {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            "its bytes do not match its name",
-        )
-    };
     if size <= INLINE_MAX as u64 {
-        return Err(wrong());
+        return Err(wrong_bytes());
     }
+
+    // A further disk has too many files to hash them all when it returns. There the right length
+    // suffices, unless the file has failed a read or a check before.
     let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
     let trusted_size = match suspect {
-        Some(suspect) => (suspect.cause == SuspectCause::Offline
-            && suspect.location.disk == disk.id)
-            .then_some(suspect.size),
-        None => reading(|| {
-            Ok(shared
-                .view()?
-                .get(tables::MISSING, &hash.0)?
-                .map(|row| row.value().0))
-        })
-        .map_err(io::Error::other)?,
+        Some(suspect) => {
+            let was_only_offline =
+                suspect.cause == SuspectCause::Offline && suspect.location.disk == disk.id;
+            was_only_offline.then_some(suspect.size)
+        }
+        None => reading(|| shared.view()?.size_of_missing(hash)).map_err(io::Error::other)?,
     };
-    let is_trusted = disk.is_further()
-        && trusted_size == Some(size)
-        && (!needs_tree || disk.open(disk.outboard(hash))?.is_some());
-    if !is_trusted {
-        // The page cache may still hold what a faulty controller once returned.
-        file.drop_page_cache()?;
-        let (found, outboard) = tree::compute(&file, size)?;
-        if found != hash {
-            return Err(wrong());
-        }
-        if needs_tree && !has_tree(disk, hash, &outboard) {
-            let tree = disk.temporary()?;
-            tree.file.write(0, &outboard)?;
-            disk.adopt(hash, &file, Some(&tree))?;
-        } else if !disk.is_read_only() {
-            disk.adopt(hash, &file, None)?;
-        }
+    let mut is_trusted = disk.is_further() && trusted_size == Some(size);
+    if is_trusted && size > TREELESS_MAX as u64 {
+        is_trusted = disk.open(disk.outboard(hash))?.is_some();
     }
+    if !is_trusted {
+        verify_and_sync(disk, hash, size, &file)?;
+    }
+
+    let row = BlockRow::of_file(shared, hash, size, shared.disks.locate(disk));
     let is_cache = suspect.is_some_and(|suspect| suspect.is_cache);
-    Ok(Some(BlockRow {
-        is_cache,
-        ..BlockRow::of_file(shared, hash, size, shared.disks.locate(disk))
-    }))
+    Ok(Some(BlockRow { is_cache, ..row }))
 }
 
-/// Whether the disk has exactly this tree for a block, and can read it.
+/// Verifies all bytes of a block's file, writes its Merkle tree if that is absent or wrong, and
+/// makes both durable.
+fn verify_and_sync(
+    disk: &Arc<Disk>,
+    hash: ContentHash,
+    size: u64,
+    file: &DiskFile,
+) -> io::Result<()> {
+    // The page cache may still hold what a faulty controller once returned.
+    file.drop_page_cache()?;
+    let (actual_hash, outboard) = tree::compute(file, size)?;
+    if actual_hash != hash {
+        return Err(wrong_bytes());
+    }
+
+    let needs_tree = size > TREELESS_MAX as u64;
+    if needs_tree && !has_tree(disk, hash, &outboard) {
+        let tree = disk.temporary()?;
+        tree.file.write(0, &outboard)?;
+        disk.adopt(hash, file, Some(&tree))?;
+    } else if !disk.is_read_only() {
+        disk.adopt(hash, file, None)?;
+    }
+    Ok(())
+}
+
+fn wrong_bytes() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "its bytes do not match its name",
+    )
+}
+
+/// Returns whether the Merkle tree that `disk` has for a block can be read, and equals `outboard`.
 fn has_tree(disk: &Arc<Disk>, hash: ContentHash, outboard: &[u8]) -> bool {
     let Ok(Some(file)) = disk.open(disk.outboard(hash)) else {
         return false;
@@ -203,121 +255,166 @@ fn has_tree(disk: &Arc<Disk>, hash: ContentHash, outboard: &[u8]) -> bool {
     file.read_exact_at(0, &mut stored).is_ok() && stored == outboard
 }
 
-/// Makes a file the node's copy as in [`recognise`], and waits for the commit.
-pub(crate) fn restore(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<()> {
-    let Some(row) = recognise(shared, disk, hash)? else {
+/// Makes a file on `disk` this node's copy of a block as in [`adopt_file`], and waits for the
+/// commit. Does nothing if there is no such file.
+pub(crate) fn adopt_and_commit(
+    shared: &Arc<Shared>,
+    disk: &Arc<Disk>,
+    hash: ContentHash,
+) -> io::Result<()> {
+    let Some(row) = adopt_file(shared, disk, hash)? else {
         return Ok(());
     };
-    Handle::current()
-        .block_on(shared.queue.ask(|reply| Request::Block(row, Some(reply))))
-        .map_err(io::Error::other)
+    let commit = shared.queue.ask(|reply| Request::Block(row, Some(reply)));
+    Handle::current().block_on(commit).map_err(io::Error::other)
 }
 
-/// Checks all shelves of a disk of a running store. After an error, the check must be repeated.
-/// Blocks.
+/// Compares all files of a disk with the database of a running store. Reports the files that are
+/// gone, deletes those that nothing needs, and adopts those of missing blocks. After an error, the
+/// check must be repeated. Blocks the thread.
 pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
-    let mut incomplete = Vec::new();
+    let mut to_adopt = Vec::new();
+    // An error that concerns only one file does not stop the check.
     let mut result = Ok(());
+
     for byte in 0..=u8::MAX {
-        let mut differences = reading(|| compare(shared, disk, byte))?;
-        differences
-            .gone
-            .chunks(AT_ONCE)
-            .try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
-        incomplete.extend(differences.incomplete);
+        let differences = reading(|| compare(shared, disk, byte))?;
+        for gone in differences.gone.chunks(AT_ONCE) {
+            report_damage(shared, gone)?;
+        }
+        to_adopt.extend(differences.incomplete);
+
+        // On the disk of an earlier node, an unknown file may be a shard.
+        let mut strays = differences.strays;
         if disk.was_inherited() {
-            for hash in std::mem::take(&mut differences.strays) {
+            for hash in std::mem::take(&mut strays) {
                 match list_as_shard(shared, disk, hash) {
-                    Ok(true) => incomplete.push(hash),
-                    Ok(false) => differences.strays.push(hash),
-                    // It may be a shard, so it stays until a later check can read its label.
+                    Ok(true) => to_adopt.push(hash),
+                    Ok(false) => strays.push(hash),
+                    // The file stays until a later check can read its label.
                     Err(error) => result = Err(error),
                 }
             }
         }
-        // Otherwise the start has removed them, and a file that an operator copies here may wait
-        // for its record.
+        // Without further disks, the start has removed all strays, and a file that an operator has
+        // copied here since may be waiting for its record.
         if shared.disks.has_further() && !disk.is_inherited() {
-            disk.chores.lock().strays.extend(differences.strays);
+            disk.chores.lock().strays.extend(strays);
             upkeep::delete_strays(shared, disk)?;
         }
     }
-    for hash in incomplete
-        .into_iter()
-        .take_while(|_| !shared.queue.is_closed() && disk.is_online())
-    {
-        match recognise(shared, disk, hash) {
+
+    for hash in to_adopt {
+        if shared.queue.is_closed() || !disk.is_online() {
+            break;
+        }
+        match adopt_file(shared, disk, hash) {
             Ok(None) => {}
             Ok(Some(row)) => {
-                Handle::current().block_on(shared.queue.send(Request::Block(row, None)))?
+                Handle::current().block_on(shared.queue.send(Request::Block(row, None)))?;
             }
-            Err(error) => result = result.and(keep_as_suspect(shared, disk, hash, error)),
+            Err(error) => {
+                let kept = keep_as_suspect(shared, disk, hash, error);
+                result = result.and(kept);
+            }
         }
     }
-    Handle::current().block_on(shared.queue.ask(Request::Evict))?;
+    wait_for_commit(shared)?;
     result.map_err(|error| StoreError(error.to_string()))
 }
 
-/// Makes the file of a missing block a suspect, after [`recognise`] has failed with that error.
-/// Blocks.
+/// Makes the file of a missing block a suspect, after [`adopt_file`] has failed with `error`.
+/// Returns `error` if that is not the file's fault. Blocks the thread.
 pub(crate) fn keep_as_suspect(
     shared: &Shared,
     disk: &Arc<Disk>,
     hash: ContentHash,
     error: io::Error,
 ) -> io::Result<()> {
-    tracing::warn!(%hash, %error, "cannot use a file in the folder of blocks; it is kept, and will be checked again");
-    let cause = cause_of(&error).ok_or(error)?.max(SuspectCause::ReadError);
+    tracing::warn!(
+        %hash,
+        %error,
+        "cannot use a file in the folder of blocks; it is kept, and will be checked again"
+    );
+    let Some(cause) = cause_of(&error) else {
+        return Err(error);
+    };
     let Some(file) = disk.open(disk.block(hash))? else {
         return Ok(());
     };
+
     let suspect = SuspectRow {
         size: file.length()?,
         location: shared.disks.locate(disk),
         object: None,
-        cause,
+        // A suspect that was merely offline would count again without being verified.
+        cause: cause.max(SuspectCause::ReadError),
         is_cache: false,
     };
     if suspect.size <= INLINE_MAX as u64 {
         return Ok(());
     }
-    give_up(shared, Noted::from([(hash, Evidence::Unlisted(suspect))])).map_err(io::Error::other)
+    report_damage(shared, &[(hash, Evidence::Unlisted(suspect))]).map_err(io::Error::other)
 }
 
+/// Lists an unknown file in the database as a shard, if its label shows it to be a shard of a
+/// needed block. Returns whether it did.
 fn list_as_shard(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<bool> {
-    disk.open(disk.block(hash))?.map_or(Ok(false), |file| {
-        shards::list_by_label(shared, hash, &file, file.length()?)
-    })
+    let Some(file) = disk.open(disk.block(hash))? else {
+        return Ok(false);
+    };
+    shards::list_by_label(shared, hash, &file, file.length()?)
 }
 
-/// Stops counting the blocks on an absent disk, unless it returns meanwhile. Blocks.
-pub(crate) fn give_up_disk(shared: &Shared, disk: DiskId) -> Result<(), StoreError> {
-    for byte in (0..=u8::MAX).take_while(|_| shared.online_disk(disk).is_none()) {
-        let [first, last] = [0, u8::MAX].map(|rest| tables::join::<32>(&[byte], &[rest; 31]));
-        let mut gone = Vec::new();
-        reading(|| {
-            for row in shared.view()?.range(tables::LOCATIONS, &first..=&last)? {
-                let (hash, (id, serial)) =
-                    row.map(|(hash, location)| (ContentHash(*hash.value()), location.value()))?;
-                gone.extend((id == disk.0).then_some((
-                    hash,
-                    shared.evidence_of_absent_disk(Location { disk, serial }),
-                )));
-            }
-            Ok(())
-        })?;
-        gone.chunks(AT_ONCE)
-            .try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
+/// Reports all blocks on a disk that is offline or unknown, so that they no longer count as stored.
+/// Stops early if the disk returns. Blocks the thread.
+pub(crate) fn report_absent_disk(shared: &Shared, disk: DiskId) -> Result<(), StoreError> {
+    for byte in 0..=u8::MAX {
+        if shared.online_disk(disk).is_some() {
+            break;
+        }
+        let reports = reading(|| reports_for_shelf(shared, disk, byte))?;
+        for batch in reports.chunks(AT_ONCE) {
+            report_damage(shared, batch)?;
+        }
     }
     Ok(())
 }
 
-fn give_up(shared: &Shared, gone: Noted) -> Result<(), StoreError> {
-    gone.into_iter()
-        .for_each(|(hash, evidence)| shared.note_damage(hash, evidence));
+/// Returns a report of damage for each block on the absent `disk` whose hash begins with `byte`.
+fn reports_for_shelf(
+    shared: &Shared,
+    disk: DiskId,
+    byte: u8,
+) -> Result<Vec<(ContentHash, Evidence)>, Error> {
+    let view = shared.view()?;
+    let (first, last) = shelf_bounds(byte);
+    let mut reports = Vec::new();
+    for row in view.range(tables::LOCATIONS, &first..=&last)? {
+        let (hash, location) = row?;
+        let (id, serial) = location.value();
+        if DiskId(id) == disk {
+            let evidence = shared.evidence_of_absent_disk(Location { disk, serial });
+            reports.push((ContentHash(*hash.value()), evidence));
+        }
+    }
+    Ok(reports)
+}
+
+/// Reports damaged copies to the writer, and waits for the commit that handles them.
+fn report_damage(shared: &Shared, reports: &[(ContentHash, Evidence)]) -> Result<(), StoreError> {
+    for (hash, evidence) in reports {
+        shared.note_damage(*hash, evidence.clone());
+    }
+    wait_for_commit(shared)
+}
+
+fn wait_for_commit(shared: &Shared) -> Result<(), StoreError> {
     Handle::current().block_on(shared.queue.ask(Request::Evict))
 }
 
+/// Returns metadata of a disk's folder of blocks that changes when the folder is replaced, or gains
+/// or loses a subfolder.
 pub(crate) fn fingerprint(disk: &Arc<Disk>) -> io::Result<Fingerprint> {
     let path = disk.blocks();
     let folder = disk.run(move || path.metadata())?;
@@ -414,7 +511,7 @@ mod tests {
         let (fixture, all) = filled().await;
         let misses = || {
             Vec::from_iter(
-                (0..=u8::MAX).map(|byte| misses_sample(&fixture.store.shared, byte).unwrap()),
+                (0..=u8::MAX).map(|byte| is_sample_file_gone(&fixture.store.shared, byte).unwrap()),
             )
         };
         assert_eq!(misses(), [false; 256]);

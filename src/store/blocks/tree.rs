@@ -21,7 +21,7 @@ use std::ops::Range;
 use bao_tree::io::outboard::{PostOrderMemOutboard, PostOrderOutboard};
 use bao_tree::io::sync::{DecodeResponseIter, ReadAt, encode_ranges_validated};
 use bao_tree::io::{BaoContentItem, EncodeError};
-use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges};
+use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges, TreeNode};
 use blake3::hazmat::{
     ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root,
 };
@@ -29,10 +29,13 @@ use gossip_cdn_protocol::ContentHash;
 
 use crate::disks::file::TempFile;
 
-/// Size of a group, which is verified as a whole: 2^4 chunks of 1 KiB.
-pub(crate) const BLOCK: BlockSize = BlockSize::from_chunk_log(4);
+/// The size of a group, which is verified as a whole, in the terms of bao-tree: 2^4 chunks of 1
+/// KiB.
+pub(crate) const BAO_GROUP: BlockSize = BlockSize::from_chunk_log(4);
 /// Length of a group in bytes.
 pub(crate) const GROUP: usize = 16 << 10;
+/// Length of an inner node of a tree in bytes: the hashes of its two children.
+pub(crate) const TREE_NODE: usize = 64;
 
 /// Longest block whose file has no tree beside it, in bytes. Hashing all of it when a tree is
 /// needed costs less than a second file at every upload.
@@ -43,67 +46,74 @@ pub(crate) struct TreeHasher<W> {
     outboard: W,
     /// Groups on the stack.
     groups: u64,
-    /// The group after those.
-    open: Box<blake3::Hasher>,
+    /// The hasher of the next group, which is not on the stack yet.
+    current_group: Box<blake3::Hasher>,
     /// The subtrees that wait for their right siblings; at most 64.
     stack: Vec<ChainingValue>,
 }
 
 impl<W: Write> TreeHasher<W> {
-    /// Writes the outboard to `outboard`, which should be buffered.
+    /// Creates a hasher that writes the tree to `outboard`, which should be buffered.
     pub(crate) fn new(outboard: W) -> Self {
         Self {
             outboard,
             groups: 0,
-            open: Box::default(),
+            current_group: Box::default(),
             stack: Vec::new(),
         }
     }
 
-    /// Takes the next bytes.
+    /// Hashes the next bytes of the block.
     pub(crate) fn update(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            if self.open.count() == GROUP as u64 {
+            if self.current_group.count() == GROUP as u64 {
                 self.close_group()?;
             }
-            let room = GROUP - usize::try_from(self.open.count()).map_err(io::Error::other)?;
+            let room =
+                GROUP - usize::try_from(self.current_group.count()).map_err(io::Error::other)?;
             let (head, rest) = bytes.split_at(room.min(bytes.len()));
-            self.open.update(head);
+            self.current_group.update(head);
             bytes = rest;
         }
         Ok(())
     }
 
-    /// Returns the hash of the block and the finished outboard.
+    /// Merges the remaining subtrees from right to left. Returns the hash of the block and the
+    /// finished outboard.
     pub(crate) fn finish(mut self) -> io::Result<(ContentHash, W)> {
         self.close_group()?;
         loop {
-            let (left, right) = self.pair()?;
+            let (left, right) = self.pop_pair()?;
             if self.stack.is_empty() {
                 let root = merge_subtrees_root(&left, &right, Mode::Hash);
                 return Ok((ContentHash(*root.as_bytes()), self.outboard));
             }
-            self.stack
-                .push(merge_subtrees_non_root(&left, &right, Mode::Hash));
+            let parent = merge_subtrees_non_root(&left, &right, Mode::Hash);
+            self.stack.push(parent);
         }
     }
 
+    /// Pushes the hash of the current group onto the stack, and begins the next group.
     fn close_group(&mut self) -> io::Result<()> {
-        let complete = usize::try_from(self.groups.count_ones()).unwrap_or(usize::MAX);
-        while self.stack.len() > complete {
-            let (left, right) = self.pair()?;
-            self.stack
-                .push(merge_subtrees_non_root(&left, &right, Mode::Hash));
+        // The earlier groups form one complete subtree for each set bit in their number. Another
+        // group follows them, so none of these subtrees is the root.
+        let subtrees = usize::try_from(self.groups.count_ones()).unwrap_or(usize::MAX);
+        while self.stack.len() > subtrees {
+            let (left, right) = self.pop_pair()?;
+            let parent = merge_subtrees_non_root(&left, &right, Mode::Hash);
+            self.stack.push(parent);
         }
-        self.stack.push(self.open.finalize_non_root());
+
+        self.stack.push(self.current_group.finalize_non_root());
         self.groups += 1;
-        *self.open = blake3::Hasher::new();
-        self.open.set_input_offset(self.groups * GROUP as u64);
+        *self.current_group = blake3::Hasher::new();
+        self.current_group
+            .set_input_offset(self.groups * GROUP as u64);
         Ok(())
     }
 
     /// Takes the two rightmost subtrees and writes their hashes to the outboard.
-    fn pair(&mut self) -> io::Result<(ChainingValue, ChainingValue)> {
+    fn pop_pair(&mut self) -> io::Result<(ChainingValue, ChainingValue)> {
         let (Some(right), Some(left)) = (self.stack.pop(), self.stack.pop()) else {
             unreachable!("the stack holds at least two subtrees before a merge")
         };
@@ -121,7 +131,7 @@ pub(crate) struct TreeFile {
 }
 
 impl TreeFile {
-    /// How many bytes of the outboard are collected before they are written.
+    /// How many bytes of the outboard are buffered before they are written.
     const BUFFER: usize = 64 << 10;
 
     pub(crate) fn new(outboard: TempFile) -> Self {
@@ -132,7 +142,7 @@ impl TreeFile {
         }
     }
 
-    /// Takes the next bytes.
+    /// Hashes the next bytes of the block, and writes the new tree nodes once there are enough.
     pub(crate) fn update(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.hasher.update(bytes)?;
         if self.hasher.outboard.len() >= Self::BUFFER {
@@ -143,57 +153,64 @@ impl TreeFile {
         Ok(())
     }
 
-    /// Returns the hash of a block of several groups, and its finished outboard.
+    /// Returns the hash of the block and its finished outboard. The block must have several groups.
     pub(crate) fn finish(self) -> io::Result<(ContentHash, TempFile)> {
         let (hash, nodes) = self.hasher.finish()?;
-        self.outboard
-            .file
-            .write(self.length, &nodes)
-            .map(|()| (hash, self.outboard))
+        self.outboard.file.write(self.length, &nodes)?;
+        Ok((hash, self.outboard))
     }
 
-    /// Hashes a block of `size` bytes and several groups. `on_block` gets each block with its
-    /// offset.
+    /// Hashes the `size` bytes of `data`, which must be several groups, and writes their tree to
+    /// `outboard`. Also passes each chunk that it reads, with its offset, to `on_chunk`.
     pub(crate) fn of(
         data: &dyn ReadAt,
         size: u64,
         outboard: TempFile,
-        on_block: impl Fn(u64, &[u8]) -> io::Result<()>,
+        on_chunk: impl Fn(u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<(ContentHash, TempFile)> {
         let mut tree = Self::new(outboard);
-        read_blocks(data, size, |offset, block| {
-            on_block(offset, block).and_then(|()| tree.update(block))
+        read_chunks(data, size, |offset, chunk| {
+            on_chunk(offset, chunk)?;
+            tree.update(chunk)
         })?;
         tree.finish()
     }
 }
 
 /// Hashes a block of `size` bytes and several groups. Returns its hash, and its outboard in
-/// memory. Blocks.
+/// memory. Blocks the thread.
 pub(crate) fn compute(data: &dyn ReadAt, size: u64) -> io::Result<(ContentHash, Vec<u8>)> {
     let mut hasher = TreeHasher::new(Vec::new());
-    read_blocks(data, size, |_, block| hasher.update(block))?;
+    read_chunks(data, size, |_, chunk| hasher.update(chunk))?;
     hasher.finish()
 }
 
-/// Reads `size` bytes in blocks, and gives each to `on_block` with its offset.
-fn read_blocks(
+/// Reads `size` bytes in chunks of 1 MiB, and passes each chunk with its offset to `on_chunk`.
+fn read_chunks(
     data: &dyn ReadAt,
     size: u64,
-    mut on_block: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    mut on_chunk: impl FnMut(u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut block = vec![0; TREELESS_MAX];
+    let mut chunk = vec![0; TREELESS_MAX];
     for offset in (0..size).step_by(TREELESS_MAX) {
-        block.truncate(usize::try_from(size - offset).unwrap_or(usize::MAX));
-        data.read_exact_at(offset, &mut block)?;
-        on_block(offset, &block)?;
+        // The last chunk may be shorter.
+        chunk.truncate(usize::try_from(size - offset).unwrap_or(usize::MAX));
+        data.read_exact_at(offset, &mut chunk)?;
+        on_chunk(offset, &chunk)?;
     }
     Ok(())
 }
 
-/// The chunks that a range of bytes touches.
+/// Returns the BLAKE3 chunks that a range of bytes touches.
 pub(crate) fn chunks(range: &Range<u64>) -> ChunkRanges {
-    ChunkRanges::from(ChunkNum(range.start >> 10)..ChunkNum(range.end.div_ceil(1 << 10)))
+    const CHUNK: u64 = 1024;
+    ChunkRanges::from(ChunkNum(range.start / CHUNK)..ChunkNum(range.end.div_ceil(CHUNK)))
+}
+
+/// Returns the bytes of a block that lie below a node of its tree.
+pub(crate) fn bytes_below(node: TreeNode) -> Range<u64> {
+    let chunks = node.chunk_range();
+    chunks.start.to_bytes()..chunks.end.to_bytes()
 }
 
 /// A block and the outboard beside it.
@@ -215,51 +232,53 @@ impl Tree<'_> {
     ) -> Result<(), EncodeError> {
         let outboard = PostOrderOutboard {
             root: self.hash.0.into(),
-            tree: BaoTree::new(self.size, BLOCK),
+            tree: BaoTree::new(self.size, BAO_GROUP),
             data: self.outboard,
         };
         encode_ranges_validated(data, outboard, &chunks(range), sink)
     }
 
-    /// Checks groups in memory that begin at `start`, without writing anything.
+    /// Verifies `groups`, the bytes of whole groups that begin at the offset `start` of the block.
     pub(crate) fn check(self, start: u64, groups: &[u8]) -> Result<(), EncodeError> {
-        self.encode(
-            Excerpt {
-                start,
-                bytes: groups,
-            },
-            &(start..start + groups.len() as u64),
-            io::sink(),
-        )
+        let range = start..start + groups.len() as u64;
+        let data = Excerpt {
+            start,
+            bytes: groups,
+        };
+        // Encoding verifies the bytes. The encoding itself is not needed.
+        self.encode(data, &range, io::sink())
     }
 
-    /// Finds the parts of a file of `length` bytes that match the block, in order. Any part of
-    /// file and outboard may be missing.
+    /// Returns the ranges of `data`, a file of `length` bytes, that match the block's hash, in
+    /// order. Any bytes of the file and of the outboard may be missing.
     ///
-    /// It reads little else: it skips a subtree whose pair is wrong.
+    /// It reads little besides those ranges, because it skips all bytes below a wrong tree node.
     pub(crate) fn verified(self, data: &dyn ReadAt, length: u64) -> io::Result<Vec<Range<u64>>> {
+        // A group that is cut off cannot be verified.
         let end = if length < self.size {
-            length / GROUP as u64 * GROUP as u64
+            length - length % GROUP as u64
         } else {
             self.size
         };
-        let mut found = Vec::new();
+
+        let mut valid_ranges = Vec::new();
         let mut start = 0;
         while start < end {
-            let wrong = match self.encode(data, &(start..end), io::sink()) {
+            // Encoding stops at the first group or tree node that is wrong.
+            let invalid = match self.encode(data, &(start..end), io::sink()) {
                 Ok(()) => end..end,
                 Err(EncodeError::LeafHashMismatch(chunk)) => {
                     chunk.to_bytes()..chunk.to_bytes() + GROUP as u64
                 }
-                Err(EncodeError::ParentHashMismatch(node)) => {
-                    node.chunk_range().start.to_bytes()..node.chunk_range().end.to_bytes()
-                }
+                Err(EncodeError::ParentHashMismatch(node)) => bytes_below(node),
                 Err(error) => return Err(error.into()),
             };
-            found.extend(Some(start..wrong.start).filter(|right| !right.is_empty()));
-            start = wrong.end;
+            if start < invalid.start {
+                valid_ranges.push(start..invalid.start);
+            }
+            start = invalid.end;
         }
-        Ok(found)
+        Ok(valid_ranges)
     }
 }
 
@@ -276,56 +295,49 @@ impl ReadAt for Excerpt<'_> {
     }
 }
 
-/// Writes a range of a block without an outboard in bao encoding. Fails if `bytes` are not the
-/// whole block.
+/// Writes a range of a block that has no stored tree in Bao encoding. `bytes` is the whole block,
+/// from which the tree is computed. Fails if `bytes` do not match `hash`.
 pub(crate) fn encode_whole(
     hash: ContentHash,
     bytes: &[u8],
     range: &Range<u64>,
     sink: impl Write,
 ) -> io::Result<()> {
-    let outboard = PostOrderMemOutboard::create(bytes, BLOCK);
+    let outboard = PostOrderMemOutboard::create(bytes, BAO_GROUP);
     if outboard.root != hash.0 {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    Ok(encode_ranges_validated(
-        bytes,
-        outboard,
-        &chunks(range),
-        sink,
-    )?)
+    encode_ranges_validated(bytes, outboard, &chunks(range), sink)?;
+    Ok(())
 }
 
-/// The whole groups that a range of a block touches. Only whole groups are encoded and decoded.
+/// Widens a range of a block of `size` bytes to whole groups of 16 KiB. Only whole groups are
+/// encoded and decoded.
 pub fn groups(range: &Range<u64>, size: u64) -> Range<u64> {
-    let group = GROUP as u64;
-    range.start / group * group..range.end.next_multiple_of(group).min(size)
+    let start = range.start - range.start % GROUP as u64;
+    let end = range.end.next_multiple_of(GROUP as u64).min(size);
+    start..end
 }
 
-/// Decodes the bytes of some [`groups`] from their bao encoding. Fails if they do not match the
-/// hash.
+/// Decodes the bytes of some [`groups`] of a block from their Bao encoding. Fails if they do not
+/// match the block's hash.
 pub fn decode(
     hash: ContentHash,
     size: u64,
     groups: &Range<u64>,
     encoded: &[u8],
 ) -> io::Result<Vec<u8>> {
+    let tree = BaoTree::new(size, BAO_GROUP);
     let mut bytes = Vec::new();
-    for item in DecodeResponseIter::new(
-        hash.0.into(),
-        BaoTree::new(size, BLOCK),
-        encoded,
-        &chunks(groups),
-    ) {
+    for item in DecodeResponseIter::new(hash.0.into(), tree, encoded, &chunks(groups)) {
         if let BaoContentItem::Leaf(leaf) = item.map_err(io::Error::other)? {
             bytes.extend_from_slice(&leaf.data);
         }
     }
-    if bytes.len() as u64 == groups.end - groups.start {
-        Ok(bytes)
-    } else {
-        Err(io::ErrorKind::UnexpectedEof.into())
+    if bytes.len() as u64 != groups.end - groups.start {
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -353,7 +365,7 @@ mod tests {
                     )
                     .for_each(|piece| hasher.update(piece).unwrap());
                 let (hash, outboard) = hasher.finish().unwrap();
-                let expected = PostOrderMemOutboard::create(bytes, BLOCK);
+                let expected = PostOrderMemOutboard::create(bytes, BAO_GROUP);
                 assert_eq!(hash.0, *expected.root.as_bytes(), "{size}");
                 assert!(outboard == expected.data, "{size}");
             }
@@ -396,7 +408,7 @@ mod tests {
         for groups in 1..40_u64 {
             let size = groups * GROUP as u64 - groups % 3;
             let bytes = &bytes[..usize::try_from(size).unwrap()];
-            let tree = PostOrderMemOutboard::create(bytes, BLOCK);
+            let tree = PostOrderMemOutboard::create(bytes, BAO_GROUP);
             let hash = ContentHash(*tree.root.as_bytes());
             let check = |data: &[u8], outboard: &[u8]| {
                 Tree {

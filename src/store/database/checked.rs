@@ -1,23 +1,24 @@
-//! Gives every block of the database file a checksum, and verifies it whenever the block is read
-//! from the disk.
+//! Gives every page of the database file a checksum, and verifies it whenever the page is read from
+//! the disk. A *page* has 4 KiB. redb reads and writes whole *nodes* of its B-trees, each of which
+//! has one or more pages.
 //!
 //! redb has checksums of its own, but compares them only after a crash. A checksum in each row
-//! would not be enough: a flipped bit in an inner page sends a search to the wrong rows, which are
+//! would not be enough: a flipped bit in an inner node sends a search to the wrong rows, which are
 //! intact. So the checksums are below redb, where they cover the keys, values and structure of all
 //! tables.
 //!
-//! ```text
-//! store.redb   the database, as redb writes it; its header (320 bytes) is followed by the header's checksum (8)
-//! store.sums   the checksum (8) of each block of 4 KiB, in the order of the blocks; 0 if there is none
-//! ```
+//! - `store.redb` is the database, as redb writes it. Its header (320 bytes) is followed by the
+//!   header's checksum (8 bytes).
+//! - `store.sums` has the checksum (8 bytes) of each page, in the order of the pages. It is 0 for a
+//!   page that has none.
 //!
 //! A checksum is a big-endian CRC-64/NVME.
 //!
 //! 1. A read returns the bytes that were written, unless the [`Observer`] allows others.
-//! 2. A single flipped bit in a block or in its checksum is corrected, and the correction is
-//!    written back.
-//! 3. A crash leaves the blocks of the last commit with their checksums. redb overwrites none of
-//!    these blocks, and a sync covers both files. It does overwrite its header, which is why that
+//! 2. A single flipped bit in a page or in its checksum is corrected, and the correction is written
+//!    back.
+//! 3. A crash leaves the pages of the last commit with their checksums. redb overwrites none of
+//!    these pages, and a sync covers both files. It does overwrite its header, which is why that
 //!    shares a sector with its checksum.
 
 use std::fmt::Debug;
@@ -28,27 +29,27 @@ use std::sync::Arc;
 use crc_fast::crc64_nvme;
 use redb::StorageBackend;
 
-/// Bytes of a block: the smallest page of the database.
-pub(crate) const BLOCK: usize = 4096;
-/// Bytes of redb's header, which is all that it uses of the first block.
+/// Bytes of a page, the smallest unit that the database reads and writes.
+pub(crate) const PAGE: usize = 4096;
+/// Bytes of redb's header, which is all that it uses of the first page.
 const HEADER: usize = 320;
 /// Bytes of a checksum.
 const SUM: usize = 8;
 /// The generator polynomial of CRC-64/NVME, with its bits reversed.
 const POLYNOMIAL: u64 = 0x9a6c_9329_ac4b_c9b5;
 
-/// The path of the checksums of the database at `database`.
+/// Returns the path of the checksums of the database at `database`.
 pub(crate) fn sums_path(database: &Path) -> PathBuf {
     database.with_extension("sums")
 }
 
-/// Is told of blocks that do not match their checksums.
+/// Is notified of pages that do not match their checksums.
 pub(super) trait Observer: Debug + Send + Sync {
-    /// A flipped bit was corrected.
+    /// Called after a flipped bit was corrected.
     fn on_corrected(&self);
-    /// The block with that number cannot be corrected. `page` is all that the read would return. An
-    /// error fails the read.
-    fn on_mismatch(&self, block: u64, page: &[u8]) -> io::Result<()>;
+    /// Called if the page with the number `page` cannot be corrected. `node` holds all bytes that
+    /// the read would return. An error fails the read.
+    fn on_mismatch(&self, page: u64, node: &[u8]) -> io::Result<()>;
 }
 
 /// A database file with its checksums.
@@ -59,7 +60,7 @@ pub(super) struct Checked<B> {
     observer: Arc<dyn Observer>,
 }
 
-/// What the comparison of a block with its checksum has found.
+/// What the comparison of a page with its checksum has found.
 #[derive(Debug, PartialEq, Eq)]
 enum Comparison {
     Intact,
@@ -68,7 +69,8 @@ enum Comparison {
 }
 
 impl<B: StorageBackend> Checked<B> {
-    /// Joins the two files. Blocks whose checksums are absent do not match them.
+    /// Joins the file of a database with the file of its checksums, and gives the latter the
+    /// matching length. A page without a checksum fails its verification.
     pub(super) fn new(data: B, sums: B, observer: Arc<dyn Observer>) -> io::Result<Self> {
         let length = sums_length(data.len()?);
         if sums.len()? != length {
@@ -81,18 +83,22 @@ impl<B: StorageBackend> Checked<B> {
         })
     }
 
-    /// Declares the present bytes of a block to be right, by giving it a new checksum.
-    pub(super) fn accept(&self, block: u64) -> io::Result<()> {
-        let offset = block * BLOCK as u64;
-        let mut bytes = vec![0; if block == 0 { HEADER } else { BLOCK }];
-        self.data.read(offset, &mut bytes)?;
-        if block == 0 {
-            self.write(0, &bytes)
-        } else {
-            self.sums.write(sums_length(offset), &checksum(&bytes))
+    /// Declares the present bytes of a page to be right, by giving the page a new checksum.
+    pub(super) fn accept(&self, page: u64) -> io::Result<()> {
+        if page == 0 {
+            // The first page has only the header, which is written together with its checksum.
+            let mut header = [0; HEADER];
+            self.data.read(0, &mut header)?;
+            return self.write(0, &header);
         }
+
+        let offset = page * PAGE as u64;
+        let mut bytes = vec![0; PAGE];
+        self.data.read(offset, &mut bytes)?;
+        self.sums.write(sums_length(offset), &checksum(&bytes))
     }
 
+    /// Reads and verifies the header, and copies its beginning into `out`.
     fn read_header(&self, out: &mut [u8]) -> io::Result<()> {
         let mut stored = [0; HEADER + SUM];
         self.data.read(0, &mut stored)?;
@@ -102,23 +108,28 @@ impl<B: StorageBackend> Checked<B> {
         Ok(())
     }
 
-    /// Verifies the blocks of a page that was read at `offset`.
-    fn verify(&self, offset: u64, page: &mut [u8], sums: &[u8]) -> io::Result<()> {
+    /// Verifies the pages of `node`, which was read at `offset`, against `sums`. Corrects flipped
+    /// bits both in `node` and on the disk, and reports other damage to the observer.
+    fn verify(&self, offset: u64, node: &mut [u8], sums: &[u8]) -> io::Result<()> {
+        let first_page = offset / PAGE as u64;
+        let (sums, _) = sums.as_chunks::<SUM>();
         let mut mismatches = Vec::new();
-        let numbers = offset / BLOCK as u64..;
-        for (number, (block, sum)) in numbers.zip(page.chunks_mut(BLOCK).zip(sums.as_chunks().0)) {
-            match compare(block, u64::from_be_bytes(*sum)) {
+        for (index, (page, sum)) in node.chunks_mut(PAGE).zip(sums).enumerate() {
+            let number = first_page + index as u64;
+            match compare(page, u64::from_be_bytes(*sum)) {
                 Comparison::Intact => {}
                 Comparison::Corrected => {
                     self.observer.on_corrected();
-                    self.write(number * BLOCK as u64, block)?;
+                    self.write(number * PAGE as u64, page)?;
                 }
                 Comparison::Mismatch => mismatches.push(number),
             }
         }
-        mismatches
-            .into_iter()
-            .try_for_each(|number| self.observer.on_mismatch(number, page))
+
+        for number in mismatches {
+            self.observer.on_mismatch(number, node)?;
+        }
+        Ok(())
     }
 }
 
@@ -127,11 +138,12 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
         self.data.len()
     }
 
+    /// Reads the header or whole pages, and verifies them.
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if offset == 0 {
             return self.read_header(out);
         }
-        let mut sums = vec![0; count_blocks(offset, out)? * SUM];
+        let mut sums = vec![0; count_pages(offset, out)? * SUM];
         self.data.read(offset, out)?;
         self.sums.read(sums_length(offset), &mut sums)?;
         self.verify(offset, out, &sums)
@@ -147,12 +159,16 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
         self.data.sync_data()
     }
 
+    /// Writes the header or whole pages, with their checksums.
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if offset == 0 && data.len() == HEADER {
+        let is_header = offset == 0 && data.len() == HEADER;
+        if is_header {
             return self.data.write(0, &[data, &checksum(data)].concat());
         }
-        count_blocks(offset, data)?;
-        let sums: Vec<u8> = data.chunks(BLOCK).flat_map(checksum).collect();
+
+        // Refuse anything but whole pages.
+        count_pages(offset, data)?;
+        let sums: Vec<u8> = data.chunks(PAGE).flat_map(checksum).collect();
         self.data.write(offset, data)?;
         self.sums.write(sums_length(offset), &sums)
     }
@@ -162,24 +178,23 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
     }
 }
 
-fn checksum(block: &[u8]) -> [u8; SUM] {
-    crc64_nvme(block).to_be_bytes()
+fn checksum(page: &[u8]) -> [u8; SUM] {
+    crc64_nvme(page).to_be_bytes()
 }
 
-/// Bytes of the checksums of the first `length` bytes of the database.
+/// Returns how many bytes the checksums of the first `length` bytes of the database take.
 fn sums_length(length: u64) -> u64 {
-    length.div_ceil(BLOCK as u64) * SUM as u64
+    length.div_ceil(PAGE as u64) * SUM as u64
 }
 
-/// The number of blocks in a page. Fails unless the page consists of whole blocks after the header.
-fn count_blocks(offset: u64, page: &[u8]) -> io::Result<usize> {
-    let is_aligned =
-        offset > 0 && offset.is_multiple_of(BLOCK as u64) && page.len().is_multiple_of(BLOCK);
-    if is_aligned {
-        Ok(page.len() / BLOCK)
-    } else {
-        Err(unaligned())
+/// Returns the number of pages in `bytes`, which belong at `offset`. Fails unless they are whole
+/// pages after the header.
+fn count_pages(offset: u64, bytes: &[u8]) -> io::Result<usize> {
+    let is_aligned = offset.is_multiple_of(PAGE as u64) && bytes.len().is_multiple_of(PAGE);
+    if offset == 0 || !is_aligned {
+        return Err(unaligned());
     }
+    Ok(bytes.len() / PAGE)
 }
 
 fn unaligned() -> io::Error {
@@ -189,33 +204,45 @@ fn unaligned() -> io::Error {
     )
 }
 
-/// Compares a block with its checksum, and corrects the block if one flipped bit explains the
-/// difference.
+/// Compares a page with its `stored` checksum, and corrects the page if one flipped bit explains
+/// the difference.
 ///
 /// A CRC is linear, so the difference (the *syndrome*) depends only on which bits have flipped. For
-/// the last bit of a block it is the polynomial, and each earlier bit shifts it once more through
-/// the register. Other damage passes for a flipped bit with a probability of 2^-49.
-fn compare(block: &mut [u8], stored: u64) -> Comparison {
-    let syndrome = crc64_nvme(block) ^ stored;
+/// the last bit of a page it is the polynomial, and each earlier bit takes it one more step through
+/// the CRC's shift register. Other damage passes for a flipped bit with a probability of 2^-49.
+fn compare(page: &mut [u8], stored: u64) -> Comparison {
+    let syndrome = crc64_nvme(page) ^ stored;
     if syndrome == 0 {
         return Comparison::Intact;
     }
     if stored == 0 {
+        // The page has no checksum.
         return Comparison::Mismatch;
     }
     if syndrome.is_power_of_two() {
         // The bit has flipped in the checksum itself.
         return Comparison::Corrected;
     }
-    let mut register = POLYNOMIAL;
-    for bit in (0..block.len() * 8).rev() {
-        if register == syndrome {
-            block[bit / 8] ^= 1 << (bit % 8);
+
+    let mut syndrome_of_bit = POLYNOMIAL;
+    for bit in (0..page.len() * 8).rev() {
+        if syndrome_of_bit == syndrome {
+            page[bit / 8] ^= 1 << (bit % 8);
             return Comparison::Corrected;
         }
-        register = (register >> 1) ^ (POLYNOMIAL * (register & 1));
+        syndrome_of_bit = crc_step(syndrome_of_bit);
     }
     Comparison::Mismatch
+}
+
+/// Advances the shift register of the CRC by one bit.
+fn crc_step(register: u64) -> u64 {
+    let shifted = register >> 1;
+    if register & 1 == 1 {
+        shifted ^ POLYNOMIAL
+    } else {
+        shifted
+    }
 }
 
 #[cfg(test)]
@@ -227,7 +254,7 @@ mod tests {
     use crate::database::health::Health;
     use crate::fixture::noise;
 
-    /// A file with a header and a page of two blocks.
+    /// A file with a header and a node of two pages.
     fn written() -> (Checked<InMemoryBackend>, Arc<Health>) {
         let health = Arc::new(Health::default());
         let file = Checked::new(
@@ -236,9 +263,9 @@ mod tests {
             Arc::<Health>::clone(&health),
         )
         .unwrap();
-        file.set_len(3 * BLOCK as u64).unwrap();
+        file.set_len(3 * PAGE as u64).unwrap();
         file.write(0, &noise(HEADER, 1)).unwrap();
-        file.write(BLOCK as u64, &noise(2 * BLOCK, 2)).unwrap();
+        file.write(PAGE as u64, &noise(2 * PAGE, 2)).unwrap();
         (file, health)
     }
 
@@ -252,19 +279,19 @@ mod tests {
     /// Whether the header and the page read as they were written.
     fn is_right(file: &Checked<InMemoryBackend>) -> io::Result<bool> {
         let mut header = vec![0; HEADER];
-        let mut page = vec![0; 2 * BLOCK];
+        let mut page = vec![0; 2 * PAGE];
         file.read(0, &mut header)?;
-        file.read(BLOCK as u64, &mut page)?;
-        Ok(header == noise(HEADER, 1) && page == noise(2 * BLOCK, 2))
+        file.read(PAGE as u64, &mut page)?;
+        Ok(header == noise(HEADER, 1) && page == noise(2 * PAGE, 2))
     }
 
     #[test]
     fn a_flipped_bit_is_corrected_once_wherever_it_is() {
         let (file, health) = written();
         let in_header = 0..(HEADER + SUM) * 8;
-        let in_page = (BLOCK * 8..3 * BLOCK * 8)
+        let in_page = (PAGE * 8..3 * PAGE * 8)
             .step_by(251)
-            .chain([2 * BLOCK * 8 - 1, 3 * BLOCK * 8 - 1]);
+            .chain([2 * PAGE * 8 - 1, 3 * PAGE * 8 - 1]);
         let in_data = in_header.chain(in_page).map(|bit| (&file.data, bit));
         let in_sums = (SUM * 8..3 * SUM * 8).map(|bit| (&file.sums, bit));
         for (count, (place, bit)) in (1..).zip(in_data.chain(in_sums)) {
@@ -281,7 +308,7 @@ mod tests {
     proptest! {
         #![proptest_config(crate::fixture::cases(100))]
         #[test]
-        fn more_damage_fails_the_read_and_degrades_the_store(bits in prop::collection::btree_set(BLOCK * 8..2 * BLOCK * 8, 2..9)) {
+        fn more_damage_fails_the_read_and_degrades_the_store(bits in prop::collection::btree_set(PAGE * 8..2 * PAGE * 8, 2..9)) {
             let (file, health) = written();
             for bit in bits {
                 flip(&file.data, bit);
@@ -293,8 +320,8 @@ mod tests {
     #[test]
     fn a_write_that_the_disk_has_lost_is_noticed() {
         let (file, _) = written();
-        file.write(BLOCK as u64, &noise(BLOCK, 3)).unwrap();
-        file.data.write(BLOCK as u64, &noise(BLOCK, 2)).unwrap();
+        file.write(PAGE as u64, &noise(PAGE, 3)).unwrap();
+        file.data.write(PAGE as u64, &noise(PAGE, 2)).unwrap();
         assert!(is_right(&file).is_err());
         file.accept(1).unwrap();
         assert!(is_right(&file).unwrap());
@@ -303,12 +330,7 @@ mod tests {
     #[test]
     fn nothing_is_read_or_written_in_units_that_have_no_checksum() {
         let (file, _) = written();
-        for (offset, length) in [
-            (0, BLOCK),
-            (1, 8),
-            (BLOCK as u64, 8),
-            (BLOCK as u64 + 1, BLOCK),
-        ] {
+        for (offset, length) in [(0, PAGE), (1, 8), (PAGE as u64, 8), (PAGE as u64 + 1, PAGE)] {
             assert!(
                 file.read(offset, &mut vec![0; length]).is_err()
                     && file.write(offset, &vec![0; length]).is_err()

@@ -37,12 +37,13 @@ impl Degraded {
     }
 }
 
-/// Whether an error comes from the operating system, and not from a check of the bytes.
+/// Returns whether an error comes from the operating system, and not from a check of the bytes.
 pub(super) fn is_disk_error(error: &Error) -> bool {
     matches!(error, Error::Io(error) if error.raw_os_error().is_some())
 }
 
-fn is_full(error: &io::Error) -> bool {
+/// Returns whether an error means that the disk or the quota is full.
+pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
@@ -58,7 +59,7 @@ pub(crate) struct Health {
     reopenings: AtomicU64,
     /// Flipped bits that were corrected in the database since the start.
     corrected_bits: AtomicU64,
-    /// Whether a block of the database has failed its checksum since the last triage.
+    /// Whether a page of the database has failed its checksum since the last triage.
     has_mismatch: AtomicBool,
     /// Whether the operating system has failed an operation on the database since the start.
     has_disk_error: AtomicBool,
@@ -72,10 +73,11 @@ impl Observer for Health {
         self.corrected_bits.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn on_mismatch(&self, block: u64, _: &[u8]) -> io::Result<()> {
+    /// Fails the read, degrades the store, and makes its reopening begin with a triage.
+    fn on_mismatch(&self, page: u64, _: &[u8]) -> io::Result<()> {
         let error = io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("block {block} of the database does not match its checksum"),
+            format!("page {page} of the database does not match its checksum"),
         );
         self.has_mismatch.store(true, Ordering::Release);
         self.degrade(Degraded::of_io(&error));
@@ -84,32 +86,34 @@ impl Observer for Health {
 }
 
 impl Health {
-    /// Reports that an operation on the file of the database has failed.
+    /// Degrades the store, because an operation on the file of the database has failed.
     pub(super) fn on_io_error(&self, error: &io::Error) {
-        self.has_disk_error
-            .fetch_or(error.raw_os_error().is_some(), Ordering::Relaxed);
+        if error.raw_os_error().is_some() {
+            self.has_disk_error.store(true, Ordering::Relaxed);
+        }
         self.degrade(Degraded::of_io(error));
     }
 
-    /// Whether the disk may have caused that error. redb can report a page that it could not read
-    /// as corrupt.
+    /// Returns whether the disk may have caused that error. redb can report a page that it could
+    /// not read as corrupt.
     pub(crate) fn blames_disk_for(&self, error: &Error) -> bool {
         is_disk_error(error) || self.has_disk_error.load(Ordering::Relaxed)
     }
 
-    /// Reports an error.
+    /// Marks the store as degraded (read-only), and logs why. Does nothing if it is degraded
+    /// already.
     pub(crate) fn degrade(&self, degraded: Degraded) {
-        self.degraded.send_if_modified(|known| {
-            let is_first = known.is_none();
-            if is_first {
-                tracing::error!(
-                    "the store is degraded to read-only: {}; the node will try to reopen the store",
-                    degraded.why
-                );
-                self.errors.fetch_add(1, Ordering::Relaxed);
-                *known = Some(degraded);
+        self.degraded.send_if_modified(|current| {
+            if current.is_some() {
+                return false;
             }
-            is_first
+            tracing::error!(
+                "the store is degraded to read-only: {}; the node will try to reopen the store",
+                degraded.why
+            );
+            self.errors.fetch_add(1, Ordering::Relaxed);
+            *current = Some(degraded);
+            true
         });
     }
 
@@ -120,7 +124,7 @@ impl Health {
         }
     }
 
-    /// The same, for a store that is not in use yet.
+    /// Marks the store as healthy without logging it, because the store is not in use yet.
     pub(crate) fn recover_silently(&self) {
         self.degraded.send_replace(None);
     }
@@ -142,7 +146,7 @@ impl Health {
         self.corrected_bits.load(Ordering::Relaxed)
     }
 
-    /// Whether the database needs a triage before it is opened again.
+    /// Returns whether the database needs a triage before it is opened again.
     pub(crate) fn has_mismatch(&self) -> bool {
         self.has_mismatch.load(Ordering::Acquire)
     }
@@ -151,7 +155,7 @@ impl Health {
         self.has_mismatch.store(false, Ordering::Release);
     }
 
-    /// How often the store failed, and how often it was reopened.
+    /// Returns how often the store has failed, and how often it was reopened.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (
             self.errors.load(Ordering::Relaxed),

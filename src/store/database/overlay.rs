@@ -15,6 +15,7 @@ use std::os::unix::fs::FileExt;
 use parking_lot::{Mutex, RwLock};
 use redb::StorageBackend;
 
+/// A file that is only read, with a layer of writes in memory above it.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     below: RwLock<Option<File>>,
@@ -29,7 +30,7 @@ struct Above {
 }
 
 impl Overlay {
-    /// An overlay without writes above `file`.
+    /// Creates an overlay without writes above `file`.
     pub(crate) fn of(file: File) -> io::Result<Self> {
         let above = Above {
             length: file.metadata()?.len(),
@@ -41,7 +42,7 @@ impl Overlay {
         })
     }
 
-    /// Reads the file below. Bytes beyond its end are zeros.
+    /// Fills `out` from the underlying file. Bytes beyond the end of the file read as zeros.
     fn read_below(&self, mut offset: u64, mut out: &mut [u8]) -> io::Result<()> {
         let file = self.below.read();
         let file = file
@@ -53,7 +54,7 @@ impl Overlay {
                 out.fill(0);
                 return Ok(());
             }
-            out = out.split_at_mut(count).1;
+            out = &mut out[count..];
             offset += count as u64;
         }
         Ok(())
@@ -65,21 +66,14 @@ impl StorageBackend for Overlay {
         Ok(self.above.lock().length)
     }
 
+    /// Reads the file, and then applies the writes in memory to the result, the oldest first.
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if offset + out.len() as u64 > self.above.lock().length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.read_below(offset, out)?;
-        for (at, written) in &self.above.lock().writes {
-            // How much of the write lies before `offset`, and how much of `out` lies before the
-            // write.
-            let passed = usize::try_from(offset.saturating_sub(*at)).unwrap_or(usize::MAX);
-            let before = usize::try_from(at.saturating_sub(offset)).unwrap_or(usize::MAX);
-            if let (Some(written), Some(out)) = (written.get(passed..), out.get_mut(before..)) {
-                out.iter_mut()
-                    .zip(written)
-                    .for_each(|(byte, written)| *byte = *written);
-            }
+        for (write_offset, written) in &self.above.lock().writes {
+            copy_overlap(written, *write_offset, out, offset);
         }
         Ok(())
     }
@@ -101,6 +95,19 @@ impl StorageBackend for Overlay {
     fn close(&self) -> io::Result<()> {
         *self.below.write() = None;
         Ok(())
+    }
+}
+
+/// Copies those bytes of `source` into `target` that both have at the same offsets of the file.
+fn copy_overlap(source: &[u8], source_offset: u64, target: &mut [u8], target_offset: u64) {
+    let start = source_offset.max(target_offset);
+    let source_start = usize::try_from(start - source_offset).unwrap_or(usize::MAX);
+    let target_start = usize::try_from(start - target_offset).unwrap_or(usize::MAX);
+    if let Some(source) = source.get(source_start..)
+        && let Some(target) = target.get_mut(target_start..)
+    {
+        let length = source.len().min(target.len());
+        target[..length].copy_from_slice(&source[..length]);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether a database can be used although some of its blocks do not match their checksums
+//! Decides whether a database can be used although some of its pages do not match their checksums
 //! ([`super::checked`]).
 //!
 //! 1. If the checksums of redb's own tree all match, only ours are wrong. They may be damaged or
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use redb::{Builder, Error, ReadableDatabase as _, StorageBackend as _};
 
 use super::Database;
-use super::checked::{BLOCK, Checked, Observer, sums_path};
+use super::checked::{Checked, Observer, PAGE, sums_path};
 use super::health::is_disk_error;
 use super::overlay::Overlay;
 use crate::tables::{self, rows};
@@ -47,28 +47,31 @@ const SELF_CHECKING: [u8; 14] = [
     tables::COLLECTABLE.number,
     tables::SUMMARY.number,
 ];
-/// The first byte of a leaf in redb's file format. Only other pages point to further pages.
+/// The first byte of a leaf in redb's file format. Only the other nodes point to further nodes.
 const LEAF: u8 = 1;
 
-/// Most damaged blocks that are accepted. A guess: a disk with more is failing as a whole.
+/// Most damaged pages that are accepted. A guess: a disk with more is failing as a whole.
 const MAX_MISMATCHES: usize = 1024;
 
-/// Notes the blocks of leaves that fail their checksums, and lets the reader go on.
+/// Notes the pages of leaves that fail their checksums, and lets the reader go on.
 #[derive(Debug, Default)]
 struct Mismatches(Mutex<BTreeSet<u64>>);
 
 impl Observer for Mismatches {
-    // The correction stays in the overlay. The store counts it when it reads that block.
+    // The correction stays in the overlay. The store counts it when it reads that page.
     fn on_corrected(&self) {}
 
-    fn on_mismatch(&self, block: u64, page: &[u8]) -> io::Result<()> {
-        let mut blocks = self.0.lock();
-        if page.first() != Some(&LEAF) || blocks.len() == MAX_MISMATCHES {
+    /// Notes a damaged page of a leaf. Fails the read if the page belongs to an inner node, or if
+    /// there are too many damaged pages.
+    fn on_mismatch(&self, page: u64, node: &[u8]) -> io::Result<()> {
+        let mut pages = self.0.lock();
+        let is_leaf = node.first() == Some(&LEAF);
+        if !is_leaf || pages.len() == MAX_MISMATCHES {
             return Err(io::Error::other(
                 "the disk has damaged the structure of the database",
             ));
         }
-        blocks.insert(block);
+        pages.insert(page);
         Ok(())
     }
 }
@@ -79,30 +82,40 @@ impl Mismatches {
     }
 }
 
-/// While this file exists, damaged blocks of the database at `database` may match their checksums.
+/// Returns the path of a marker file beside `database`. While it exists, damaged pages may match
+/// their checksums, because a triage has accepted them.
 pub(crate) fn unchecked_path(database: &Path) -> PathBuf {
     database.with_extension("unchecked")
 }
 
 impl Database {
-    /// Gives new checksums to the blocks that do not match theirs, or fails if the database cannot
-    /// be used. The database must be closed.
+    /// Gives new checksums to the pages that do not match theirs, or fails if the database is too
+    /// damaged to be used. The database must be closed.
     pub(crate) fn triage(&self, path: &Path, hasher: &ItemHasher) -> Result<(), Error> {
         // This creates the file of checksums if there is none.
         let file = self.open_files(path)?;
         let is_intact = match unless_damaged(|| is_tree_intact(path)) {
+            Ok(is_intact) => is_intact,
             Err(error) if is_disk_error(&error) => return Err(error),
-            verdict => verdict.unwrap_or(false),
+            Err(_) => false,
         };
+
         if is_intact {
-            (0..file.len()? / BLOCK as u64).try_for_each(|block| file.accept(block))?;
+            // Only our checksums are wrong.
+            for page in 0..file.len()? / PAGE as u64 {
+                file.accept(page)?;
+            }
         } else {
-            let damaged = unless_damaged(|| check_tables(path, hasher))?;
+            let damaged_pages = unless_damaged(|| find_damaged_pages(path, hasher))?;
+            // The new checksums hide the damage. So first make sure that the records are checked at
+            // the next start, even after a crash.
             File::create(unchecked_path(path))?;
-            path.parent().map_or(Ok(()), crate::folder::sync_dir)?;
-            damaged
-                .into_iter()
-                .try_for_each(|block| file.accept(block))?;
+            if let Some(dir) = path.parent() {
+                crate::folder::sync_dir(dir)?;
+            }
+            for page in damaged_pages {
+                file.accept(page)?;
+            }
         }
         file.sync_data()?;
         self.health.clear_mismatch();
@@ -117,9 +130,10 @@ pub(crate) struct MismatchCounter(AtomicU64);
 impl Observer for MismatchCounter {
     fn on_corrected(&self) {}
 
-    fn on_mismatch(&self, block: u64, page: &[u8]) -> io::Result<()> {
+    fn on_mismatch(&self, page: u64, node: &[u8]) -> io::Result<()> {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Mismatches::default().on_mismatch(block, page)
+        // Only a damaged leaf can be read.
+        Mismatches::default().on_mismatch(page, node)
     }
 }
 
@@ -134,50 +148,57 @@ impl MismatchCounter {
     }
 }
 
+/// Opens a database without changing its files, and reports its damaged pages to `observer`.
 fn open_observed(path: &Path, observer: Arc<dyn Observer>) -> Result<redb::Database, Error> {
     let data = Overlay::of(File::open(path)?)?;
     let sums = Overlay::of(File::open(sums_path(path))?)?;
-    // Without a cache, every access to a block is observed.
+    // Without a cache, every access to a page is observed.
     Ok(Builder::new()
         .set_cache_size(0)
         .create_with_backend(Checked::new(data, sums, observer)?)?)
 }
 
-/// Whether all pages match the checksums that redb keeps in their parents. Ours are ignored,
-/// because an outdated one could pass an intact page off as one with a flipped bit.
+/// Returns whether all nodes of the database match the checksums that redb keeps in their parents.
+/// Our own checksums are ignored, because an outdated one could make an intact page look like one
+/// with a flipped bit.
 fn is_tree_intact(path: &Path) -> Result<bool, Error> {
     let file = Overlay::of(File::open(path)?)?;
-    Ok(file.len()? > 0
-        && Builder::new()
-            .set_cache_size(1 << 20)
-            .create_with_backend(file)?
-            .check_integrity()?)
+    if file.len()? == 0 {
+        return Ok(false);
+    }
+    let mut database = Builder::new()
+        .set_cache_size(1 << 20)
+        .create_with_backend(file)?;
+    Ok(database.check_integrity()?)
 }
 
-/// Returns the damaged blocks, if all their rows are checked by other means. It changes no file.
-fn check_tables(path: &Path, hasher: &ItemHasher) -> Result<BTreeSet<u64>, Error> {
+/// Reads all tables, and returns the numbers of the damaged pages. Fails if one of them has rows
+/// that cannot be checked by other means. Changes no file.
+fn find_damaged_pages(path: &Path, hasher: &ItemHasher) -> Result<BTreeSet<u64>, Error> {
     let mismatches = Arc::<Mismatches>::default();
     let database = open_observed(path, Arc::<Mismatches>::clone(&mismatches))?;
     let view = Memtables::default().view(|| Ok(database.begin_read()?))?;
-    tables::visit(&view, &SELF_CHECKING, &mut |_, _, _| Ok(()))?;
+    // Reading a table adds its damaged pages to `mismatches`.
+    let read_tables_except = |skipped: &[u8]| tables::visit(&view, skipped, &mut |_, _, _| Ok(()));
+
+    read_tables_except(&SELF_CHECKING)?;
     if !mismatches.is_empty() {
         return Err(corrupt("the node's log, settings or list of blocks"));
     }
-    // The hash of a record does not cover the SHA-256 of its block.
-    if rows::check_share(&view, hasher, 0..=u8::MAX)?
-        .damaged
-        .is_empty()
-        && !mismatches.is_empty()
-    {
+
+    // The hash of a record does not cover the SHA-256 of its content. So a damaged page may hold a
+    // wrong record although all hashes match.
+    let records = rows::check_share(&view, hasher, 0..=u8::MAX)?;
+    if records.damaged.is_empty() && !mismatches.is_empty() {
         return Err(corrupt("a record"));
     }
-    tables::visit(&view, &[], &mut |_, _, _| Ok(()))?;
-    let blocks = mismatches.0.lock().clone();
-    if blocks.is_empty() {
-        Err(corrupt("the structure of the database"))
-    } else {
-        Ok(blocks)
+
+    read_tables_except(&[])?;
+    // redb has found damage. If it is in no table, it is in redb's own structures.
+    if mismatches.is_empty() {
+        return Err(corrupt("the structure of the database"));
     }
+    Ok(mismatches.0.lock().clone())
 }
 
 fn corrupt(what: &str) -> Error {

@@ -3,13 +3,13 @@
 //!
 //! redb reuses free pages, but only for rows, and its compaction excludes all readers for as long
 //! as it runs. A trim runs beside readers and the writer, and needs no room on the disk. It marks
-//! and sweeps the blocks of the file:
+//! and sweeps the pages of the file:
 //!
-//! 1. From the beginning of a trim, every block is marked before the database writes it.
+//! 1. From the beginning of a trim, every page is marked before the database writes it.
 //! 2. After a checkpoint, redb checks the integrity of that commit through a second handle, and
-//!    every block that it reads is marked. The check verifies every page, so it reads all that a
+//!    every page that it reads is marked. The check verifies every page, so it reads all that a
 //!    reader or a recovery needs.
-//! 3. When the readers of earlier commits have finished, the blocks without a mark become holes.
+//! 3. When the readers of earlier commits have finished, the pages without a mark become holes.
 //! 4. No hole is punched if the check fails, or after the database was closed.
 //!
 //! The file keeps its length, and its rows stay where they are.
@@ -33,39 +33,49 @@ use crate::folder::punch_hole;
 use crate::writer::queue::Request;
 use crate::{INLINE_MAX, Shared, Store, reading, tables};
 
-/// Bytes of a block: the smallest page of the database.
-const BLOCK: u64 = super::checked::BLOCK as u64;
-/// Most blocks that are swept at once. A checkpoint waits meanwhile.
+/// Bytes of a page.
+const PAGE: u64 = super::checked::PAGE as u64;
+/// Most pages that are swept at once. A checkpoint waits meanwhile.
 const SWEPT_AT_ONCE: u64 = 4096;
 /// No trim runs for fewer freed bytes than this.
-const LEAST: u64 = 2 << 20;
+const MIN_FREED: u64 = 2 << 20;
 /// Unless the disk is nearly full, a trim waits until this fraction of the database is free,
 /// because it reads the rest.
 const WORTHWHILE: u64 = 8;
 /// How often to look whether a trim is due.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a trim is so many times as long as the trim.
-const REST: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 /// The pause after a trim that failed.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// About what a record takes with its indexes, in bytes.
-const RECORD: u64 = 1 << 10;
+const RECORD_BYTES: u64 = 1 << 10;
 
-/// The blocks that the running trim must keep, one bit for each; `None` if no trim may go on.
+/// The pages that the running trim must keep, one bit for each; `None` if no trim may go on.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Marks(Arc<Mutex<Option<Vec<u64>>>>);
 
 impl Marks {
-    /// Marks the blocks of those bytes. Returns whether a trim is running.
+    /// Marks the pages that `length` bytes at `offset` touch. Returns false, and marks nothing, if
+    /// no trim is running.
     pub(super) fn mark(&self, offset: u64, length: usize) -> bool {
-        let Some(words) = &mut *self.0.lock() else {
+        let Some(bitmap) = &mut *self.0.lock() else {
             return false;
         };
-        for (word, bit) in (offset / BLOCK..(offset + length as u64).div_ceil(BLOCK)).map(place) {
-            words.resize(words.len().max(word + 1), 0);
-            words[word] |= bit;
+        let end = offset + length as u64;
+        for page in offset / PAGE..end.div_ceil(PAGE) {
+            let (word, mask) = bit_of(page);
+            if word >= bitmap.len() {
+                bitmap.resize(word + 1, 0);
+            }
+            bitmap[word] |= mask;
         }
         true
+    }
+
+    /// Begins a trim, in which no page is marked yet.
+    fn begin(&self) {
+        *self.0.lock() = Some(Vec::new());
     }
 
     /// Ends the running trim. It punches no hole after this returns.
@@ -77,34 +87,48 @@ impl Marks {
         self.0.lock().is_none()
     }
 
-    /// Punches holes for those of `blocks` that have no mark. The lock keeps the database from
-    /// writing them meanwhile.
-    fn sweep(&self, file: &File, blocks: Range<u64>) -> io::Result<()> {
+    /// Returns the ranges of bytes that the marked ones among `pages` cover.
+    fn marked_ranges(&self, pages: Range<u64>) -> io::Result<Vec<Range<u64>>> {
         let marks = self.0.lock();
-        runs(marks.as_ref().ok_or_else(cancelled)?, blocks, false)
-            .into_iter()
-            .try_for_each(|run| punch_hole(file, run.start, run.end - run.start))
+        let bitmap = marks.as_ref().ok_or_else(cancelled)?;
+        Ok(byte_ranges(pages.filter(|page| is_marked(bitmap, *page))))
+    }
+
+    /// Punches holes for those of `pages` that have no mark. The lock keeps the database from
+    /// writing them meanwhile.
+    fn sweep(&self, file: &File, pages: Range<u64>) -> io::Result<()> {
+        let marks = self.0.lock();
+        let bitmap = marks.as_ref().ok_or_else(cancelled)?;
+        let unmarked = pages.filter(|page| !is_marked(bitmap, *page));
+        for range in byte_ranges(unmarked) {
+            punch_hole(file, range.start, range.end - range.start)?;
+        }
+        Ok(())
     }
 }
 
-/// The ranges of bytes in which `blocks` have a mark, or have none.
-fn runs(words: &[u64], blocks: Range<u64>, is_marked: bool) -> Vec<Range<u64>> {
-    let has_mark = |(word, bit): (usize, u64)| words.get(word).is_some_and(|word| word & bit > 0);
-    let found: Vec<u64> = blocks
-        .filter(|block| has_mark(place(*block)) == is_marked)
-        .collect();
-    found
-        .chunk_by(|one, next| one + 1 == *next)
-        .map(|run| run[0] * BLOCK..(run[0] + run.len() as u64) * BLOCK)
-        .collect()
+/// Converts ascending page numbers into ranges of bytes. Adjacent pages share one range.
+fn byte_ranges(pages: impl Iterator<Item = u64>) -> Vec<Range<u64>> {
+    let mut ranges: Vec<Range<u64>> = Vec::new();
+    for page in pages {
+        let start = page * PAGE;
+        match ranges.last_mut() {
+            Some(last) if last.end == start => last.end += PAGE,
+            Some(_) | None => ranges.push(start..start + PAGE),
+        }
+    }
+    ranges
 }
 
-/// The word and the bit of a block.
-fn place(block: u64) -> (usize, u64) {
-    (
-        usize::try_from(block / 64).expect("a bit for each block of a file fits into memory"),
-        1 << (block % 64),
-    )
+fn is_marked(bitmap: &[u64], page: u64) -> bool {
+    let (word, mask) = bit_of(page);
+    bitmap.get(word).is_some_and(|bits| bits & mask != 0)
+}
+
+/// Returns where a bitmap has the bit of a page: the index of a word, and a mask for that word.
+fn bit_of(page: u64) -> (usize, u64) {
+    let word = usize::try_from(page / 64).expect("a bit for each page of a file fits into memory");
+    (word, 1 << (page % 64))
 }
 
 fn cancelled() -> io::Error {
@@ -123,12 +147,13 @@ impl StorageBackend for Marking {
         self.overlay.len()
     }
 
+    /// Marks the pages, and reads them. Fails if the trim was cancelled.
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if self.marks.mark(offset, out.len()) {
-            self.overlay.read(offset, out)
-        } else {
-            Err(cancelled())
+        let is_trim_running = self.marks.mark(offset, out.len());
+        if !is_trim_running {
+            return Err(cancelled());
         }
+        self.overlay.read(offset, out)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -151,154 +176,175 @@ pub struct Trimmer {
 }
 
 impl Trimmer {
-    /// The trimmer of that store.
+    /// Returns the trimmer of that store.
     pub fn new(store: Store) -> Self {
         Self { store }
     }
 
-    /// Runs until its runtime ends, or until the file system turns out to have no holes.
+    /// Trims the database whenever a trim is due. Runs until its runtime ends, or until the file
+    /// system turns out not to support holes.
     pub async fn run(mut self) {
         let shared = Arc::clone(&self.store.shared);
-        if let Ok(Ok(freed)) = spawn_blocking(move || reading(|| freed_earlier(&shared))).await {
+        let estimate = spawn_blocking(move || reading(|| freed_earlier(&shared))).await;
+        if let Ok(Ok(freed)) = estimate {
             self.store.shared.freed.fetch_add(freed, Ordering::Relaxed);
         }
+
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             if !self.is_due() {
                 continue;
             }
             let begun = Instant::now();
             match self.trim().await {
-                Ok(true) => sleep(begun.elapsed() * REST).await,
+                Ok(true) => sleep(begun.elapsed() * PAUSE_FACTOR).await,
                 Ok(false) => {
-                    return tracing::warn!(
+                    tracing::warn!(
                         "the file system has no sparse files: only small files can reuse the room \
-                         of deleted small files"
+                     of deleted small files"
                     );
+                    return;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot give the free pages of the database back to the file system; trying again later");
-                    sleep(AGAIN.max(begun.elapsed() * REST)).await;
+                    tracing::warn!(
+                        %error,
+                        "cannot give the free pages of the database back to the file system; \
+                         trying again later"
+                    );
+                    sleep(RETRY_DELAY.max(begun.elapsed() * PAUSE_FACTOR)).await;
                 }
             }
         }
     }
 
+    /// Returns whether enough of the database has been freed for a trim to be worthwhile.
     fn is_due(&self) -> bool {
         let shared = &self.store.shared;
         let freed = shared.freed.load(Ordering::Relaxed);
-        let is_worthwhile = || {
-            shared.is_nearly_full()
-                || on_disk(shared).is_ok_and(|bytes| freed >= bytes / WORTHWHILE)
-        };
-        freed >= LEAST && self.store.degraded().is_none() && is_worthwhile()
+        if freed < MIN_FREED || self.store.degraded().is_some() {
+            return false;
+        }
+        if shared.is_nearly_full() {
+            return true;
+        }
+        allocated_bytes(shared).is_ok_and(|allocated| freed >= allocated / WORTHWHILE)
     }
 
     /// Runs one trim. Returns false if the file system cannot punch holes.
     async fn trim(&mut self) -> Result<bool, StoreError> {
         let shared = &self.store.shared;
-        let marks = &self.store.shared.database.marks;
         let freed = shared.freed.swap(0, Ordering::Relaxed);
-        let trim = async {
-            // This commit frees the pages of the latest deletes, and keeps the next one small.
-            shared.queue.ask(Request::Checkpoint).await?;
-            *marks.0.lock() = Some(Vec::new());
-            // After this commit, whatever the database wrote without a mark is either part of a
-            // durable commit or free.
-            shared.queue.ask(Request::Checkpoint).await?;
-            let shared = Arc::clone(shared);
-            let trim = move || reading(|| Ok(sweep(&shared, mark_last_commit(&shared)?)?));
-            spawn_blocking(trim)
-                .await
-                .map_err(|error| StoreError(error.to_string()))?
-        };
-        let result = trim.await;
-        marks.cancel();
-        result.inspect_err(|_| _ = shared.freed.fetch_add(freed, Ordering::Relaxed))
+        let result = mark_and_sweep(shared).await;
+        shared.database.marks.cancel();
+        if result.is_err() {
+            // These bytes still wait for a trim.
+            shared.freed.fetch_add(freed, Ordering::Relaxed);
+        }
+        result
     }
 }
 
-/// The bytes that the database takes on the disk.
-fn on_disk(shared: &Shared) -> io::Result<u64> {
-    Ok(shared
-        .folder
-        .database()
-        .metadata()?
-        .blocks()
-        .saturating_mul(512))
+/// Marks the pages that are in use, and punches holes for the others. Returns false if the file
+/// system cannot punch holes.
+async fn mark_and_sweep(shared: &Arc<Shared>) -> Result<bool, StoreError> {
+    // This commit frees the pages of the latest deletes, and keeps the next one small.
+    shared.queue.ask(Request::Checkpoint).await?;
+    shared.database.marks.begin();
+    // After this commit, whatever the database wrote without a mark either belongs to a durable
+    // commit or is free.
+    shared.queue.ask(Request::Checkpoint).await?;
+
+    let shared = Arc::clone(shared);
+    let task = spawn_blocking(move || {
+        reading(|| {
+            let length = mark_last_commit(&shared)?;
+            Ok(sweep(&shared, length)?)
+        })
+    });
+    task.await.map_err(|error| StoreError(error.to_string()))?
 }
 
-/// Estimates how many bytes were freed, but not trimmed, before this start.
+/// Returns the bytes that the database takes on the disk, not counting its holes.
+fn allocated_bytes(shared: &Shared) -> io::Result<u64> {
+    let metadata = shared.folder.database().metadata()?;
+    // The operating system counts in units of 512 bytes.
+    Ok(metadata.blocks().saturating_mul(512))
+}
+
+/// Estimates how many bytes were freed, but not trimmed, before this start: those that the database
+/// takes on the disk, less those that its records and small blocks need.
 fn freed_earlier(shared: &Shared) -> Result<u64, Error> {
     let usage = shared.usage.lock().clone();
-    let mut used = (usage.live_blobs + usage.tombstones) * RECORD;
+    let mut used = (usage.live_blobs + usage.tombstones) * RECORD_BYTES;
     for row in shared.view()?.range(tables::BLOCKS, ..)? {
-        used += Some(row?.1.value())
-            .filter(|size| *size <= INLINE_MAX as u64)
-            .map_or(0, |size| size + size.min(RECORD));
+        let (_hash, value) = row?;
+        let size = value.value();
+        if size <= INLINE_MAX as u64 {
+            let overhead = size.min(RECORD_BYTES);
+            used += size + overhead;
+        }
     }
-    Ok(on_disk(shared)?.saturating_sub(used))
+    Ok(allocated_bytes(shared)?.saturating_sub(used))
 }
 
-/// Marks every block of the last commit. Returns the length of the file at that commit.
+/// Marks every page of the last commit. Returns the length of the file at that commit.
 fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
-    let Shared {
-        database, folder, ..
-    } = shared;
-    // The reader keeps later commits from reusing the pages of the tables. It does not protect the
-    // header and redb's own bookkeeping, but those were written since the trim began, so they are
-    // copied before the next commit.
+    let database = &shared.database;
+
+    // Freeze the last commit. The reader keeps later commits from reusing the pages of the tables.
+    // It does not protect the header and redb's own bookkeeping. But those were written, and so
+    // marked, since the trim began. So all marked pages are copied into memory before the next
+    // commit can start.
     let no_checkpoint = database.checkpoint.lock();
     let no_commit = database.begin_write()?;
     let _reader = database.begin_read()?;
-    let overlay = Overlay::of(File::open(folder.database())?)?;
+    let overlay = Overlay::of(File::open(shared.folder.database())?)?;
     let length = overlay.len()?;
-    let written = runs(
-        database.marks.0.lock().as_ref().ok_or_else(cancelled)?,
-        0..length / BLOCK,
-        true,
-    );
-    for run in written {
-        let mut bytes = vec![0; usize::try_from(run.end - run.start).map_err(io::Error::other)?];
-        overlay.read(run.start, &mut bytes)?;
-        overlay.write(run.start, &bytes)?;
+    for range in database.marks.marked_ranges(0..length / PAGE)? {
+        let mut bytes =
+            vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+        overlay.read(range.start, &mut bytes)?;
+        overlay.write(range.start, &bytes)?;
     }
     no_commit.abort()?;
     drop(no_checkpoint);
-    let mut commit = Builder::new()
+
+    // The integrity check reads every page of the frozen commit, and this backend marks them.
+    let backend = Marking {
+        overlay,
+        marks: database.marks.clone(),
+    };
+    let mut frozen = Builder::new()
         .set_cache_size(1 << 20)
-        .create_with_backend(Marking {
-            overlay,
-            marks: database.marks.clone(),
-        })?;
-    if commit.check_integrity()? {
-        Ok(length)
-    } else {
-        Err(Error::Corrupted(
+        .create_with_backend(backend)?;
+    if !frozen.check_integrity()? {
+        return Err(Error::Corrupted(
             "the database fails its integrity check".to_owned(),
-        ))
+        ));
     }
+    Ok(length)
 }
 
-/// Punches the holes, once no reader of an earlier commit is left. Returns false if the file system
-/// has none.
+/// Punches holes for the unmarked pages in the first `length` bytes of the database, once no reader
+/// of an earlier commit is left. Returns false if the file system cannot punch holes.
 fn sweep(shared: &Shared, length: u64) -> io::Result<bool> {
     let marks = &shared.database.marks;
     let readers = shared.recent.present_readers();
     while readers.strong_count() > 0 && !marks.is_cancelled() {
         std::thread::sleep(Duration::from_millis(10));
     }
+
     let file = OpenOptions::new()
         .write(true)
         .open(shared.folder.database())?;
-    let end = length / BLOCK;
-    let mut next = 0;
-    while next < end {
-        let blocks = next..end.min(next + SWEPT_AT_ONCE);
-        next = blocks.end;
-        match marks.sweep(&file, blocks) {
+    let page_count = length / PAGE;
+    let mut start = 0;
+    while start < page_count {
+        let end = page_count.min(start + SWEPT_AT_ONCE);
+        match marks.sweep(&file, start..end) {
+            Ok(()) => start = end,
             Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(false),
-            swept => swept?,
+            Err(error) => return Err(error),
         }
     }
     Ok(true)
@@ -390,12 +436,12 @@ mod tests {
     #[tokio::test]
     async fn the_room_of_deleted_blocks_comes_back_and_the_others_stay() {
         let (fixture, mut trimmer) = filled().await;
-        let full = on_disk(&fixture.store.shared).unwrap();
-        assert!(!trimmer.is_due() && freed_earlier(&fixture.store.shared).unwrap() < LEAST);
+        let full = allocated_bytes(&fixture.store.shared).unwrap();
+        assert!(!trimmer.is_due() && freed_earlier(&fixture.store.shared).unwrap() < MIN_FREED);
         thin_out(&fixture).await;
-        assert!(trimmer.is_due() && freed_earlier(&fixture.store.shared).unwrap() > LEAST);
+        assert!(trimmer.is_due() && freed_earlier(&fixture.store.shared).unwrap() > MIN_FREED);
         assert_eq!(trimmer.trim().await, Ok(true));
-        let left = on_disk(&fixture.store.shared).unwrap();
+        let left = allocated_bytes(&fixture.store.shared).unwrap();
         assert!(left < full / 4 && !trimmer.is_due(), "{left} of {full}");
         assert_intact(&fixture, (0..100).step_by(10));
     }
@@ -468,8 +514,8 @@ mod tests {
             .unwrap()
             .write_all_at(b"damaged", at as u64)
             .unwrap();
-        let before = on_disk(&fixture.store.shared).unwrap();
+        let before = allocated_bytes(&fixture.store.shared).unwrap();
         assert!(trimmer.trim().await.is_err());
-        assert!(on_disk(&fixture.store.shared).unwrap() > before / 2 && trimmer.is_due());
+        assert!(allocated_bytes(&fixture.store.shared).unwrap() > before / 2 && trimmer.is_due());
     }
 }

@@ -15,18 +15,21 @@ use std::os::unix::fs::FileExt;
 /// for every device.
 const PAGE: usize = 4096;
 
-/// Writes `bytes` at `offset`. Whole pages go around the cache, the rest goes through it.
+/// Writes `bytes` at `offset`. Whole pages bypass the page cache, and the rest goes through it.
 pub(super) fn write(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let (pages, rest) = bytes.split_at(bytes.len() / PAGE * PAGE);
-    let mut aligned = Vec::<u8>::with_capacity(pages.len() + PAGE);
-    let start = aligned.as_ptr().align_offset(PAGE).min(PAGE);
-    aligned.resize(start, 0);
-    aligned.extend_from_slice(pages);
-    let is_written = set_direct(file, true)
-        .and_then(|()| file.write_all_at(&aligned[start..], offset))
-        .is_ok();
+
+    // Direct I/O needs an aligned address, so copy the pages behind enough padding.
+    let mut buffer = Vec::<u8>::with_capacity(pages.len() + PAGE);
+    let padding = buffer.as_ptr().align_offset(PAGE).min(PAGE);
+    buffer.resize(padding, 0);
+    buffer.extend_from_slice(pages);
+
+    let direct_write =
+        set_direct(file, true).and_then(|()| file.write_all_at(&buffer[padding..], offset));
     set_direct(file, false)?;
-    if !is_written {
+    if direct_write.is_err() {
+        // The file system may not support direct I/O.
         file.write_all_at(pages, offset)?;
     }
     file.write_all_at(rest, offset + pages.len() as u64)
@@ -40,6 +43,7 @@ pub(super) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
     Ok(rustix::fs::fcntl_setfl(file, flags)?)
 }
 
+/// Refuses to turn on direct I/O, which is used only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn set_direct(_: &File, is_direct: bool) -> io::Result<()> {
     if is_direct {

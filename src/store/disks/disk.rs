@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use super::threads::{self, Threads};
 use super::upkeep::Chores;
 use super::{DiskId, DiskReport, DiskState, DiskUsage, marker};
+use crate::database::health::is_full;
 use crate::folder::faults::Faults;
 use crate::{FileSystem, Reserve};
 
@@ -30,7 +31,7 @@ pub(super) const WORKERS: usize = 8;
 /// has room.
 const SLOW: Duration = Duration::from_secs(1);
 /// How often a caller that waits looks whether the disk has gone offline.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A place for block files.
 pub(crate) struct Disk {
@@ -51,7 +52,9 @@ pub(crate) struct Disk {
 
 /// The threads of a further disk.
 pub(super) struct Queues {
+    /// Reads and writes files.
     pub(super) bytes: Threads,
+    /// Renames and deletes files, strictly in order.
     pub(super) names: Threads,
     pub(super) probes: Threads,
 }
@@ -60,15 +63,16 @@ pub(super) struct Queues {
 #[derive(Default)]
 pub(super) struct Condition {
     /// Why it is offline.
-    pub(super) trouble: Option<String>,
+    pub(super) offline_reason: Option<String>,
     /// Why it is read-only.
     pub(super) write_error: Option<String>,
     /// Whether the leftovers of earlier runs were removed since it came online.
     pub(super) is_prepared: bool,
     /// How often it has gone offline. Work that was queued before is not begun afterwards.
     outages: u64,
-    /// Whether some work has failed since the last probe.
-    pub(super) is_doubted: bool,
+    /// Whether some work has failed since the last probe, so that the next must test the device.
+    pub(super) needs_device_test: bool,
+    /// Whether it has files of an earlier node, which the database does not know.
     pub(super) is_inherited: bool,
     /// Whether its marker has named another node at any time since the start.
     pub(super) was_inherited: bool,
@@ -91,101 +95,100 @@ pub(super) struct Condition {
 }
 
 impl Condition {
-    /// The bytes of the file system that blocks may still use.
+    /// Returns the bytes of the file system that blocks may still use.
     fn free(&self) -> u64 {
-        let FileSystem { free, reserve, .. } = self.file_system;
-        free.saturating_sub(if self.is_shared {
+        let kept_free = if self.is_shared {
+            // The data folder on the same file system needs room for records too.
             self.file_system.closed_to_blocks()
         } else {
-            reserve
-        })
+            self.file_system.reserve
+        };
+        self.file_system.free.saturating_sub(kept_free)
     }
 
-    /// The bytes that the limit still allows.
+    /// Returns how many more bytes the operator's limit allows.
     fn allowed(&self, usage: DiskUsage) -> u64 {
-        self.limit.map_or(u64::MAX, |limit| {
-            limit.saturating_sub(usage.bytes + self.unlisted)
-        })
+        match self.limit {
+            Some(limit) => limit.saturating_sub(usage.bytes + self.unlisted),
+            None => u64::MAX,
+        }
     }
 }
 
 impl Disk {
+    /// Creates the disk that stands for the data folder. It has no threads, and is always online.
     pub(crate) fn of_folder(dir: &Path, faults: Faults) -> Arc<Self> {
-        let path = dir.to_owned();
-        let root = dir.to_owned();
-        let reserve = Reserve::default();
-        let (condition, chores, next) = Default::default();
         Arc::new(Self {
             id: DiskId::FOLDER,
-            path,
-            root,
+            path: dir.to_owned(),
+            root: dir.to_owned(),
             faults,
             queues: None,
-            reserve,
-            condition,
-            chores,
-            next,
+            reserve: Reserve::default(),
+            condition: Mutex::default(),
+            chores: Mutex::default(),
+            next: AtomicU64::new(0),
         })
     }
 
-    /// A further disk. It is offline until a probe has succeeded.
+    /// Creates a further disk, and starts its threads. It is offline until a probe has succeeded.
     pub(super) fn further(
         id: DiskId,
         path: PathBuf,
         limit: Option<u64>,
         reserve: Reserve,
     ) -> io::Result<Arc<Self>> {
-        let queues = Some(Queues {
+        let queues = Queues {
             bytes: Threads::start(WORKERS)?,
             names: Threads::start(1)?,
             probes: Threads::start(1)?,
-        });
+        };
         let condition = Condition {
-            trouble: Some("it has not answered yet".to_owned()),
+            offline_reason: Some("it has not answered yet".to_owned()),
             limit,
             ..Condition::default()
-        }
-        .into();
+        };
         let root = marker::root(&path, id);
-        let (faults, chores, next) = Default::default();
         Ok(Arc::new(Self {
             id,
             path,
             root,
-            faults,
-            queues,
+            faults: Faults::default(),
+            queues: Some(queues),
             reserve,
-            condition,
-            chores,
-            next,
+            condition: Mutex::new(condition),
+            chores: Mutex::default(),
+            next: AtomicU64::new(0),
         }))
     }
 
-    /// Whether it is not the data folder.
+    /// Returns whether it is not the data folder.
     pub(crate) fn is_further(&self) -> bool {
         self.queues.is_some()
     }
 
-    /// Whether the caller's thread may make system calls on it.
-    pub(crate) fn is_at_hand(&self) -> bool {
+    /// Returns whether the caller's thread may make system calls on the disk.
+    pub(crate) fn is_usable_from_this_thread(&self) -> bool {
         !self.is_further() || threads::is_on_disk_thread()
     }
 
     pub(crate) fn is_online(&self) -> bool {
-        !self.is_further() || self.condition.lock().trouble.is_none()
+        !self.is_further() || self.condition.lock().offline_reason.is_none()
     }
 
-    /// Whether it is online, can be written, and is not being emptied.
+    /// Returns whether it is online, can be written, and is not being emptied.
     pub(crate) fn takes_files(&self) -> bool {
         let condition = self.condition.lock();
-        condition.trouble.is_none() && condition.write_error.is_none() && condition.limit != Some(0)
+        condition.offline_reason.is_none()
+            && condition.write_error.is_none()
+            && condition.limit != Some(0)
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
         self.condition.lock().write_error.is_some()
     }
 
-    /// Whether the operator wants its files moved to the other disks.
+    /// Returns whether the operator wants its files moved to the other disks.
     pub(super) fn is_emptying(&self) -> bool {
         self.condition.lock().limit == Some(0)
     }
@@ -196,42 +199,46 @@ impl Disk {
 
     /// Makes the next probe test the device itself.
     pub(crate) fn on_read_error(&self) {
-        self.condition.lock().is_doubted = true;
+        self.condition.lock().needs_device_test = true;
     }
 
     pub(crate) fn is_inherited(&self) -> bool {
         self.condition.lock().is_inherited
     }
 
-    /// Whether it may have shards that only their labels identify.
+    /// Returns whether it may have shards that only their labels identify.
     pub(crate) fn was_inherited(&self) -> bool {
         self.condition.lock().was_inherited
     }
 
-    /// Whether it is online, and may have files that the database has yet to learn of.
+    /// Returns whether it is online, and may have files that the database has yet to learn of.
     pub(crate) fn may_have_unlisted_files(&self) -> bool {
         let is_checked = self.chores.lock().is_checked;
         self.is_online() && (!is_checked || self.is_inherited())
     }
 
+    /// Returns whether any job of a further disk has been unfinished for longer than [`SLOW`].
     pub(super) fn is_slow(&self) -> bool {
-        self.queues.as_ref().is_some_and(|queues| {
-            [&queues.bytes, &queues.names, &queues.probes]
-                .iter()
-                .any(|of| of.delay(1) > SLOW)
-        })
+        let Some(queues) = &self.queues else {
+            return false;
+        };
+        [&queues.bytes, &queues.names, &queues.probes]
+            .iter()
+            .any(|threads| threads.has_overdue_jobs(1, SLOW))
     }
 
     pub(super) fn next_number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Makes sure that later temporary files get numbers above `number`.
     pub(super) fn skip_numbers_until(&self, number: u64) {
         self.next
             .fetch_max(number.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// Reads or writes, and waits for the result.
+    /// Runs `work`, which reads or writes files, on a thread that may access the disk. Waits for
+    /// the result.
     pub(crate) fn run<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -239,15 +246,17 @@ impl Disk {
         self.run_on(|queues| &queues.bytes, work)
     }
 
-    /// Changes or looks up the names of files, after all earlier changes, and waits for the result.
-    pub(super) fn run_in_order<T: Send + 'static>(
+    /// Runs `work`, which changes or looks up the names of files, after all earlier such work.
+    /// Waits for the result.
+    pub(super) fn run_on_name_queue<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         self.run_on(|queues| &queues.names, work)
     }
 
-    /// The same without waiting. An offline disk skips the work, and is tidied when it returns.
+    /// Queues `work`, which changes the names of files, and does not wait for it. The data folder
+    /// runs it at once. An offline disk skips it, and is tidied up when it returns.
     pub(super) fn run_later(&self, work: impl FnOnce() + Send + 'static) {
         match &self.queues {
             None => work(),
@@ -256,42 +265,69 @@ impl Disk {
         }
     }
 
+    /// Runs `work` on the threads that `select_threads` picks, or on the caller's thread if that
+    /// may access the disk. Waits for the result, but fails as soon as the disk has gone offline.
     fn run_on<T: Send + 'static>(
         self: &Arc<Self>,
-        which: fn(&Queues) -> &Threads,
+        select_threads: fn(&Queues) -> &Threads,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let Some(queues) = self.queues.as_ref().filter(|_| !self.is_at_hand()) else {
-            return work().inspect_err(|error| self.doubt(error));
+        let result = match &self.queues {
+            Some(queues) if !self.is_usable_from_this_thread() => {
+                self.queue_and_wait(select_threads(queues), work)?
+            }
+            Some(_) | None => work(),
         };
+        if let Err(error) = &result {
+            self.on_error(error);
+        }
+        result
+    }
+
+    /// Has `threads` run `work`, and returns its result. Fails if the disk is offline, or goes
+    /// offline before the work has ended.
+    fn queue_and_wait<T: Send + 'static>(
+        self: &Arc<Self>,
+        threads: &Threads,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let outages_before = self.outages()?;
         let disk = Arc::clone(self);
-        let outages = self.outages()?;
-        let (done, result) = mpsc::sync_channel(1);
-        which(queues).queue(move || {
-            if disk.outages().is_ok_and(|now| now == outages) {
-                drop(done.send(work()));
+        let (sender, receiver) = mpsc::sync_channel(1);
+        threads.queue(move || {
+            // After an outage the caller gives up, so the work must not begin any more.
+            if disk
+                .outages()
+                .is_ok_and(|outages| outages == outages_before)
+            {
+                drop(sender.send(work()));
             }
         });
+
         loop {
-            match result.recv_timeout(LOOK) {
-                Ok(result) => return result.inspect_err(|error| self.doubt(error)),
-                Err(RecvTimeoutError::Timeout) if self.outages()? == outages => {}
-                Err(_) => return Err(self.unavailable("it was offline")),
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(result) => return Ok(result),
+                Err(RecvTimeoutError::Timeout) => {
+                    if self.outages()? != outages_before {
+                        break;
+                    }
+                }
+                Err(RecvTimeoutError::Disconnected) => break,
             }
+        }
+        Err(self.unavailable("it was offline"))
+    }
+
+    /// Returns how often the disk has gone offline. Fails while it is offline.
+    fn outages(&self) -> io::Result<u64> {
+        let condition = self.condition.lock();
+        match &condition.offline_reason {
+            Some(reason) => Err(self.unavailable(reason)),
+            None => Ok(condition.outages),
         }
     }
 
-    /// How often it has gone offline. Fails while it is offline.
-    fn outages(&self) -> io::Result<u64> {
-        let condition = self.condition.lock();
-        condition
-            .trouble
-            .as_ref()
-            .map_or(Ok(condition.outages), |trouble| {
-                Err(self.unavailable(trouble))
-            })
-    }
-
+    /// Returns the error for work that the disk cannot do at the moment.
     pub(super) fn unavailable(&self, why: impl std::fmt::Display) -> io::Error {
         io::Error::new(
             io::ErrorKind::ResourceBusy,
@@ -299,33 +335,40 @@ impl Disk {
         )
     }
 
-    pub(super) fn doubt(&self, error: &io::Error) {
-        self.condition.lock().is_doubted |= error.kind() != io::ErrorKind::NotFound;
-    }
-
-    /// The error for a caller whose file could not be written here. Another attempt may find a
-    /// better disk.
-    pub(crate) fn blamed_for(&self, error: io::Error) -> io::Error {
-        let is_plain = matches!(
-            error.kind(),
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::ResourceBusy
-        );
-        if is_plain || !self.is_further() {
-            error
-        } else {
-            self.unavailable(error)
+    /// Makes the next probe test the device, unless `error` only says that a file does not exist.
+    pub(super) fn on_error(&self, error: &io::Error) {
+        if error.kind() != io::ErrorKind::NotFound {
+            self.condition.lock().needs_device_test = true;
         }
     }
 
-    /// Makes a further disk offline. Returns whether it was online.
-    pub(super) fn go_offline(&self, why: String) -> bool {
+    /// Converts the error of a failed write on this disk. A fault of a further disk becomes
+    /// [`io::ErrorKind::ResourceBusy`], because another attempt may find a better disk.
+    pub(crate) fn error_for_caller(&self, error: io::Error) -> io::Error {
+        let is_full_or_offline = is_full(&error) || error.kind() == io::ErrorKind::ResourceBusy;
+        if self.is_further() && !is_full_or_offline {
+            self.unavailable(error)
+        } else {
+            error
+        }
+    }
+
+    /// Takes a further disk offline, and releases its lock file. Returns whether it was online.
+    pub(super) fn go_offline(&self, reason: String) -> bool {
         let mut condition = self.condition.lock();
-        let was_online = condition.trouble.replace(why).is_none();
+        let was_online = condition.offline_reason.is_none();
+        condition.offline_reason = Some(reason);
         condition.is_prepared = false;
-        condition.outages += u64::from(was_online);
-        // An open file would keep the operator from unmounting it.
-        if let Some((queues, lock)) = self.queues.as_ref().zip(condition.lock.take()) {
-            queues.names.queue(move || drop(lock));
+        if was_online {
+            condition.outages += 1;
+        }
+
+        // An open file would keep the operator from unmounting the disk. Closing it may hang, so a
+        // thread of the disk does that.
+        if let Some(lock_file) = condition.lock.take()
+            && let Some(queues) = &self.queues
+        {
+            queues.names.queue(move || drop(lock_file));
         }
         was_online
     }
@@ -339,17 +382,15 @@ impl Disk {
         Ok(())
     }
 
-    /// The bytes that new files may take on a further disk. Files that are being written count with
-    /// their full size.
+    /// Returns the bytes that new files may take on a further disk. Files that are being written
+    /// count with their full size.
     pub(crate) fn room(&self, usage: DiskUsage) -> u64 {
         let condition = self.condition.lock();
-        condition
-            .free()
-            .saturating_sub(condition.unlisted)
-            .min(condition.allowed(usage))
+        let free = condition.free().saturating_sub(condition.unlisted);
+        free.min(condition.allowed(usage))
     }
 
-    /// The same, once the files that wait to be deleted are gone.
+    /// Returns the bytes that new files may take once the pending deletions are done.
     pub(crate) fn room_soon(&self, usage: DiskUsage) -> u64 {
         let condition = self.condition.lock();
         (condition.free() + condition.freeing).min(condition.allowed(usage))
@@ -359,48 +400,47 @@ impl Disk {
         self.condition.lock().unlisted
     }
 
-    /// Counts `more` bytes as unlisted, if the limit allows them and the file system has room for
-    /// `written` bytes.
-    pub(super) fn admit(&self, usage: DiskUsage, more: u64, written: u64) -> io::Result<()> {
+    /// Reserves `more` bytes of the disk's limit for a file that the database does not list yet.
+    /// Fails if the limit does not allow that, or if the file system has no room for the
+    /// `next_write` bytes that are about to be written.
+    pub(super) fn admit(&self, usage: DiskUsage, more: u64, next_write: u64) -> io::Result<()> {
         let mut condition = self.condition.lock();
-        if condition.allowed(usage) < more || condition.free() < written {
+        if condition.allowed(usage) < more || condition.free() < next_write {
             return Err(io::ErrorKind::StorageFull.into());
         }
         condition.unlisted += more;
         Ok(())
     }
 
+    /// Describes a further disk for the operator.
     pub(super) fn report(&self, usage: DiskUsage) -> DiskReport {
         let room = if self.takes_files() {
             self.room(usage)
         } else {
             0
         };
-        let stuck = self.chores.lock().stuck.clone();
+        let move_error = self.chores.lock().last_error.clone();
+
         let condition = self.condition.lock();
-        let (state, reason) = match (&condition.trouble, condition.limit) {
-            (Some(trouble), _) => (DiskState::Offline, Some(trouble.clone())),
-            (None, Some(0)) => (DiskState::Emptying, stuck),
-            (None, _) if condition.write_error.is_some() => {
-                (DiskState::ReadOnly, condition.write_error.clone())
-            }
-            (None, _) => (DiskState::Online, None),
+        let is_emptying = condition.limit == Some(0);
+        let (state, reason) = if condition.offline_reason.is_some() {
+            (DiskState::Offline, condition.offline_reason.clone())
+        } else if is_emptying {
+            (DiskState::Emptying, move_error)
+        } else if condition.write_error.is_some() {
+            (DiskState::ReadOnly, condition.write_error.clone())
+        } else {
+            (DiskState::Online, None)
         };
-        let Condition {
-            limit,
-            is_inherited,
-            is_on_root,
-            ..
-        } = *condition;
         DiskReport {
             path: self.path.clone(),
             state,
             reason,
             usage,
             room,
-            limit,
-            is_inherited,
-            is_on_root,
+            limit: condition.limit,
+            is_inherited: condition.is_inherited,
+            is_on_root: condition.is_on_root,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Open files on a [`Disk`]. Each call, and the closing, runs where that disk wants it.
+//! Open files on a [`Disk`]. Each system call, including the one that closes a file, runs on a
+//! thread that may access that disk.
 
 use std::fs::File;
 use std::io;
@@ -22,7 +23,7 @@ pub(crate) struct DiskFile(Arc<Open>);
 
 struct Open {
     disk: Arc<Disk>,
-    /// Only a drop takes it.
+    /// Is `None` only while this value is being dropped.
     file: Option<File>,
 }
 
@@ -31,6 +32,7 @@ struct Open {
 pub(crate) struct TempFile {
     pub(super) path: PathBuf,
     pub(crate) file: DiskFile,
+    /// Whether the file stays on the disk when this value is dropped.
     pub(super) stays: AtomicBool,
     pub(crate) unlisted: Arc<Unlisted>,
 }
@@ -61,6 +63,7 @@ impl DiskFile {
             .expect("a file is open until it is dropped")
     }
 
+    /// Runs `work` with the file, on a thread that may access its disk, and waits for the result.
     fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Disk, &File) -> io::Result<T> + Send + 'static,
@@ -69,41 +72,43 @@ impl DiskFile {
         self.disk().run(move || work(this.disk(), this.file()))
     }
 
-    /// Calls `write` with the bytes, which are copied only if they have to change threads.
+    /// Calls `write` on a thread that may access the disk. The bytes are copied only if that is
+    /// another thread.
     fn write_with(
         &self,
         offset: u64,
         bytes: &[u8],
         write: fn(&Disk, &File, u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        if self.disk().is_at_hand() {
+        if self.disk().is_usable_from_this_thread() {
             return write(self.disk(), self.file(), offset, bytes);
         }
         let bytes = bytes.to_vec();
         self.run(move |disk, file| write(disk, file, offset, &bytes))
     }
 
-    /// Writes through the page cache.
+    /// Writes through the page cache, and updates the disk's free space.
     pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_with(offset, bytes, |disk, file, offset, bytes| {
-            file.write_all_at(bytes, offset)
-                .and_then(|()| disk.measure())
+            file.write_all_at(bytes, offset)?;
+            disk.measure()
         })
     }
 
-    /// Writes bytes that will not be read soon.
+    /// Writes bytes that will not be read soon with direct I/O, and updates the disk's free space.
     pub(crate) fn write_around_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_with(offset, bytes, |disk, file, offset, bytes| {
             disk.faults.inject(file, Operation::Write(offset, bytes))?;
-            direct::write(file, offset, bytes).and_then(|()| disk.measure())
+            direct::write(file, offset, bytes)?;
+            disk.measure()
         })
     }
 
+    /// Makes the bytes of the file durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.run(|disk, file| {
-            disk.faults
-                .inject(file, Operation::Sync)
-                .and_then(|()| file.sync_data())
+            disk.faults.inject(file, Operation::Sync)?;
+            file.sync_data()
         })
     }
 
@@ -124,15 +129,16 @@ impl DiskFile {
         self.disk().is_online() && fill_if_cached(self.file(), offset, buffer)
     }
 
-    /// Reads from a disk that may be offline. One that was unmounted, or hangs only in writes,
-    /// still has the bytes.
+    /// Reads `length` bytes at `offset` even if the disk is offline, with a timeout. A disk that
+    /// was unmounted, or that hangs only in writes, can still supply them.
     pub(crate) fn rescue(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let this = self.clone();
-        threads::unless_hanging(move || {
-            let mut bytes = vec![0; length];
-            // A write that hangs has left the flag set.
+        threads::run_with_timeout(move || {
+            // A direct write that hangs has left the file in direct mode.
             direct::set_direct(this.file(), false)?;
-            FileExt::read_exact_at(this.file(), &mut bytes, offset).map(|()| bytes)
+            let mut bytes = vec![0; length];
+            FileExt::read_exact_at(this.file(), &mut bytes, offset)?;
+            Ok(bytes)
         })
     }
 }
@@ -140,14 +146,19 @@ impl DiskFile {
 impl ReadAt for DiskFile {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.disk().faults.inject(self.file(), Operation::Read)?;
-        if self.disk().is_at_hand() {
+        if self.disk().is_usable_from_this_thread() {
             return FileExt::read_at(self.file(), buffer, position);
         }
+
+        // Another thread cannot borrow `buffer`, so it reads into a buffer of its own.
         let mut bytes = vec![0; buffer.len()];
-        let (count, bytes) =
-            self.run(move |_, file| Ok((FileExt::read_at(file, &mut bytes, position)?, bytes)))?;
-        buffer[..count].copy_from_slice(&bytes[..count]);
-        Ok(count)
+        let bytes = self.run(move |_, file| {
+            let count = FileExt::read_at(file, &mut bytes, position)?;
+            bytes.truncate(count);
+            Ok(bytes)
+        })?;
+        buffer[..bytes.len()].copy_from_slice(&bytes);
+        Ok(bytes.len())
     }
 }
 
@@ -162,14 +173,18 @@ impl WriteAt for DiskFile {
 }
 
 impl Drop for Open {
+    /// Closes the file. That may hang on a further disk, so there a thread of the disk does it.
     fn drop(&mut self) {
-        if let Some((queues, file)) = self.disk.queues.as_ref().zip(self.file.take()) {
+        if let Some(file) = self.file.take()
+            && let Some(queues) = &self.disk.queues
+        {
             queues.bytes.queue(move || drop(file));
         }
     }
 }
 
 impl TempFile {
+    /// Wraps the open `file` at `path`. Unless `stays`, the file is removed when it is dropped.
     pub(super) fn new(path: PathBuf, file: DiskFile, stays: bool) -> Self {
         let unlisted = Arc::new(Unlisted {
             disk: Arc::clone(file.disk()),
@@ -191,28 +206,27 @@ impl TempFile {
         self.file.disk()
     }
 
-    /// Opens the file once more, for writing.
+    /// Opens a second handle to the file, for writing.
     pub(crate) fn reopen(&self) -> io::Result<DiskFile> {
         let disk = Arc::clone(self.disk());
         let path = self.path.clone();
         self.disk().run(move || {
-            Ok(DiskFile::new(
-                &disk,
-                File::options().write(true).open(path)?,
-            ))
+            let file = File::options().write(true).open(path)?;
+            Ok(DiskFile::new(&disk, file))
         })
     }
 
-    /// Lets a file on a further disk grow to `length` bytes, of which `written` are about to be
-    /// written. Fails with [`io::ErrorKind::StorageFull`].
-    pub(crate) fn grow(&self, usage: DiskUsage, length: u64, written: u64) -> io::Result<()> {
-        let more = length.saturating_sub(self.unlisted.bytes.load(Ordering::Relaxed));
-        self.disk().admit(usage, more, written)?;
+    /// Reserves room on a further disk for the file to grow to `length` bytes, of which
+    /// `next_write` are about to be written. Fails with [`io::ErrorKind::StorageFull`].
+    pub(crate) fn grow(&self, usage: DiskUsage, length: u64, next_write: u64) -> io::Result<()> {
+        let reserved = self.unlisted.bytes.load(Ordering::Relaxed);
+        let more = length.saturating_sub(reserved);
+        self.disk().admit(usage, more, next_write)?;
         self.unlisted.bytes.fetch_add(more, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Makes the file durable under that name in that folder of its disk.
+    /// Syncs the file, and durably renames it to `name` in `dir`, which is on the same disk.
     pub(crate) fn keep(&self, dir: &Path, name: &str) -> io::Result<()> {
         self.file.sync()?;
         self.rename(dir.join(name))?;
@@ -220,10 +234,11 @@ impl TempFile {
         self.disk().run(move || sync_dir(&dir))
     }
 
+    /// Renames the file. From then on it is not removed when it is dropped.
     pub(super) fn rename(&self, to: PathBuf) -> io::Result<()> {
         let from = self.path.clone();
         self.disk()
-            .run_in_order(move || std::fs::rename(from, to))?;
+            .run_on_name_queue(move || std::fs::rename(from, to))?;
         self.stays.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -233,12 +248,16 @@ impl TempFile {
         self.stays.store(false, Ordering::Relaxed);
     }
 
-    /// Removes the name of the file. Open readers can read on.
+    /// Deletes the file without waiting for a further disk. Readers that have it open can continue.
     pub(crate) fn unlink(&self) {
         let path = self.path.clone();
         self.disk().run_later(move || {
             if let Err(error) = remove(&path) {
-                tracing::warn!(path = %path.display(), %error, "cannot remove a temporary file; it will be removed at the next start");
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    "cannot remove a temporary file; it will be removed at the next start"
+                );
             }
         });
     }

@@ -1,14 +1,15 @@
 //! The marker by which a node recognises a further disk.
 //!
-//! ```text
-//! PATH/gossip-cdn-<id>/disk.json   the marker: the network, and the node whose database lists the files
-//! PATH/gossip-cdn-<id>/lock        locked while a node uses the disk
-//! PATH/gossip-cdn-<id>/...         see [`super::shelves`]
-//! ```
+//! A disk that is mounted at `PATH` has the folder `PATH/gossip-cdn-<id>/`, which contains:
+//!
+//! - `disk.json`, the marker: the network, and the node whose database lists the files
+//! - `lock`, which is locked while a node uses the disk
+//! - the folders of [`super::shelves`]
 //!
 //! Only [`create`] makes that folder. Every other path leads through it, so it leads nowhere once
 //! the disk is unmounted, or another one is mounted in its place.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 use gossip_cdn_protocol::{NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::threads::unless_hanging;
+use super::threads::run_with_timeout;
 use super::{DiskError, DiskId, DiskSetting};
 use crate::checked_json;
 use crate::folder::sync_dir;
@@ -35,16 +36,18 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Whether that node may use a disk with this marker: it is the same node, or one of the same
-    /// network.
+    /// Returns whether `user` may use a disk with this marker: it must be the same node, or a node
+    /// of the same network.
     pub(super) fn admits(&self, user: &Self) -> bool {
-        self.node == user.node || (&self.cluster, self.network) == (&user.cluster, user.network)
+        let is_same_network = self.cluster == user.cluster && self.network == user.network;
+        self.node == user.node || is_same_network
     }
 
     pub(super) fn read(root: &Path) -> io::Result<Self> {
         checked_json::from_slice(&fs::read(root.join(MARKER))?)
     }
 
+    /// Replaces the marker in `root` with this one, atomically and durably.
     pub(super) fn write(&self, root: &Path) -> io::Result<()> {
         let draft = root.join(MARKER).with_added_extension("new");
         let mut file = File::create(&draft)?;
@@ -62,81 +65,97 @@ pub(super) struct Marked {
     pub(super) owner: Option<Owner>,
 }
 
-/// The folder that holds the files of a disk.
+/// Returns the folder that holds the files of a disk.
 pub(super) fn root(path: &Path, id: DiskId) -> PathBuf {
     path.join(format!("{PREFIX}{:016x}", id.0))
 }
 
-/// Looks for a marker in that folder.
+/// Looks for the marker of a disk that is mounted at `path`. Fails if there are several, or if the
+/// disk hangs.
 pub(super) fn find(path: &Path) -> io::Result<Option<Marked>> {
     let path = path.to_owned();
-    unless_hanging(move || {
-        let mut found = None;
+    run_with_timeout(move || {
+        let mut marked = None;
         for entry in fs::read_dir(&path)? {
-            let name = entry?.file_name();
-            let id = name
-                .to_str()
-                .and_then(|name| u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok())
-                .map(DiskId);
-            let Some(id) = id.filter(|id| *id != DiskId::FOLDER) else {
+            let Some(id) = parse_folder_name(&entry?.file_name()) else {
                 continue;
             };
             let owner = match Owner::read(&root(&path, id)) {
                 Ok(owner) => Some(owner),
+                // The marker is damaged.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
-            if found.replace(Marked { id, owner }).is_some() {
+            if marked.is_some() {
                 return Err(io::Error::other(format!(
                     "it has several folders named {PREFIX}*; move all but one out of it"
                 )));
             }
+            marked = Some(Marked { id, owner });
         }
-        Ok(found)
+        Ok(marked)
     })
 }
 
-/// Marks the disk in that folder, which must exist.
+/// Returns the id in a name that [`root`] has made, or `None` for any other name.
+fn parse_folder_name(name: &OsStr) -> Option<DiskId> {
+    let digits = name.to_str()?.strip_prefix(PREFIX)?;
+    let id = DiskId(u64::from_str_radix(digits, 16).ok()?);
+    (id != DiskId::FOLDER).then_some(id)
+}
+
+/// Durably creates the folder and the marker of a new disk at `path`, which must exist.
 pub(super) fn create(path: &Path, id: DiskId, owner: Owner) -> io::Result<()> {
     let path = path.to_owned();
-    unless_hanging(move || {
-        DirBuilder::new().mode(0o700).create(root(&path, id))?;
-        owner.write(&root(&path, id)).and_then(|()| sync_dir(&path))
+    run_with_timeout(move || {
+        let root = root(&path, id);
+        DirBuilder::new().mode(0o700).create(&root)?;
+        owner.write(&root)?;
+        sync_dir(&path)
     })
 }
 
-/// The node whose files are on these disks; `None` if all are empty. A node whose data folder is
-/// empty must ask this before it founds a network. Fails if that cannot be known, or if the disks
-/// belong to different networks. Blocks.
+/// Returns the node whose files are on these disks, or `None` if no disk has a marker. A node whose
+/// data folder is empty must ask this before it creates a network.
+///
+/// Fails if the disks belong to different networks, or if no marker is readable and some disk may
+/// have one. Blocks the thread.
 pub fn owner_of_disks(disks: &[DiskSetting]) -> Result<Option<Owner>, DiskError> {
-    let mut first = None::<Owner>;
-    let mut unreadable = None;
+    let mut first_owner: Option<Owner> = None;
+    let mut read_error = None;
     for DiskSetting { path, .. } in disks {
-        match find(path) {
-            Ok(None) => {}
-            Ok(Some(Marked {
-                owner: Some(owner), ..
-            })) => {
-                if !first.get_or_insert_with(|| owner.clone()).admits(&owner) {
-                    return Err(DiskError::new(
-                        path,
-                        "it belongs to another network than the other disks",
-                    ));
-                }
-            }
-            Ok(Some(Marked { owner: None, .. })) => {
-                unreadable = Some(DiskError::new(path, "its marker is damaged"))
-            }
+        let marked = match find(path) {
+            Ok(Some(marked)) => marked,
+            Ok(None) => continue,
             Err(error) => {
-                unreadable = Some(DiskError::new(
+                read_error = Some(DiskError::new(
                     path,
                     format!("{error}; mount the disk there"),
-                ))
+                ));
+                continue;
+            }
+        };
+        let Some(owner) = marked.owner else {
+            read_error = Some(DiskError::new(path, "its marker is damaged"));
+            continue;
+        };
+        match &first_owner {
+            None => first_owner = Some(owner),
+            Some(first) if first.admits(&owner) => {}
+            Some(_) => {
+                return Err(DiskError::new(
+                    path,
+                    "it belongs to another network than the other disks",
+                ));
             }
         }
     }
-    unreadable
-        .filter(|_| first.is_none())
-        .map_or(Ok(first), Err)
+
+    if first_owner.is_none()
+        && let Some(error) = read_error
+    {
+        return Err(error);
+    }
+    Ok(first_owner)
 }

@@ -23,7 +23,7 @@ pub(crate) enum Reason {
     Offloaded,
     /// Another disk of this node has a verified file.
     Replaced,
-    /// No record names them, and no write or reader has pinned them.
+    /// No record names them, and no write or reader has pinned or guarded them.
     Unnamed,
     /// The operator has given up the unknown files of an earlier node.
     GivenUp,
@@ -39,34 +39,41 @@ pub(crate) struct Removal {
 }
 
 impl Disk {
-    /// Removes the file of a block, without waiting for a further disk. Open readers can read on.
-    /// On a read-only disk the file stays as a stray.
-    pub(crate) fn remove(self: &Arc<Self>, Removal { hash, size, reason }: Removal) {
+    /// Removes the file of a block, without waiting for a further disk. Readers that have it open
+    /// can continue. On a read-only disk the file stays, as a stray.
+    pub(crate) fn remove(self: &Arc<Self>, removal: Removal) {
         if self.is_read_only() {
             return;
         }
-        if self
-            .queues
-            .as_ref()
-            .is_some_and(|queues| queues.names.backlog() >= MAX_WAITING)
+        if let Some(queues) = &self.queues
+            && queues.names.backlog() >= MAX_WAITING
         {
+            // The next check finds the file, and deletes it as a stray.
             self.chores.lock().needs_check = true;
             return;
         }
+
+        let Removal { hash, size, reason } = removal;
         tracing::debug!(%hash, ?reason, "removing a block file");
-        let disk = Arc::clone(self);
         let size = size.unwrap_or(0);
         self.condition.lock().freeing += size;
+        let disk = Arc::clone(self);
         self.run_later(move || {
             if let Err(error) = disk.unlink(hash, reason) {
-                tracing::warn!(%hash, %error, "cannot remove a block file; it will be removed at the next start");
-                disk.doubt(&error);
+                tracing::warn!(
+                    %hash,
+                    %error,
+                    "cannot remove a block file; it will be removed at the next start"
+                );
+                disk.on_error(&error);
             }
             let mut condition = disk.condition.lock();
             condition.freeing = condition.freeing.saturating_sub(size);
         });
     }
 
+    /// Deletes the file of a block and its Merkle tree, and updates the disk's free space. The tree
+    /// of an offloaded block stays, because it verifies the bytes from the remote tier.
     fn unlink(&self, hash: ContentHash, reason: Reason) -> io::Result<()> {
         remove(&self.block(hash))?;
         if reason != Reason::Offloaded {
@@ -76,7 +83,8 @@ impl Disk {
     }
 }
 
-/// Removes the folder of a disk that was emptied. Fails if it still has the file of a block.
+/// Removes the folder of a disk that was emptied, with any Merkle trees that are left. Fails if it
+/// still has the file of a block.
 pub(super) fn remove_emptied(root: &Path) -> io::Result<()> {
     let blocks = root.join("blocks");
     for shelf in fs::read_dir(&blocks)? {
@@ -90,6 +98,7 @@ pub(super) fn remove_emptied(root: &Path) -> io::Result<()> {
                 remove(&path)?;
             }
         }
+        // This fails unless the subfolder is empty now.
         fs::remove_dir(shelf)?;
     }
     fs::remove_dir(blocks)?;

@@ -24,7 +24,7 @@ use super::DiskId;
 use super::disk::Disk;
 use super::marker::{self, Marked};
 use super::removal::remove_emptied;
-use super::threads::unless_hanging;
+use super::threads::run_with_timeout;
 use crate::{Shared, Store, checked_json, reading};
 
 /// The file in the data folder that lists the disks.
@@ -62,176 +62,141 @@ impl DiskError {
         }
     }
 
-    /// Whether a disk has failed a read, so that the same call may succeed later.
+    /// Returns whether the error is a failed read of a disk, so that the same call may succeed
+    /// later.
     pub fn may_pass(&self) -> bool {
         self.may_pass
     }
 }
 
 impl Store {
-    /// Puts the further disks to use: those of the settings, and those that the node remembers.
-    /// Call it once, before anything reads blocks. Fails if another node uses one, but not if one
-    /// is missing. Blocks.
+    /// Starts to use the further disks: those in `settings`, and those that the node remembers.
+    /// Call it once, before anything reads blocks.
+    ///
+    /// Fails if another node uses one of the disks, but not if one is missing. Blocks the thread.
     pub fn attach_disks(&self, settings: &[DiskSetting]) -> Result<(), DiskError> {
         let shared = &self.shared;
-        let _changing = self.shared.disks.changing.lock();
+        let _changing = shared.disks.changing.lock();
         let remembered = shared.read_list()?;
-        let is_set = |disk: &&DiskSetting| settings.iter().any(|setting| setting.path == disk.path);
-        let wanted = Vec::from_iter(
-            settings
-                .iter()
-                .chain(remembered.values().filter(|disk| !is_set(disk))),
-        );
-        if let Some(disk) = wanted.get(MAX_DISKS) {
-            return Err(DiskError::new(
-                &disk.path,
-                format!("a node has at most {MAX_DISKS} disks"),
-            ));
-        }
-        let mut found = Vec::from_iter(wanted.iter().map(|disk| marker::find(&disk.path)));
-        let is_new = self.identity().incarnation == 1;
-        if is_new && remembered.is_empty() && found.iter().all(|marked| matches!(marked, Ok(None)))
-        {
-            found = wanted
-                .iter()
-                .map(|disk| shared.mark(&disk.path).map(Some))
-                .collect();
-        }
-        let mut list = List::new();
-        let mut unused = Vec::new();
-        for (disk, marked) in wanted.into_iter().zip(found) {
-            match shared.recognise(marked, &remembered, is_new) {
-                Ok(id) if list.contains_key(&id) => {
-                    unused.push((disk, "it has the same marker as another disk".to_owned()))
-                }
-                Ok(id) => _ = list.insert(id, disk.clone()),
-                Err(why) => unused.push((disk, why)),
-            }
-        }
-        for (disk, why) in unused {
-            // The disk that was here may still come back, unless it was found at another path.
-            match remembered
-                .iter()
-                .find(|(id, known)| known.path == disk.path && !list.contains_key(id))
-            {
-                Some((id, _)) => _ = list.insert(*id, disk.clone()),
-                None if is_set(&disk) => {
-                    _ = shared
-                        .disks
-                        .unmarked
-                        .lock()
-                        .insert(disk.path.clone(), why.clone())
-                }
-                None => continue,
-            }
-            tracing::error!(disk = %disk.path.display(), "a disk is not in use: {why}");
-        }
+        let list = shared.identify_disks(settings, &remembered)?;
+
         for (id, setting) in &list {
             let disk = shared.start_disk(*id, setting)?;
-            match disk.probe_first(shared.user()) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Err(DiskError::new(&setting.path, error));
-                }
-                Ok(()) | Err(_) => shared.disks.further.write().push(disk),
+            // After any other error the disk stays offline, and is probed again later.
+            if let Err(error) = disk.probe_first(shared.probe_context())
+                && error.kind() == io::ErrorKind::WouldBlock
+            {
+                return Err(DiskError::new(&setting.path, error));
             }
+            shared.disks.further.write().push(disk);
         }
-        if list == remembered {
-            Ok(())
-        } else {
-            shared.write_list(&list)
+
+        if list != remembered {
+            shared.write_list(&list)?;
         }
+        Ok(())
     }
 
-    /// Adds a disk, or changes the limit of a known one. With `force`, it takes the place of an
-    /// offline disk at the same path, and the files of an earlier node that no record names are
-    /// deleted. Blocks.
+    /// Adds a disk, or changes the limit of a known one. Blocks the thread.
+    ///
+    /// With `force`, the disk takes the place of an offline disk at the same path, and those files
+    /// of an earlier node that no record refers to are deleted.
     pub fn add_disk(&self, setting: &DiskSetting, force: bool) -> Result<(), DiskError> {
         let shared = &self.shared;
-        let _changing = self.shared.disks.changing.lock();
-        let refusal = |why: String| DiskError::new(&setting.path, why);
+        let _changing = shared.disks.changing.lock();
+        let refusal = |why: &str| DiskError::new(&setting.path, why);
         if self.usage().remote.is_some() {
             return Err(refusal(
-                "a node with an object store (--remote-tier) has only its data folder".to_owned(),
+                "a node with an object store (--remote-tier) has only its data folder",
             ));
         }
         let mut list = shared.list();
         let marked = marker::find(&setting.path)
-            .map_err(|error| refusal(format!("{error}; mount the disk there")))?;
-        if let Some(disk) = shared
-            .disks
-            .further()
-            .iter()
-            .find(|disk| marked.as_ref().is_some_and(|marked| marked.id == disk.id))
+            .map_err(|error| refusal(&format!("{error}; mount the disk there")))?;
+
+        // The node may know this disk already. If that is offline, it may move to a new path.
+        let further = shared.disks.further();
+        if let Some(marked) = &marked
+            && let Some(disk) = further.iter().find(|disk| disk.id == marked.id)
         {
             if disk.path == setting.path {
-                disk.condition.lock().is_taken_over |= force;
+                if force {
+                    disk.condition.lock().is_taken_over = true;
+                }
                 return shared.set_limit(disk, setting.limit);
-            } else if disk.is_online() {
-                return Err(refusal(format!(
+            }
+            if disk.is_online() {
+                return Err(refusal(&format!(
                     "it is in use already, as {}",
                     disk.path.display()
                 )));
             }
         }
+
         if list.len() >= MAX_DISKS {
-            return Err(refusal(format!("a node has at most {MAX_DISKS} disks")));
+            return Err(too_many_disks(&setting.path));
         }
-        if shared
-            .disks
-            .further()
+        if further
             .iter()
             .any(|disk| setting.path.starts_with(&disk.root))
         {
-            return Err(refusal(
-                "it is inside the folder of another disk".to_owned(),
-            ));
+            return Err(refusal("it is inside the folder of another disk"));
         }
-        if marked.is_none() && !force && list.values().any(|known| known.path == setting.path) {
+        let replaces_known_disk = list.values().any(|known| known.path == setting.path);
+        if marked.is_none() && replaces_known_disk && !force {
             return Err(refusal(
                 "the disk that was there is not mounted. Mount it; if a new one has replaced it, \
-                 add --force"
-                    .to_owned(),
+                 add --force",
             ));
         }
-        let marked = marked
-            .map_or_else(|| shared.mark(&setting.path), Ok)
-            .map(Some);
-        let id = shared.recognise(marked, &list, force).map_err(refusal)?;
+
+        let marked = match marked {
+            Some(marked) => marked,
+            None => shared
+                .create_marker(&setting.path)
+                .map_err(|error| refusal(&error.to_string()))?,
+        };
+        let id = shared
+            .accept_marker(marked, &list, force)
+            .map_err(refusal)?;
         let disk = shared.start_disk(id, setting)?;
         disk.condition.lock().is_taken_over = force;
-        disk.probe_first(shared.user())
-            .map_err(|error| refusal(error.to_string()))?;
+        disk.probe_first(shared.probe_context())
+            .map_err(|error| refusal(&error.to_string()))?;
+
+        // The disk replaces any entry with its path or its id, first on disk and then in memory.
         list.retain(|_, known| known.path != setting.path);
         list.insert(id, setting.clone());
         shared.write_list(&list)?;
-        let mut further = shared.disks.further.write();
-        further.retain(|known| known.path != setting.path && known.id != id);
-        further.push(disk);
+        let mut in_use = shared.disks.further.write();
+        in_use.retain(|known| known.path != setting.path && known.id != id);
+        in_use.push(disk);
         shared.disks.unmarked.lock().remove(&setting.path);
         Ok(())
     }
 
     /// Begins to empty a disk, and forgets it if it is empty. So call this until the disk is gone.
-    /// With `force`, it is forgotten at once, and keeps its files. Blocks.
+    /// With `force`, the disk is forgotten at once, and keeps its files. Blocks the thread.
     pub fn remove_disk(&self, path: &Path, force: bool) -> Result<(), DiskError> {
         let shared = &self.shared;
-        let _changing = self.shared.disks.changing.lock();
-        let Some(disk) = shared
+        let _changing = shared.disks.changing.lock();
+        let disk = shared
             .disks
             .further()
             .into_iter()
-            .find(|disk| disk.path == path)
-        else {
-            let was_known = shared.disks.unmarked.lock().remove(path).is_some();
-            return if was_known {
-                Ok(())
-            } else {
-                Err(DiskError::new(path, "this node has no such disk"))
+            .find(|disk| disk.path == path);
+        let Some(disk) = disk else {
+            // The settings may name a disk that the node has never accepted.
+            return match shared.disks.unmarked.lock().remove(path) {
+                Some(_) => Ok(()),
+                None => Err(DiskError::new(path, "this node has no such disk")),
             };
         };
-        if !force && !shared.try_emptying(&disk)? {
+        let may_forget = force || shared.try_emptying(&disk)?;
+        if !may_forget {
             return Ok(());
         }
+
         let mut list = shared.list();
         list.remove(&disk.id);
         shared.write_list(&list)?;
@@ -240,14 +205,16 @@ impl Store {
             .further
             .write()
             .retain(|known| known.id != disk.id);
-        if disk.go_offline("it was removed".to_owned())
-            && !disk.is_inherited()
-            && !disk.is_read_only()
-            && !force
-        {
+        let was_online = disk.go_offline("it was removed".to_owned());
+
+        let may_have_files = force || disk.is_inherited() || disk.is_read_only();
+        if was_online && !may_have_files {
             let root = disk.root.clone();
-            if let Err(error) = unless_hanging(move || remove_emptied(&root)) {
-                tracing::warn!(folder = %disk.root.display(), "cannot delete the empty folder of a removed disk: {error}");
+            if let Err(error) = run_with_timeout(move || remove_emptied(&root)) {
+                tracing::warn!(
+                    folder = %disk.root.display(),
+                    "cannot delete the empty folder of a removed disk: {error}"
+                );
             }
         }
         shared.arrivals.forget_on(&disk);
@@ -256,195 +223,271 @@ impl Store {
 }
 
 impl Shared {
-    /// Has the files of a disk moved. Returns whether none is left, apart from those of an earlier
-    /// node.
-    fn try_emptying(&self, disk: &Arc<Disk>) -> Result<bool, DiskError> {
-        let refusal = |why: &str| DiskError::new(&disk.path, why);
-        // A disk counts as online until the next probe, also if it has just been unmounted.
-        let require_mounted = || match disk.is_online()
-            && marker::find(&disk.path)
-                .is_ok_and(|found| found.is_some_and(|its| its.id == disk.id))
-        {
-            true => Ok(()),
-            false => Err(refusal(
-                "it is offline, so its files cannot be moved. Bring it back, or give them up with \
-                 --force",
-            )),
-        };
-        require_mounted()?;
-        if !disk.is_emptying() {
-            let others = self
-                .writable_disks()
-                .into_iter()
-                .filter(|(other, ..)| other.id != disk.id);
-            if others
-                .map(|(_, usage, room)| room + usage.cached_bytes)
-                .sum::<u64>()
-                < self.usage_of(disk).bytes
-            {
-                return Err(refusal(
-                    "no other disk has room for its files; add a disk first, which may be the \
-                     data folder",
-                ));
+    /// Reads the markers at the paths in `settings` and `remembered`, and returns the disks that
+    /// the node uses from now on. Logs the others.
+    fn identify_disks(
+        &self,
+        settings: &[DiskSetting],
+        remembered: &List,
+    ) -> Result<List, DiskError> {
+        let mut disks = Vec::from_iter(settings);
+        disks.extend(
+            remembered
+                .values()
+                .filter(|disk| !has_path(settings, &disk.path)),
+        );
+        if let Some(surplus) = disks.get(MAX_DISKS) {
+            return Err(too_many_disks(&surplus.path));
+        }
+
+        // Only the very first start marks disks. Later, an empty folder may be the mount point of a
+        // disk that is not mounted.
+        let mut markers = Vec::from_iter(disks.iter().map(|disk| marker::find(&disk.path)));
+        let is_new_node = self.identity.lock().incarnation == 1;
+        let are_all_unmarked = markers.iter().all(|marker| matches!(marker, Ok(None)));
+        if is_new_node && remembered.is_empty() && are_all_unmarked {
+            markers = disks
+                .iter()
+                .map(|disk| self.create_marker(&disk.path).map(Some))
+                .collect();
+        }
+
+        let mut list = List::new();
+        let mut unusable = Vec::new();
+        for (disk, marker) in disks.into_iter().zip(markers) {
+            let accepted = match marker {
+                Ok(Some(marked)) => self
+                    .accept_marker(marked, remembered, is_new_node)
+                    .map_err(str::to_owned),
+                Ok(None) => Err("it has no marker, so it is new or not mounted".to_owned()),
+                Err(error) => Err(error.to_string()),
+            };
+            match accepted {
+                Ok(id) if list.contains_key(&id) => {
+                    unusable.push((disk, "it has the same marker as another disk".to_owned()));
+                }
+                Ok(id) => {
+                    list.insert(id, disk.clone());
+                }
+                Err(why) => unusable.push((disk, why)),
             }
+        }
+
+        for (disk, why) in unusable {
+            // The disk that was at this path may still come back, unless it was found at another.
+            let absent = remembered
+                .iter()
+                .find(|(id, known)| known.path == disk.path && !list.contains_key(id));
+            if let Some((id, _)) = absent {
+                list.insert(*id, disk.clone());
+            } else if has_path(settings, &disk.path) {
+                self.disks
+                    .unmarked
+                    .lock()
+                    .insert(disk.path.clone(), why.clone());
+            } else {
+                continue;
+            }
+            tracing::error!(disk = %disk.path.display(), "a disk is not in use: {why}");
+        }
+        Ok(list)
+    }
+
+    /// Starts to move the files of a disk to the other disks, unless that has begun. Returns
+    /// whether no file is left, apart from the unknown files of an earlier node.
+    fn try_emptying(&self, disk: &Arc<Disk>) -> Result<bool, DiskError> {
+        require_mounted(disk)?;
+        if !disk.is_emptying() {
+            self.require_room_elsewhere(disk)?;
             self.set_limit(disk, Some(0))?;
         }
+
         // In this order, because a file is unlisted until the usage counts it.
         if disk.unlisted() > 0 || self.usage_of(disk).files > 0 {
             return Ok(false);
         }
+        // Only a check tells the database which files of an earlier node are needed.
         if disk.is_inherited() {
             let chores = disk.chores.lock();
             if !chores.is_checked || chores.needs_check {
                 return Ok(false);
             }
         }
+
         // The usage counts neither suspects nor the files of a disk that has just returned.
         for byte in 0..=u8::MAX {
-            for hash in disk
+            let shelf = disk
                 .shelf(byte)
-                .map_err(|error| refusal(&error.to_string()))?
-                .files
-            {
-                if self
-                    .waits_for_file(disk, hash)
-                    .map_err(|why| refusal(&why))?
-                {
+                .map_err(|error| DiskError::new(&disk.path, error))?;
+            for hash in shelf.files {
+                if self.waits_for_file(disk, hash)? {
                     disk.chores.lock().needs_check = true;
                     return Ok(false);
                 }
             }
         }
-        // An unmounted disk has empty shelves too.
-        require_mounted().map(|()| true)
+        // An unmounted disk has no files either.
+        require_mounted(disk)?;
+        Ok(true)
     }
 
-    /// Whether a file on a disk that is being emptied has yet to be moved or deleted. Fails if it
-    /// cannot be moved.
-    fn waits_for_file(&self, disk: &Disk, hash: ContentHash) -> Result<bool, String> {
-        let found = reading(|| {
+    /// Fails unless the other disks have room for the files of `disk`, if they evict their cache.
+    fn require_room_elsewhere(&self, disk: &Disk) -> Result<(), DiskError> {
+        let mut room_elsewhere = 0;
+        for (other, usage, room) in self.writable_disks() {
+            if other.id != disk.id {
+                room_elsewhere += room + usage.cached_bytes;
+            }
+        }
+        if room_elsewhere < self.usage_of(disk).bytes {
+            return Err(DiskError::new(
+                &disk.path,
+                "no other disk has room for its files; add a disk first, which may be the data \
+                 folder",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a file on a disk that is being emptied has yet to be moved or deleted. Fails
+    /// if it cannot be moved.
+    fn waits_for_file(&self, disk: &Disk, hash: ContentHash) -> Result<bool, DiskError> {
+        let (suspect, file, is_needed) = reading(|| {
             let view = self.view()?;
             Ok((view.suspect(hash)?, view.file(hash)?, view.lacks(hash)?))
-        });
-        let (suspect, listed, is_lacking) = found.map_err(|error| error.to_string())?;
-        let cause = suspect
-            .filter(|suspect| suspect.location.disk == disk.id)
-            .map(|suspect| suspect.cause);
-        if cause.is_some_and(|cause| cause != SuspectCause::Offline) {
-            return Err(
+        })
+        .map_err(|error| DiskError::new(&disk.path, error))?;
+
+        if let Some(suspect) = suspect
+            && suspect.location.disk == disk.id
+        {
+            // The file will count again, and then be moved.
+            if suspect.cause == SuspectCause::Offline {
+                return Ok(true);
+            }
+            return Err(DiskError::new(
+                &disk.path,
                 "it has damaged or unreadable files, which the node keeps trying to repair. Try \
-                 again later, or give them up with --force"
-                    .to_owned(),
-            );
+                 again later, or give them up with --force",
+            ));
         }
-        let is_listed_here =
-            cause.is_some() || listed.is_some_and(|(_, location)| location.disk == disk.id);
+        if file.is_some_and(|(_, location)| location.disk == disk.id) {
+            return Ok(true);
+        }
+
+        // The database does not list the file on this disk. An inherited disk keeps such files.
         if disk.is_inherited() {
-            return Ok(is_listed_here);
+            return Ok(false);
         }
-        Ok(is_listed_here || is_lacking || !disk.is_read_only())
+        // A check adopts a needed file. It deletes any other, if the disk can be written.
+        Ok(is_needed || !disk.is_read_only())
     }
 
-    /// Writes a new marker.
-    fn mark(&self, path: &Path) -> io::Result<Marked> {
+    /// Gives the disk at `path` a new random id, and writes a marker that names this node.
+    fn create_marker(&self, path: &Path) -> io::Result<Marked> {
+        // The fresh key is random for each start, and the serial differs for each call.
         let serial = self.disks.locate(&self.folder.disk).serial;
-        let random = blake3::derive_key(
-            "gossip-cdn 2026 ids of disks",
-            &[&self.options.fresh_key[..], &serial.to_be_bytes()].concat(),
-        );
-        let id = DiskId(u64::from_be_bytes(crate::tables::halves::<8, 24>(&random).0) | 1);
-        let owner = self.user().owner;
-        marker::create(path, id, owner.clone()).map(|()| Marked {
+        let seed = [&self.options.fresh_key[..], &serial.to_be_bytes()].concat();
+        let random = blake3::derive_key("gossip-cdn 2026 ids of disks", &seed);
+        let (id_bytes, _) = crate::tables::halves::<8, 24>(&random);
+        // Setting a bit rules out 0, which is the id of the data folder.
+        let id = DiskId(u64::from_be_bytes(id_bytes) | 1);
+
+        let owner = self.probe_context().owner;
+        marker::create(path, id, owner.clone())?;
+        Ok(Marked {
             id,
             owner: Some(owner),
         })
     }
 
-    /// The id of a disk that this node may use, or why it may not.
-    fn recognise(
+    /// Returns the id of a marked disk if this node may use the disk, and otherwise the reason why
+    /// not. `known` lists the node's own disks. With `may_inherit`, it may also use a disk of
+    /// another node of its network.
+    fn accept_marker(
         &self,
-        found: io::Result<Option<Marked>>,
+        marked: Marked,
         known: &List,
         may_inherit: bool,
-    ) -> Result<DiskId, String> {
-        let me = self.user().owner;
-        match found.map_err(|error| error.to_string())? {
-            None => Err("it has no marker, so it is new or not mounted".to_owned()),
-            Some(Marked {
-                owner: Some(owner), ..
-            }) if !owner.admits(&me) => Err("it has the files of another network; to use it \
-                                             here, delete its folder gossip-cdn-*"
-                .to_owned()),
-            Some(Marked { id, .. }) if known.contains_key(&id) => Ok(id),
-            Some(Marked {
-                id,
-                owner: Some(owner),
-            }) if may_inherit || owner.node == me.node => Ok(id),
-            Some(Marked { owner: Some(_), .. }) => Err("it has the files of another node; `disk \
-                                                        add --force` keeps those that this node \
-                                                        knows, and deletes the others"
-                .to_owned()),
-            Some(Marked { owner: None, .. }) => Err("its marker is damaged".to_owned()),
+    ) -> Result<DiskId, &'static str> {
+        let me = self.probe_context().owner;
+        if let Some(owner) = &marked.owner
+            && !owner.admits(&me)
+        {
+            return Err(
+                "it has the files of another network; to use it here, delete its folder \
+                 gossip-cdn-*",
+            );
         }
+        if known.contains_key(&marked.id) {
+            return Ok(marked.id);
+        }
+
+        let Some(owner) = marked.owner else {
+            return Err("its marker is damaged");
+        };
+        if owner.node != me.node && !may_inherit {
+            return Err(
+                "it has the files of another node; `disk add --force` keeps those that this node \
+                 knows, and deletes the others",
+            );
+        }
+        Ok(marked.id)
     }
 
-    fn start_disk(
-        &self,
-        id: DiskId,
-        DiskSetting { path, limit }: &DiskSetting,
-    ) -> Result<Arc<Disk>, DiskError> {
-        Disk::further(id, path.clone(), *limit, self.options.reserve)
-            .map_err(|error| DiskError::new(path, error))
+    /// Creates a further disk, and starts its threads.
+    fn start_disk(&self, id: DiskId, setting: &DiskSetting) -> Result<Arc<Disk>, DiskError> {
+        Disk::further(
+            id,
+            setting.path.clone(),
+            setting.limit,
+            self.options.reserve,
+        )
+        .map_err(|error| DiskError::new(&setting.path, error))
     }
 
+    /// Changes the most bytes that a disk may hold, first in the list file and then in memory.
     fn set_limit(&self, disk: &Disk, limit: Option<u64>) -> Result<(), DiskError> {
         let mut list = self.list();
-        list.insert(
-            disk.id,
-            DiskSetting {
-                path: disk.path.clone(),
-                limit,
-            },
-        );
+        let path = disk.path.clone();
+        list.insert(disk.id, DiskSetting { path, limit });
         self.write_list(&list)?;
         disk.condition.lock().limit = limit;
         Ok(())
     }
 
-    /// The disks in use.
+    /// Returns the settings of the disks in use.
     fn list(&self) -> List {
-        let entry = |disk: &Arc<Disk>| {
-            (
-                disk.id,
-                DiskSetting {
-                    path: disk.path.clone(),
-                    limit: disk.condition.lock().limit,
-                },
-            )
-        };
-        self.disks.further().iter().map(entry).collect()
+        let mut list = List::new();
+        for disk in self.disks.further() {
+            let path = disk.path.clone();
+            let limit = disk.condition.lock().limit;
+            list.insert(disk.id, DiskSetting { path, limit });
+        }
+        list
     }
 
+    /// Reads the list of disks that the data folder remembers. Without its file, the list is empty.
     fn read_list(&self) -> Result<List, DiskError> {
-        match fs::read(self.folder.dir.join(LIST)).and_then(|json| checked_json::from_slice(&json))
-        {
+        let dir = &self.folder.dir;
+        match fs::read(dir.join(LIST)).and_then(|json| checked_json::from_slice(&json)) {
+            Ok(list) => Ok(list),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(List::new()),
+            // The disk has failed the read, so the file may well be intact.
             Err(error) if error.raw_os_error().is_some() => Err(DiskError {
                 may_pass: true,
-                ..DiskError::new(&self.folder.dir, format!("cannot read {LIST}: {error}"))
+                ..DiskError::new(dir, format!("cannot read {LIST}: {error}"))
             }),
-            list => list.map_err(|error| {
-                DiskError::new(
-                    &self.folder.dir,
-                    format!(
-                        "cannot read {LIST}: {error}; remove that file, and name all disks with \
-                         --disk"
-                    ),
-                )
-            }),
+            Err(error) => Err(DiskError::new(
+                dir,
+                format!(
+                    "cannot read {LIST}: {error}; remove that file, and name all disks with --disk"
+                ),
+            )),
         }
     }
 
+    /// Replaces the list of disks in the data folder, atomically and durably.
     fn write_list(&self, list: &List) -> Result<(), DiskError> {
         let write = || {
             let draft = self.folder.disk.temporary()?;
@@ -455,4 +498,27 @@ impl Shared {
             DiskError::new(&self.folder.dir, format!("cannot write {LIST}: {error}"))
         })
     }
+}
+
+fn has_path(settings: &[DiskSetting], path: &Path) -> bool {
+    settings.iter().any(|setting| setting.path == path)
+}
+
+fn too_many_disks(path: &Path) -> DiskError {
+    DiskError::new(path, format!("a node has at most {MAX_DISKS} disks"))
+}
+
+/// Fails unless the disk is online, and its marker is there right now. A disk that has just been
+/// unmounted counts as online until the next probe.
+fn require_mounted(disk: &Disk) -> Result<(), DiskError> {
+    if disk.is_online()
+        && let Ok(Some(marked)) = marker::find(&disk.path)
+        && marked.id == disk.id
+    {
+        return Ok(());
+    }
+    Err(DiskError::new(
+        &disk.path,
+        "it is offline, so its files cannot be moved. Bring it back, or give them up with --force",
+    ))
 }

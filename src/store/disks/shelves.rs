@@ -1,10 +1,9 @@
 //! Where a disk keeps its files.
 //!
-//! ```text
-//! blocks/ab/   large blocks by the first byte of their hash: <hash>, and <hash>.obao (Merkle tree) above 1 MiB
-//! partial/       partly transferred blocks: <hash>.<size>.<n>, each with its Merkle tree
-//! tmp/           uploads in progress; emptied whenever the disk comes into use
-//! ```
+//! - `blocks/ab/` is a *shelf*: it has the large blocks whose hashes begin with the byte `ab`. Each
+//!   is a file `<hash>`. Above 1 MiB, its Merkle tree (*outboard*) is in `<hash>.obao`.
+//! - `partial/` has partly transferred blocks, as `<hash>.<size>.<n>`, each with its Merkle tree.
+//! - `tmp/` has uploads in progress. It is emptied whenever the disk comes into use.
 //!
 //! 1. Files get their final names atomically: fsync of the file, rename, fsync of the folder
 //!    ([`Disk::place`]).
@@ -35,23 +34,23 @@ pub(crate) struct Shelf {
 #[derive(Clone)]
 pub(crate) struct Partial {
     pub(crate) disk: Arc<Disk>,
-    /// Length of the whole block in bytes, as a record claimed.
+    /// Length of the whole block in bytes, as a record states it.
     pub(crate) size: u64,
     path: PathBuf,
 }
 
 impl Disk {
-    /// The path of a large block's file.
+    /// Returns the path of a large block's file.
     pub(crate) fn block(&self, hash: ContentHash) -> PathBuf {
         self.shelf_dir(hash.0[0]).join(hash.to_string())
     }
 
-    /// The path of a large block's tree.
+    /// Returns the path of a large block's tree.
     pub(crate) fn outboard(&self, hash: ContentHash) -> PathBuf {
         outboard_of(&self.block(hash))
     }
 
-    /// The folder of large blocks.
+    /// Returns the folder of large blocks.
     pub(crate) fn blocks(&self) -> PathBuf {
         self.root.join("blocks")
     }
@@ -67,29 +66,25 @@ impl Disk {
         for entry in fs::read_dir(self.root.join("tmp"))? {
             let path = entry?.path();
             if path.is_dir() {
-                fs::remove_dir_all(path)
+                fs::remove_dir_all(path)?;
             } else {
-                remove(&path)
-            }?;
+                remove(&path)?;
+            }
         }
         Ok(())
     }
 
-    /// Creates all shelves at once, so that no upload has to make one durable. Call it where the
-    /// disk is at hand.
+    /// Creates all missing folders, including the 256 subfolders of `blocks/`, so that no upload
+    /// has to make one durable. Call it on a thread that may access the disk.
     pub(crate) fn make_dirs(&self) -> io::Result<()> {
-        make_all(
-            &self.root,
-            ["tmp", "partial", "blocks"].map(|name| self.root.join(name)),
-        )?;
-        make_all(
-            &self.blocks(),
-            (0..=u8::MAX).map(|byte| self.shelf_dir(byte)),
-        )
+        let top_dirs = ["tmp", "partial", "blocks"].map(|name| self.root.join(name));
+        create_missing_dirs(&self.root, top_dirs)?;
+        let shelves = (0..=u8::MAX).map(|byte| self.shelf_dir(byte));
+        create_missing_dirs(&self.blocks(), shelves)
     }
 
-    /// Lists the subfolder of the blocks whose hashes begin with `byte`. One that is gone is
-    /// empty.
+    /// Lists the files and trees of the blocks whose hashes begin with `byte`. A subfolder that is
+    /// gone counts as empty.
     pub(crate) fn shelf(self: &Arc<Self>, byte: u8) -> io::Result<Shelf> {
         let dir = self.shelf_dir(byte);
         self.run(move || {
@@ -101,23 +96,33 @@ impl Disk {
             for entry in entries {
                 let name = entry?.file_name();
                 let name = name.to_str().unwrap_or_default();
-                match name.strip_suffix(".obao") {
-                    Some(stem) => shelf.trees.extend(stem.parse::<ContentHash>()),
-                    None => shelf.files.extend(name.parse::<ContentHash>()),
+                if let Some(stem) = name.strip_suffix(".obao") {
+                    if let Ok(hash) = stem.parse() {
+                        shelf.trees.insert(hash);
+                    }
+                } else if let Ok(hash) = name.parse() {
+                    shelf.files.insert(hash);
                 }
             }
             Ok(shelf)
         })
     }
 
-    /// Opens a file of this disk for reading; `None` if the disk is there, and has no such file.
+    /// Opens a file of this disk for reading. Returns `None` only if the disk is mounted, and has
+    /// no such file.
     pub(crate) fn open(self: &Arc<Self>, path: PathBuf) -> io::Result<Option<DiskFile>> {
         let disk = Arc::clone(self);
         self.run(move || match File::open(path) {
             Ok(file) => Ok(Some(DiskFile::new(&disk, file))),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Err(_) if disk.root.try_exists()? => Ok(None),
-            Err(_) => Err(disk.unavailable("it is not mounted")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let is_mounted = disk.root.try_exists()?;
+                if is_mounted {
+                    Ok(None)
+                } else {
+                    Err(disk.unavailable("it is not mounted"))
+                }
+            }
+            Err(error) => Err(error),
         })
     }
 
@@ -141,7 +146,7 @@ impl Disk {
 
     /// Waits for the deletions that were queued so far.
     pub(crate) fn await_deletions(self: &Arc<Self>) -> io::Result<()> {
-        self.run_in_order(|| Ok(()))
+        self.run_on_name_queue(|| Ok(()))
     }
 
     /// A free name in `tmp/`.
@@ -149,7 +154,7 @@ impl Disk {
         self.root.join("tmp").join(self.next_number().to_string())
     }
 
-    /// A new file in `tmp/`.
+    /// Creates a file in `tmp/`, which is removed when it is dropped.
     pub(crate) fn temporary(self: &Arc<Self>) -> io::Result<TempFile> {
         let disk = Arc::clone(self);
         let path = self.free_temporary();
@@ -163,24 +168,26 @@ impl Disk {
         })
     }
 
-    /// Gives a block, and its tree if it has one, their final names. Both are durable when this
-    /// returns.
+    /// Gives the file of a block, and its Merkle tree (`outboard`) if it has one, their final
+    /// names. Both are durable when this returns.
     pub(crate) fn place(
         self: &Arc<Self>,
         hash: ContentHash,
         data: &TempFile,
         outboard: Option<&TempFile>,
     ) -> io::Result<()> {
-        std::iter::once(data)
-            .chain(outboard)
-            .try_for_each(|temporary| temporary.file.sync())?;
+        data.file.sync()?;
         // Place the tree first, so that a block file never exists without its tree.
-        outboard.map_or(Ok(()), |outboard| outboard.rename(self.outboard(hash)))?;
+        if let Some(outboard) = outboard {
+            outboard.file.sync()?;
+            outboard.rename(self.outboard(hash))?;
+        }
         data.rename(self.block(hash))?;
         self.sync_shelf(hash)
     }
 
-    /// Makes a file durable that already has its final name, and gives it its tree if it has one.
+    /// Syncs `data`, the file of a block that already has its final name. If `outboard` is given,
+    /// it durably becomes the block's Merkle tree.
     pub(crate) fn adopt(
         self: &Arc<Self>,
         hash: ContentHash,
@@ -200,64 +207,59 @@ impl Disk {
         self.run(move || sync_dir(&dir))
     }
 
-    /// New files in `partial/` for a block and its tree. They outlive a crash and a drop, until
-    /// they are discarded.
+    /// Creates files in `partial/` for a block and for its tree, and returns them in that order.
+    /// They survive a crash and a drop, until they are discarded.
     pub(crate) fn partial(
         self: &Arc<Self>,
         hash: ContentHash,
         size: u64,
     ) -> io::Result<(TempFile, TempFile)> {
-        let path = self
-            .root
-            .join("partial")
-            .join(format!("{hash}.{size}.{}", self.next_number()));
-        Partial {
+        let name = format!("{hash}.{size}.{}", self.next_number());
+        let partial = Partial {
             disk: Arc::clone(self),
             size,
-            path,
-        }
-        .open()
+            path: self.root.join("partial").join(name),
+        };
+        partial.open()
     }
 
-    /// Finds the unfinished blocks of earlier runs, one for each hash, and removes everything
-    /// else in `partial/`. Later files get other names. Nothing else may use the disk meanwhile.
+    /// Returns the files of the unfinished blocks of earlier runs, one for each hash, and removes
+    /// everything else in `partial/`. Nothing else may use the disk meanwhile.
     pub(crate) fn find_partials(&self) -> io::Result<Vec<PathBuf>> {
-        let entries = fs::read_dir(self.root.join("partial"))?;
-        let paths: BTreeSet<PathBuf> = entries
-            .map(|entry| Ok(entry?.path()))
-            .collect::<io::Result<_>>()?;
-        let mut left = BTreeMap::new();
-        for path in paths
-            .iter()
-            .filter(|path| paths.contains(&outboard_of(path)))
-        {
-            if let Some((hash, _, number)) = partial_name(path) {
-                self.skip_numbers_until(number);
-                left.entry(hash).or_insert(path);
+        let mut paths = BTreeSet::new();
+        for entry in fs::read_dir(self.root.join("partial"))? {
+            paths.insert(entry?.path());
+        }
+
+        // A file is of use only together with its tree.
+        let mut resumable = BTreeMap::new();
+        for path in &paths {
+            if paths.contains(&outboard_of(path))
+                && let Some(name) = PartialName::parse(path)
+            {
+                // Later files must get other names.
+                self.skip_numbers_until(name.number);
+                resumable.entry(name.hash).or_insert_with(|| path.clone());
             }
         }
-        let kept = BTreeSet::from_iter(
-            left.values()
-                .flat_map(|path| [(*path).clone(), outboard_of(path)]),
-        );
-        paths.difference(&kept).try_for_each(|path| remove(path))?;
-        Ok(left.into_values().cloned().collect())
+
+        for path in resumable.values() {
+            paths.remove(path);
+            paths.remove(&outboard_of(path));
+        }
+        for useless in &paths {
+            remove(useless)?;
+        }
+        Ok(resumable.into_values().collect())
     }
 }
 
 impl Partial {
-    /// Describes a file that [`Disk::find_partials`] has found.
+    /// Returns the hash and the description of a file that [`Disk::find_partials`] has found.
     pub(crate) fn at(disk: &Arc<Disk>, path: PathBuf) -> Option<(ContentHash, Self)> {
-        partial_name(&path).map(|(hash, size, _)| {
-            (
-                hash,
-                Self {
-                    disk: Arc::clone(disk),
-                    size,
-                    path,
-                },
-            )
-        })
+        let PartialName { hash, size, .. } = PartialName::parse(&path)?;
+        let disk = Arc::clone(disk);
+        Some((hash, Self { disk, size, path }))
     }
 
     /// Describes the file of an unfinished block, so that it can be closed and opened again.
@@ -269,31 +271,25 @@ impl Partial {
         }
     }
 
-    /// Opens the block's file and its tree, or creates them.
+    /// Opens or creates the block's file and its tree, and returns them in that order.
     pub(crate) fn open(&self) -> io::Result<(TempFile, TempFile)> {
         let Self { disk, path, .. } = self.clone();
-        self.disk.run_in_order(move || {
-            let open = |path: PathBuf| {
-                let file = OpenOptions::new()
-                    .read(true)
-                    .write(true)
-                    .create(true)
-                    .truncate(false)
-                    .open(&path)?;
-                io::Result::Ok(TempFile::new(path, DiskFile::new(&disk, file), true))
-            };
-            Ok((open(path.clone())?, open(outboard_of(&path))?))
+        self.disk.run_on_name_queue(move || {
+            let outboard_path = outboard_of(&path);
+            let data = open_partial_file(&disk, path)?;
+            let outboard = open_partial_file(&disk, outboard_path)?;
+            Ok((data, outboard))
         })
     }
 
-    /// The bytes that its file takes in the data folder. The file has holes where parts are
-    /// missing.
+    /// Returns the bytes that the block's file takes in the data folder, which is 0 if it is on a
+    /// further disk. The file has holes where bytes are missing.
     pub(crate) fn allocated(&self) -> u64 {
         if self.disk.is_further() {
-            0
-        } else {
-            fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks().saturating_mul(512))
+            return 0;
         }
+        // The operating system counts in units of 512 bytes.
+        fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks().saturating_mul(512))
     }
 
     /// Removes the block's file and its tree.
@@ -301,23 +297,37 @@ impl Partial {
         let Self { disk, path, .. } = self;
         disk.run_later(move || {
             if let Err(error) = remove(&path).and_then(|()| remove(&outboard_of(&path))) {
-                tracing::warn!(%error, "cannot remove the file of an abandoned transfer; the file will be removed at the next start");
+                tracing::warn!(
+                    %error,
+                    "cannot remove the file of an abandoned transfer; the file will be removed at \
+                         the next start"
+                );
             }
         });
     }
 }
 
-/// Creates those folders in `parent` that are missing, durably.
-fn make_all(parent: &Path, dirs: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
+/// Opens or creates a file in `partial/`. It stays on the disk when it is dropped.
+fn open_partial_file(disk: &Arc<Disk>, path: PathBuf) -> io::Result<TempFile> {
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(&path)?;
+    Ok(TempFile::new(path, DiskFile::new(disk, file), true))
+}
+
+/// Durably creates those of `dirs` that are missing. All of them are in `parent`.
+fn create_missing_dirs(parent: &Path, dirs: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
     let missing = Vec::from_iter(dirs.into_iter().filter(|dir| !dir.is_dir()));
-    missing
-        .iter()
-        .try_for_each(|dir| DirBuilder::new().mode(0o700).create(dir))?;
     if missing.is_empty() {
-        Ok(())
-    } else {
-        sync_dir(parent)
+        return Ok(());
     }
+    for dir in missing {
+        DirBuilder::new().mode(0o700).create(dir)?;
+    }
+    sync_dir(parent)
 }
 
 /// Removes a file, if it exists.
@@ -332,15 +342,23 @@ fn outboard_of(file: &Path) -> PathBuf {
     file.with_added_extension("obao")
 }
 
-/// The hash, the size and the number in the name of an unfinished block.
-fn partial_name(path: &Path) -> Option<(ContentHash, u64, u64)> {
-    let mut fields = path.file_name()?.to_str()?.split('.');
-    let hash = fields.next()?;
-    let size = fields.next()?;
-    let number = fields.next()?;
-    fields.next().is_none().then_some((
-        hash.parse().ok()?,
-        size.parse().ok()?,
-        number.parse().ok()?,
-    ))
+/// The name of a file in `partial/`: `<hash>.<size>.<number>`.
+struct PartialName {
+    hash: ContentHash,
+    size: u64,
+    number: u64,
+}
+
+impl PartialName {
+    /// Parses the last component of `path`. Returns `None` if that has another form.
+    fn parse(path: &Path) -> Option<Self> {
+        let mut fields = path.file_name()?.to_str()?.split('.');
+        let hash = fields.next()?.parse().ok()?;
+        let size = fields.next()?.parse().ok()?;
+        let number = fields.next()?.parse().ok()?;
+        if fields.next().is_some() {
+            return None;
+        }
+        Some(Self { hash, size, number })
+    }
 }

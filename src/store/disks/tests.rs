@@ -308,11 +308,11 @@ async fn an_upload_whose_bytes_have_changed_on_its_disk_is_not_moved() {
 async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
     let machine = Machine::new(&[64]);
     let bytes = machine.put(1, LARGE).await;
-    let hanging = [
+    let timeout_error = [
         machine.root(0).join("blocks").join(shelf_and_name(&bytes)),
         machine.root(0).join("disk.json"),
     ];
-    for path in &hanging {
+    for path in &timeout_error {
         let pipe = path.with_extension("pipe");
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
         fs::hard_link(path, path.with_extension("real")).unwrap();
@@ -333,7 +333,7 @@ async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
     assert!(machine.states() == [DiskState::Offline] && !machine.store().holds(hash).unwrap());
     machine.put(2, 100).await;
 
-    for path in &hanging {
+    for path in &timeout_error {
         let _wakes_the_readers = fs::File::options()
             .read(true)
             .write(true)
@@ -353,7 +353,7 @@ async fn a_transfer_whose_disk_is_unmounted_begins_again_on_another() {
     machine.name(1, &bytes).await;
     for is_first in [true, false] {
         let incoming = machine.store().incoming(hash, LARGE as u64).unwrap();
-        while let Next::Part(part) = incoming.next() {
+        while let Next::Fetch(part) = incoming.next() {
             let mut encoded = Vec::new();
             assert!(
                 holder
@@ -606,7 +606,7 @@ async fn a_disk_that_is_away_is_neither_replaced_nor_removed_and_one_that_has_ju
             .disks
             .further()
             .iter()
-            .for_each(|disk| disk.supervise(shared.user()));
+            .for_each(|disk| disk.start_probe(shared.probe_context()));
         machine.states()[0] == DiskState::Online
     })
     .await;

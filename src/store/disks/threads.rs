@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// A disk that needs longer than this for a small read or write hangs. A guess: a sleeping disk
 /// spins up sooner.
-pub(super) const HANG: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 10 });
+pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 10 });
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -36,29 +36,46 @@ struct Unfinished {
     next: u64,
 }
 
-/// Whether the caller runs on a thread of a disk.
+/// Returns whether the caller runs on a thread of a disk.
 pub(super) fn is_on_disk_thread() -> bool {
     IS_OF_DISK.get()
 }
 
-/// Runs `work` on a thread of its own, and gives up after [`HANG`].
-pub(super) fn unless_hanging<T: Send + 'static>(
+/// Runs `work` on a thread of its own, and stops waiting for it after [`HANG_TIMEOUT`].
+pub(super) fn run_with_timeout<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (done, result) = mpsc::sync_channel(1);
-    Threads::start(1)?.queue(move || drop(done.send(work())));
-    result.recv_timeout(HANG).unwrap_or_else(|_| Err(hanging()))
+    let (sender, receiver) = mpsc::sync_channel(1);
+    Threads::start(1)?.queue(move || drop(sender.send(work())));
+    receiver
+        .recv_timeout(HANG_TIMEOUT)
+        .unwrap_or_else(|_| Err(timeout_error()))
 }
 
-pub(super) fn hanging() -> io::Error {
+pub(super) fn timeout_error() -> io::Error {
     io::Error::new(
         io::ErrorKind::TimedOut,
-        format!("it has not answered for {} seconds", HANG.as_secs()),
+        format!("it has not answered for {} seconds", HANG_TIMEOUT.as_secs()),
     )
 }
 
+/// Waits for the next job. The lock is released before the job runs.
+fn next_job(jobs: &Mutex<mpsc::Receiver<Job>>) -> Option<Job> {
+    jobs.lock().recv().ok()
+}
+
+impl Unfinished {
+    /// Notes that a job is being queued, and returns its number.
+    fn add(&mut self) -> u64 {
+        self.next += 1;
+        self.since.insert(self.next, Instant::now());
+        self.next
+    }
+}
+
 impl Threads {
-    /// With one thread, the jobs run in the order in which they were queued.
+    /// Starts `count` threads. With one thread, the jobs run in the order in which they were
+    /// queued.
     #[expect(
         clippy::disallowed_methods,
         reason = "a shared pool would let one disk take all its threads"
@@ -72,7 +89,9 @@ impl Threads {
                 .name("disk".into())
                 .spawn(move || {
                     IS_OF_DISK.set(true);
-                    std::iter::from_fn(|| jobs.lock().recv().ok()).for_each(|job| job());
+                    while let Some(job) = next_job(&jobs) {
+                        job();
+                    }
                 })?;
         }
         Ok(Self {
@@ -81,35 +100,33 @@ impl Threads {
         })
     }
 
+    /// Queues a job, which counts as unfinished until it has run.
     pub(super) fn queue(&self, job: impl FnOnce() + Send + 'static) {
         let unfinished = Arc::clone(&self.unfinished);
-        let number = {
-            let Unfinished { since, next } = &mut *unfinished.lock();
-            *next += 1;
-            since.insert(*next, Instant::now());
-            *next
-        };
-        let job = move || {
+        let number = unfinished.lock().add();
+        let tracked_job = move || {
             job();
             unfinished.lock().since.remove(&number);
         };
-        // The threads end only after this sender.
-        drop(self.queue.send(Box::new(job)));
+        // The threads keep receiving for as long as this sender exists.
+        drop(self.queue.send(Box::new(tracked_job)));
     }
 
-    /// How many jobs have not ended.
+    /// Returns how many jobs have not ended.
     pub(super) fn backlog(&self) -> usize {
         self.unfinished.lock().since.len()
     }
 
-    /// For how long at least so many of them have been waiting or running.
-    pub(super) fn delay(&self, jobs: usize) -> Duration {
-        self.unfinished
+    /// Returns whether at least `count` jobs have been waiting or running for longer than `limit`.
+    pub(super) fn has_overdue_jobs(&self, count: usize, limit: Duration) -> bool {
+        // The jobs are sorted from the oldest to the newest.
+        let queued_at = self
+            .unfinished
             .lock()
             .since
             .values()
-            .nth(jobs - 1)
-            .map(Instant::elapsed)
-            .unwrap_or_default()
+            .nth(count - 1)
+            .copied();
+        queued_at.is_some_and(|queued_at| queued_at.elapsed() > limit)
     }
 }

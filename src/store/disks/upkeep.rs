@@ -8,7 +8,7 @@
 //! 4. The files of a disk that is being emptied are copied to the others, and then are strays. The
 //!    data folder is emptied whenever the node has further disks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 
 use super::DiskId;
@@ -31,7 +31,7 @@ use crate::{BlockReader, Shared, Store, reading, tables};
 /// The pause between two turns of a disk.
 const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 1000 });
 /// The pause after a turn that has failed.
-const AGAIN: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The work that waits for a disk's next turn.
 pub(crate) struct Chores {
@@ -43,12 +43,12 @@ pub(crate) struct Chores {
     fingerprint: Option<presence::Fingerprint>,
     /// The unfinished transfers that it had when it came online.
     partials: Vec<PathBuf>,
-    /// Files that have become strays. Bounded by the writes of one turn, and by the pins.
+    /// Files that have become strays. Bounded by the writes of one turn, and by the guards.
     pub(crate) strays: BTreeSet<ContentHash>,
     /// Whether it may have files, if it is to be emptied.
     pub(crate) has_files: bool,
     /// Why its last turn has failed.
-    pub(super) stuck: Option<String>,
+    pub(super) last_error: Option<String>,
     retry_at: Option<Instant>,
 }
 
@@ -59,44 +59,44 @@ impl Default for Chores {
 }
 
 impl Chores {
+    /// Returns the chores of a disk that has just come online, with these unfinished transfers.
     pub(super) fn after_outage(partials: Vec<PathBuf>) -> Self {
-        let (fingerprint, strays, stuck, retry_at) = Default::default();
         Self {
             needs_check: true,
             is_checked: false,
-            fingerprint,
+            fingerprint: None,
             partials,
-            strays,
+            strays: BTreeSet::new(),
             has_files: true,
-            stuck,
-            retry_at,
+            last_error: None,
+            retry_at: None,
         }
     }
 }
 
 impl Store {
-    /// Probes the disks, and keeps their files and the database in step. Runs until its runtime
-    /// ends.
+    /// Probes the disks each second, and keeps their files and the database in step. Runs until its
+    /// runtime ends.
     pub async fn watch_disks(self) {
         let shared = &self.shared;
-        let mut turns = std::collections::BTreeMap::new();
-        for byte in (0..=u8::MAX).cycle() {
-            turns.retain(|_, turn: &mut tokio::task::JoinHandle<()>| !turn.is_finished());
-            for disk in shared
-                .disks
-                .further()
-                .into_iter()
-                .chain([Arc::clone(&shared.folder.disk)])
-            {
+        // Each disk has at most one turn of background work running.
+        let mut turns: BTreeMap<DiskId, JoinHandle<()>> = BTreeMap::new();
+        for sampled_byte in (0..=u8::MAX).cycle() {
+            turns.retain(|_, turn| !turn.is_finished());
+
+            let mut disks = shared.disks.further();
+            disks.push(Arc::clone(&shared.folder.disk));
+            for disk in disks {
                 if !disk.takes_files() {
+                    // Its unfinished transfers begin again on another disk.
                     shared.arrivals.forget_on(&disk);
                 }
-                disk.supervise(shared.user());
+                disk.start_probe(shared.probe_context());
                 if self.degraded().is_none() {
                     let shared = Arc::clone(shared);
-                    turns
-                        .entry(disk.id)
-                        .or_insert_with(|| spawn_blocking(move || take_turn(&shared, &disk, byte)));
+                    turns.entry(disk.id).or_insert_with(|| {
+                        spawn_blocking(move || take_turn(&shared, &disk, sampled_byte))
+                    });
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -104,101 +104,136 @@ impl Store {
     }
 }
 
-/// `byte` names the shelf from which a sample is taken.
-fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) {
+/// Does one round of background work for a disk. After an error, the disk's chores pause for
+/// [`RETRY_DELAY`]. `sampled_byte` selects the file whose presence is tested.
+fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) {
     if !disk.is_further() {
         shared.probe_data_folder();
     }
-    let is_due = disk
-        .chores
-        .lock()
-        .retry_at
-        .is_none_or(|at| at <= Instant::now());
-    let result = give_up_absent(shared, disk).and_then(|()| match is_due && disk.is_online() {
-        true => tend(shared, disk, byte).map(|()| disk.chores.lock().stuck = None),
-        false => Ok(()),
-    });
-    // A disk that has gone offline has said why.
-    if let Some(error) = result
-        .err()
-        .filter(|_| disk.is_online() && !shared.queue.is_closed())
+    let retry_at = disk.chores.lock().retry_at;
+    let are_chores_due = retry_at.is_none_or(|time| time <= Instant::now());
+
+    let mut result = report_absent_disks(shared, disk);
+    if result.is_ok() && are_chores_due && disk.is_online() {
+        result = do_chores(shared, disk, sampled_byte);
+        if result.is_ok() {
+            disk.chores.lock().last_error = None;
+        }
+    }
+
+    // A disk that has gone offline has logged why, and a closed store fails all work.
+    if let Err(error) = result
+        && disk.is_online()
+        && !shared.queue.is_closed()
     {
-        tracing::warn!(disk = %disk.path.display(), %error, "cannot check or move the block files of a disk; trying again later");
+        tracing::warn!(
+            disk = %disk.path.display(),
+            %error,
+            "cannot check or move the block files of a disk; trying again later"
+        );
         let mut chores = disk.chores.lock();
-        (chores.stuck, chores.retry_at) = (Some(error.to_string()), Some(Instant::now() + AGAIN));
+        chores.last_error = Some(error.to_string());
+        chores.retry_at = Some(Instant::now() + RETRY_DELAY);
     }
 }
 
-/// Makes the blocks of this disk missing if it is offline. The data folder does that for the
-/// disks that are unknown.
-fn give_up_absent(shared: &Arc<Shared>, disk: &Disk) -> Result<(), StoreError> {
+/// Reports the blocks on absent disks, so that they no longer count as stored. The turn of a
+/// further disk does that for itself if it is offline. The turn of the data folder does it for the
+/// disks that the node no longer has.
+fn report_absent_disks(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
     let known = Vec::from_iter(shared.disks.further().iter().map(|disk| disk.id));
-    let is_absent = |id: &DiskId| {
-        if disk.is_further() {
-            *id == disk.id && !disk.is_online()
+    let disks_with_blocks = Vec::from_iter(shared.usage.lock().disks.keys().copied());
+    for id in disks_with_blocks {
+        let is_absent = if disk.is_further() {
+            id == disk.id && !disk.is_online()
         } else {
-            !known.contains(id)
+            !known.contains(&id)
+        };
+        if is_absent {
+            presence::report_absent_disk(shared, id)?;
         }
-    };
-    let absent = Vec::from_iter(shared.usage.lock().disks.keys().copied().filter(is_absent));
-    absent
-        .into_iter()
-        .try_for_each(|id| presence::give_up_disk(shared, id))
-}
-
-fn tend(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) -> Result<(), StoreError> {
-    let partials = std::mem::take(&mut disk.chores.lock().partials);
-    reading(|| keep_partials(shared, disk, partials))?;
-    let (needs_check, checked) = {
-        let mut chores = disk.chores.lock();
-        chores.is_checked &= !chores.needs_check;
-        (
-            std::mem::take(&mut chores.needs_check),
-            chores.fingerprint.take(),
-        )
-    };
-    let is_unchanged =
-        !needs_check && checked.is_some() && presence::fingerprint(disk).ok() == checked;
-    let fingerprint = match is_unchanged
-        && (disk.is_further() || !reading(|| presence::misses_sample(shared, byte))?)
-    {
-        true => checked,
-        false => {
-            // The files are gone even if their folder cannot be created again.
-            let made = Arc::clone(disk);
-            let prepared = Arc::clone(disk);
-            let fingerprint = disk
-                .run(move || made.make_dirs())
-                .and_then(|()| presence::fingerprint(&prepared));
-            presence::check(shared, disk)?;
-            Some(fingerprint.map_err(failed)?)
-        }
-    };
-    let mut chores = disk.chores.lock();
-    (chores.fingerprint, chores.is_checked) = (fingerprint, true);
-    drop(chores);
-    delete_strays(shared, disk)?;
-    let is_emptied = if disk.is_further() {
-        disk.is_emptying()
-    } else {
-        shared.disks.has_further()
-    };
-    if is_emptied && std::mem::take(&mut disk.chores.lock().has_files) {
-        empty(shared, disk).inspect_err(|_| disk.chores.lock().has_files = true)?;
     }
     Ok(())
 }
 
-fn failed(error: io::Error) -> StoreError {
-    StoreError(if error.kind() == io::ErrorKind::StorageFull {
-        "no other disk has room".to_owned()
+/// Does the work that waits for an online disk: checks its files if necessary, deletes those that
+/// the database does not list there, and moves its files away if it is being emptied.
+fn do_chores(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) -> Result<(), StoreError> {
+    let partials = std::mem::take(&mut disk.chores.lock().partials);
+    reading(|| keep_partials(shared, disk, partials))?;
+    check_if_changed(shared, disk, sampled_byte)?;
+    delete_strays(shared, disk)?;
+
+    // The data folder is emptied whenever the node has further disks.
+    let is_emptying = if disk.is_further() {
+        disk.is_emptying()
     } else {
-        error.to_string()
-    })
+        shared.disks.has_further()
+    };
+    if !is_emptying {
+        return Ok(());
+    }
+    let has_files = std::mem::take(&mut disk.chores.lock().has_files);
+    if has_files && let Err(error) = move_all_files(shared, disk) {
+        disk.chores.lock().has_files = true;
+        return Err(error);
+    }
+    Ok(())
 }
 
-/// Lets later transfers continue those unfinished blocks that are still wanted, and removes the
-/// others.
+/// Compares a disk with the database if that was requested, or if files seem to be gone.
+fn check_if_changed(
+    shared: &Arc<Shared>,
+    disk: &Arc<Disk>,
+    sampled_byte: u8,
+) -> Result<(), StoreError> {
+    // After an error the fingerprint stays removed, so the next turn checks again.
+    let mut chores = disk.chores.lock();
+    let is_requested = std::mem::take(&mut chores.needs_check);
+    let mut fingerprint = chores.fingerprint.take();
+    if is_requested {
+        chores.is_checked = false;
+    }
+    drop(chores);
+
+    let mut needs_check =
+        is_requested || fingerprint.is_none() || presence::fingerprint(disk).ok() != fingerprint;
+    if !needs_check && !disk.is_further() {
+        needs_check = reading(|| presence::is_sample_file_gone(shared, sampled_byte))?;
+    }
+    if needs_check {
+        fingerprint = Some(check(shared, disk)?);
+    }
+
+    let mut chores = disk.chores.lock();
+    chores.fingerprint = fingerprint;
+    chores.is_checked = true;
+    Ok(())
+}
+
+/// Creates the missing folders of a disk, and compares its files with the database. Returns the
+/// fingerprint that its folder of blocks had before the comparison.
+fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<presence::Fingerprint, StoreError> {
+    let same_disk = Arc::clone(disk);
+    let fingerprint = disk
+        .run(move || same_disk.make_dirs())
+        .and_then(|()| presence::fingerprint(disk));
+    // Files that are gone must be reported even if their folder cannot be created again.
+    presence::check(shared, disk)?;
+    fingerprint.map_err(to_store_error)
+}
+
+/// Converts an error of a check or a move into a reason for the operator.
+fn to_store_error(error: io::Error) -> StoreError {
+    if error.kind() == io::ErrorKind::StorageFull {
+        StoreError("no other disk has room".to_owned())
+    } else {
+        StoreError(error.to_string())
+    }
+}
+
+/// Lets later transfers resume those of the unfinished blocks at `paths` that are still missing or
+/// pinned, and removes the others.
 pub(crate) fn keep_partials(
     shared: &Shared,
     disk: &Arc<Disk>,
@@ -207,40 +242,45 @@ pub(crate) fn keep_partials(
     let view = shared.view()?;
     for (hash, partial) in paths.into_iter().filter_map(|path| Partial::at(disk, path)) {
         if view.has(tables::MISSING, &hash.0)? || view.is_pinned(hash)? {
-            shared.arrivals.keep(hash, partial)
+            shared.arrivals.keep(hash, partial);
         } else {
-            partial.remove()
+            partial.remove();
         }
     }
     Ok(())
 }
 
-/// Has the writer delete the files that have become strays. It gives back those that are pinned.
+/// Has the writer delete the disk's strays: files that the database does not list there. The writer
+/// puts those that are guarded back into the disk's chores.
 pub(crate) fn delete_strays(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
     let strays = Vec::from_iter(std::mem::take(&mut disk.chores.lock().strays));
     for hashes in strays.chunks(presence::AT_ONCE) {
-        Handle::current().block_on(
-            shared
-                .queue
-                .ask(|reply| Request::Strays(disk.id, hashes.to_vec(), reply)),
-        )?;
+        let deletion = shared
+            .queue
+            .ask(|reply| Request::Strays(disk.id, hashes.to_vec(), reply));
+        Handle::current().block_on(deletion)?;
     }
     Ok(())
 }
 
-/// Moves all files of a disk to the others. One that cannot be moved does not hold up the rest.
-fn empty(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
+/// Moves all files of a disk to the other disks. A file that cannot be moved does not hold up the
+/// rest: the first such error is returned at the end.
+fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     let mut result = Ok(());
     for byte in 0..=u8::MAX {
-        for hash in disk.shelf(byte).map_err(failed)?.files {
-            if shared.queue.is_closed() || disk.is_further() && !disk.is_emptying() {
+        for hash in disk.shelf(byte).map_err(to_store_error)?.files {
+            let is_cancelled = disk.is_further() && !disk.is_emptying();
+            if is_cancelled || shared.queue.is_closed() {
                 disk.chores.lock().has_files = true;
                 return Ok(());
             }
-            if reading(|| shared.view()?.file(hash))?
-                .is_some_and(|(_, location)| location.disk == disk.id)
+
+            if let Some((_, location)) = reading(|| shared.view()?.file(hash))?
+                && location.disk == disk.id
             {
-                result = result.and(copy_to_another_disk(shared, hash).map_err(failed));
+                let copied = copy_to_another_disk(shared, hash).map_err(to_store_error);
+                result = result.and(copied);
+                // The commit of the copy has made the original a stray.
                 delete_strays(shared, disk)?;
             }
         }
@@ -248,30 +288,32 @@ fn empty(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     result
 }
 
+/// Copies the file of a block to the best disk, and commits its new location. Does nothing if the
+/// block is gone, or if the store closes meanwhile.
 fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<()> {
-    let Some(BlockReader::File(file)) = blocks::open_now(shared, hash).map_err(io::Error::other)?
-    else {
+    let block = blocks::open_blocking(shared, hash).map_err(io::Error::other)?;
+    let Some(BlockReader::File(original)) = block else {
         return Ok(());
     };
-    let mut spill = Spill::new(shared, file.size())?;
-    for offset in (0..file.size()).step_by(TREELESS_MAX) {
+
+    let mut copy = Spill::new(shared, original.size())?;
+    for offset in (0..original.size()).step_by(TREELESS_MAX) {
         if shared.queue.is_closed() {
             return Ok(());
         }
         Handle::current().block_on(shared.make_room())?;
-        let length = usize::try_from(file.size() - offset)
-            .map_or(TREELESS_MAX, |rest| rest.min(TREELESS_MAX));
-        spill = spill.absorb(
-            shared,
-            &file.read(offset, length).map_err(io::Error::other)?,
-        )?;
+        let remaining = usize::try_from(original.size() - offset).unwrap_or(usize::MAX);
+        let chunk = original
+            .read(offset, remaining.min(TREELESS_MAX))
+            .map_err(io::Error::other)?;
+        copy = copy.absorb(shared, &chunk)?;
     }
-    // As cache, a kept copy stays kept, and a cached one stays cache.
+
+    // A row that is marked as cache leaves a kept block kept, and a cached block cached.
     let row = BlockRow {
         is_cache: true,
-        ..spill.place(shared)?
+        ..copy.place(shared)?
     };
-    Handle::current()
-        .block_on(shared.queue.ask(|reply| Request::Block(row, Some(reply))))
-        .map_err(io::Error::other)
+    let commit = shared.queue.ask(|reply| Request::Block(row, Some(reply)));
+    Handle::current().block_on(commit).map_err(io::Error::other)
 }

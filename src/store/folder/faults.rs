@@ -66,10 +66,11 @@ mod planned {
             self.plan.lock().count
         }
 
-        /// Behaves like a file system in memory, where these tests keep their folders: a disk would
-        /// not take parts of pages around its cache. A write that fails is done in part. A sync
-        /// that fails loses the writes that it should make durable, as on a system that gives up on
-        /// them.
+        /// Counts an operation, and fails it if the plan says so.
+        ///
+        /// A write that fails is half done. A sync that fails undoes the writes since the last
+        /// sync, as on a system that gives up on them. Both need a file system in memory, where
+        /// these tests keep their folders: a disk would refuse direct writes of less than a page.
         pub(crate) fn inject(&self, file: &File, operation: Operation<'_>) -> io::Result<()> {
             let mut plan = self.plan.lock();
             if let Operation::Read = operation {
@@ -79,6 +80,7 @@ mod planned {
                     Ok(())
                 };
             }
+
             plan.count += 1;
             let fails = plan.failing.is_some_and(|(first, many)| {
                 (first..first.saturating_add(many)).contains(&plan.count)
@@ -87,30 +89,36 @@ mod planned {
             match operation {
                 Operation::Read | Operation::Resize => {}
                 Operation::Write(offset, data) => {
-                    let mut before = vec![0; data.len()];
-                    let mut known = 0;
-                    while let Ok(count @ 1..) =
-                        file.read_at(&mut before[known..], offset + known as u64)
-                    {
-                        known += count;
-                    }
+                    let before = read_padded(file, offset, data.len());
                     plan.unsynced.push((inode, offset, before));
                     if fails {
                         file.write_all_at(&data[..data.len() / 2], offset)?;
                     }
                 }
-                Operation::Sync if fails => {
-                    for (_, offset, before) in
-                        plan.unsynced.iter().rev().filter(|(of, ..)| *of == inode)
-                    {
-                        file.write_all_at(before, *offset)?;
+                Operation::Sync => {
+                    if fails {
+                        for (written_inode, offset, before) in plan.unsynced.iter().rev() {
+                            if *written_inode == inode {
+                                file.write_all_at(before, *offset)?;
+                            }
+                        }
                     }
-                    plan.unsynced.retain(|(of, ..)| *of != inode);
+                    plan.unsynced
+                        .retain(|(written_inode, ..)| *written_inode != inode);
                 }
-                Operation::Sync => plan.unsynced.retain(|(of, ..)| *of != inode),
             }
             if fails { Err(fault()) } else { Ok(()) }
         }
+    }
+
+    /// Reads `length` bytes at `offset`, with zeros for those that cannot be read.
+    fn read_padded(file: &File, offset: u64, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        let mut filled = 0;
+        while let Ok(count @ 1..) = file.read_at(&mut bytes[filled..], offset + filled as u64) {
+            filled += count;
+        }
+        bytes
     }
 
     fn fault() -> io::Error {

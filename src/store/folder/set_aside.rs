@@ -26,6 +26,7 @@ use redb::{Error, ReadableDatabase as _};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use super::sync_dir;
 use crate::blocks::presence;
 use crate::database::triage::MismatchCounter;
 use crate::journal::{CAPACITY, Journal};
@@ -35,7 +36,8 @@ use crate::view::{Memtables, View, read_rows};
 use crate::{INLINE_MAX, Store, opening, shards, unless_damaged};
 
 const PREFIX: &str = "damaged-";
-/// What is set aside. Without the last, the data folder counts as new.
+/// The files and folders that are set aside, in order. Once the last is gone, the data folder
+/// counts as new.
 const MOVED: [&str; 6] = [
     "blocks",
     "partial",
@@ -47,180 +49,224 @@ const MOVED: [&str; 6] = [
 /// The suffix of a folder while files are moved into it.
 const MOVING: &str = "moving";
 /// A folder has this file until its records are imported.
-const UNREAD: &str = "not-imported";
+const NOT_IMPORTED: &str = "not-imported";
 /// Most records, and most small blocks, in one commit.
 const AT_ONCE: usize = 64;
 
 /// Held while a file is adopted, so that no other transfer fetches it meanwhile.
 static ADOPTING: Mutex<()> = Mutex::new(());
 
-/// Sets the store in a data folder aside. It must be closed. Returns the folder that has it now.
+/// Sets the store in the data folder `dir` aside, and returns the folder that has it now. The store
+/// must be closed.
 pub fn begin(dir: &Path, now: WallTime) -> io::Result<PathBuf> {
-    let folder = dir.join(format!("{PREFIX}{}", now.0 / 1000));
+    let seconds = now.0 / 1000;
+    let folder = dir.join(format!("{PREFIX}{seconds}"));
+    // Once this folder is durable, the move goes on even after a crash.
     fs::create_dir(folder.with_extension(MOVING))?;
-    File::open(dir)?.sync_all()?;
-    resume(dir).map(|()| folder)
+    sync_dir(dir)?;
+    resume(dir)?;
+    Ok(folder)
 }
 
-/// Ends a move that a crash has interrupted, if there is one.
+/// Completes the setting aside of a store, if that has begun. A crash may have interrupted it.
 pub fn resume(dir: &Path) -> io::Result<()> {
-    for folder in folders(dir)
-        .into_iter()
-        .filter(|folder| folder.extension().is_some_and(|suffix| suffix == MOVING))
-    {
+    for folder in folders(dir) {
+        let is_unfinished = folder.extension().is_some_and(|suffix| suffix == MOVING);
+        if !is_unfinished {
+            continue;
+        }
+
         for name in MOVED {
             if dir.join(name).try_exists()? {
                 fs::rename(dir.join(name), folder.join(name))?;
             }
         }
-        File::create(folder.join(UNREAD))?;
-        File::open(&folder)?.sync_all()?;
+        File::create(folder.join(NOT_IMPORTED))?;
+        sync_dir(&folder)?;
+
+        // Removing the suffix marks the move as complete.
         fs::rename(&folder, folder.with_extension(""))?;
-        File::open(dir)?.sync_all()?;
+        sync_dir(dir)?;
     }
     Ok(())
 }
 
-/// When a store was last set aside in that data folder, unless the operator has removed it.
+/// Returns when a store was last set aside in the data folder `dir`. Folders that the operator has
+/// removed do not count.
 pub fn last(dir: &Path) -> Option<WallTime> {
-    let seconds = |folder: &PathBuf| {
-        folder
-            .file_stem()?
-            .to_str()?
-            .strip_prefix(PREFIX)?
-            .parse::<u64>()
-            .ok()
-    };
-    folders(dir)
+    let seconds = folders(dir)
         .iter()
-        .filter_map(seconds)
-        .max()
-        .map(|seconds| WallTime(seconds.saturating_mul(1000)))
+        .filter_map(|folder| seconds_in_name(folder))
+        .max()?;
+    Some(WallTime(seconds.saturating_mul(1000)))
 }
 
+/// Returns the time in the name of a folder that was set aside, in seconds since 1970.
+fn seconds_in_name(folder: &Path) -> Option<u64> {
+    let name = folder.file_stem()?.to_str()?;
+    name.strip_prefix(PREFIX)?.parse().ok()
+}
+
+/// Lists the folders in `dir` that hold stores which were set aside.
 fn folders(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
+    readable_entries(dir)
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
         .map(|entry| entry.path())
         .collect()
 }
 
+/// Lists a folder, and ignores all errors.
+fn readable_entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
 impl Store {
-    /// The folders with stores that were set aside.
+    /// Returns the folders with stores that were set aside.
     pub fn set_aside(&self) -> Vec<PathBuf> {
         folders(&self.shared.folder.dir)
     }
 
-    /// Imports what was set aside and is not imported yet. The writer must run, and the core must
-    /// not. Blocks.
+    /// Imports the intact data of each store that was set aside, and is not imported yet. The
+    /// store's writer must be running, and the protocol core must not. Blocks the thread.
     pub fn import_set_aside(&self) -> Result<(), StoreError> {
-        for folder in self
-            .set_aside()
-            .into_iter()
-            .filter(|folder| folder.join(UNREAD).exists())
-        {
+        for folder in self.set_aside() {
+            let marker = folder.join(NOT_IMPORTED);
+            if !marker.exists() {
+                continue;
+            }
             let records = self.import(&folder)?;
             self.adopt_shards();
-            tracing::info!(records, from = %folder.display(), "imported the intact records of the damaged database");
-            fs::remove_file(folder.join(UNREAD)).map_err(|error| StoreError(error.to_string()))?;
+            tracing::info!(
+                records,
+                from = %folder.display(),
+                "imported the intact records of the damaged database"
+            );
+            fs::remove_file(marker).map_err(|error| StoreError(error.to_string()))?;
         }
         Ok(())
     }
 
+    /// Imports the intact records of the damaged store in `folder`, with their blocks. Returns the
+    /// number of records. That is 0 if the store cannot be opened, or belongs to another network.
     fn import(&self, folder: &Path) -> Result<usize, StoreError> {
         let mismatches = Arc::<MismatchCounter>::default();
         let Ok(database) = unless_damaged(|| mismatches.open(&folder.join("store.redb"))) else {
             return Ok(0);
         };
-        let recent = unless_damaged(|| self.journal_of(folder, &database)).unwrap_or_default();
-        let theirs = unless_damaged(|| {
-            recent
-                .view(|| Ok(database.begin_read()?))?
-                .meta::<NodeCredentials>(tables::CREDENTIALS)
-        });
-        let network = |credentials: Option<NodeCredentials>| {
-            credentials.map(|credentials| credentials.network.id)
-        };
-        let is_of_this_network =
-            network(theirs.ok().flatten()) == network(self.identity().node_credentials);
+        let journaled = unless_damaged(|| self.read_journal(folder, &database)).unwrap_or_default();
+        let old_view = || journaled.view(|| Ok(database.begin_read()?));
+
+        let old_credentials: Option<NodeCredentials> =
+            unless_damaged(|| old_view()?.meta(tables::CREDENTIALS)).unwrap_or_default();
+        let old_network = old_credentials.map(|credentials| credentials.network.id);
+        let network = self
+            .identity()
+            .node_credentials
+            .map(|credentials| credentials.network.id);
+
         let mut imported = 0;
-        for partition in (0..=u8::MAX).filter(|_| is_of_this_network) {
-            let before = mismatches.count();
-            let read = unless_damaged(|| {
-                let view = recent.view(|| Ok(database.begin_read()?))?;
-                Ok((
-                    rows::intact_records(&view, &self.shared.hasher, partition)?,
-                    view,
-                ))
-            });
-            // The hash of a record does not cover all its fields, so only the checksums of the
-            // blocks can vouch for it.
-            if let Some((records, view)) = read.ok().filter(|_| mismatches.count() == before) {
-                records
-                    .chunks(AT_ONCE)
-                    .try_for_each(|records| self.import_records(records, &view))?;
-                imported += records.len();
+        if old_network == network {
+            for partition in 0..=u8::MAX {
+                imported += self.import_partition(old_view, &mismatches, partition)?;
             }
         }
+
         // redb may panic when it closes a damaged database.
-        let closed = unless_damaged(move || {
+        drop(unless_damaged(move || {
             drop(database);
-            Ok(imported)
-        });
-        Ok(closed.unwrap_or(imported))
+            Ok(())
+        }));
+        Ok(imported)
     }
 
-    /// Takes those of the shards that were set aside whose blocks the records name by now. Blocks.
+    /// Imports one partition of the records of a damaged store, unless a page of that partition is
+    /// damaged. Returns the number of records.
+    fn import_partition(
+        &self,
+        old_view: impl Fn() -> Result<View, Error>,
+        mismatches: &MismatchCounter,
+        partition: u8,
+    ) -> Result<usize, StoreError> {
+        let mismatches_before = mismatches.count();
+        let read = unless_damaged(|| {
+            let view = old_view()?;
+            let records = rows::intact_records(&view, &self.shared.hasher, partition)?;
+            Ok((records, view))
+        });
+        let Ok((records, view)) = read else {
+            return Ok(0);
+        };
+        // The hash of a record does not cover all its fields, so only the checksums of the pages
+        // can vouch for it.
+        if mismatches.count() != mismatches_before {
+            return Ok(0);
+        }
+
+        for batch in records.chunks(AT_ONCE) {
+            self.import_records(batch)?;
+            self.import_blocks(batch, &view);
+        }
+        Ok(records.len())
+    }
+
+    /// Takes over those shards that were set aside whose blocks a record refers to by now. Blocks
+    /// the thread.
     pub fn adopt_shards(&self) {
-        let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
-        let shelves = self
-            .set_aside()
-            .into_iter()
-            .flat_map(|folder| entries(folder.join("blocks")));
-        for entry in shelves
-            .take_while(|_| !self.shared.queue.is_closed())
-            .flat_map(|shelf| entries(shelf.path()))
-        {
-            let Ok(hash) = entry.file_name().to_string_lossy().parse() else {
-                continue;
-            };
-            let list = |file: File| {
-                shards::list_by_label(&self.shared, hash, &file, file.metadata()?.len())
-            };
-            if File::open(entry.path()).and_then(list).unwrap_or(false) {
-                self.adopt(hash);
+        for folder in self.set_aside() {
+            for shelf in readable_entries(&folder.join("blocks")) {
+                if self.shared.queue.is_closed() {
+                    return;
+                }
+                for file in readable_entries(&shelf.path()) {
+                    if let Ok(hash) = file.file_name().to_string_lossy().parse()
+                        && self.list_as_shard(hash, &file.path()).unwrap_or(false)
+                    {
+                        self.adopt(hash);
+                    }
+                }
             }
         }
     }
 
-    /// The rows that only the journal has. Opening a journal changes it, so this reads a copy.
-    fn journal_of(&self, folder: &Path, database: &redb::Database) -> Result<Memtables, Error> {
+    /// Lists the file at `path` in the database as a shard, if its label shows it to be a shard of
+    /// a needed block. Returns whether it did.
+    fn list_as_shard(&self, hash: ContentHash, path: &Path) -> io::Result<bool> {
+        let file = File::open(path)?;
+        shards::list_by_label(&self.shared, hash, &file, file.metadata()?.len())
+    }
+
+    /// Reads the rows that the damaged store in `folder` has only in its journal.
+    fn read_journal(&self, folder: &Path, database: &redb::Database) -> Result<Memtables, Error> {
         let Some(key) = opening::journal_key(database)? else {
             return Ok(Memtables::default());
         };
-        let first = tables::journaled(&database.begin_read()?)?;
+        let first_sequence = tables::journaled(&database.begin_read()?)?;
+
+        // Opening a journal changes it, so open a copy.
         let copy = self.shared.folder.disk.temporary()?;
         fs::copy(folder.join("journal"), copy.path())?;
-        let (journal, bodies) =
-            Journal::open(copy.path(), key, first, CAPACITY, Default::default())?;
+        let (journal, bodies) = Journal::open(
+            copy.path(),
+            key,
+            first_sequence,
+            CAPACITY,
+            Default::default(),
+        )?;
+
         let rows = Memtable::default();
-        (first..)
-            .zip(bodies)
-            .try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
+        for (sequence, body) in (first_sequence..).zip(bodies) {
+            read_rows(&body, &rows, sequence)?;
+        }
         Ok(Memtables::of(rows, journal.sequence()))
     }
 
-    fn import_records(
-        &self,
-        records: &[(RecordKey, Record)],
-        view: &View,
-    ) -> Result<(), StoreError> {
+    /// Merges records of a damaged store into this store, and waits until they are durable.
+    fn import_records(&self, records: &[(RecordKey, Record)]) -> Result<(), StoreError> {
         let mut changes = Vec::new();
-        for (key, found) in records {
-            // An interrupted import has stored some already.
+        for (key, old_record) in records {
+            // An interrupted import may have stored the record already.
             let mut record = self.blob(key.blob)?.unwrap_or_default();
-            for version in found.versions() {
+            for version in old_record.versions() {
                 record.insert(version.clone());
             }
             changes.push(RecordChange {
@@ -229,63 +275,82 @@ impl Store {
                 record,
             });
         }
+
+        let persist = Persist {
+            records: changes,
+            ..Persist::default()
+        };
         let (reply, durable) = oneshot::channel();
-        Handle::current().block_on(self.clone().room()).persist(
-            Persist {
-                records: changes,
-                ..Persist::default()
-            },
-            reply,
-        );
+        let room_in_queue = Handle::current().block_on(self.clone().room());
+        room_in_queue.persist(persist, reply);
         durable
             .blocking_recv()
-            .map_err(|_| StoreError("the store's writer has stopped".to_owned()))??;
-        let mut small = Vec::new();
+            .map_err(|_| StoreError("the store's writer has stopped".to_owned()))?
+    }
+
+    /// Takes the blocks of `records` from a damaged store: the small ones from `old_view`, and the
+    /// large ones from its files. A block that is damaged or does not fit is fetched from other
+    /// nodes later.
+    fn import_blocks(&self, records: &[(RecordKey, Record)], old_view: &View) {
+        let mut small_writes = Vec::new();
         for block in records.iter().flat_map(|(_, record)| record.blocks()) {
             if block.size > INLINE_MAX as u64 {
                 self.adopt(block.hash);
-            } else if let Ok(Some(bytes)) = unless_damaged(|| inline::get(view, block.hash)) {
-                small.push(self.put_verified(block.hash, bytes));
+            } else if let Ok(Some(bytes)) = unless_damaged(|| inline::get(old_view, block.hash)) {
+                small_writes.push(self.put_verified(block.hash, bytes));
             }
         }
-        // What is damaged or does not fit is fetched from other nodes later.
-        drop(Handle::current().block_on(join_all(small)));
-        Ok(())
+        drop(Handle::current().block_on(join_all(small_writes)));
     }
 
-    /// Takes a large block from the files that were set aside, or from a further disk whose files
-    /// the database may not list yet. Returns whether it has done so, or another caller has
-    /// meanwhile. Blocks.
+    /// Looks for a large block among the files that the database may not list: those on further
+    /// disks that are unchecked or inherited, and those that were set aside. Makes such a file this
+    /// node's copy. Blocks the thread.
+    ///
+    /// Returns whether the node stores the block now, or false if there is nowhere to look.
     pub fn adopt(&self, hash: ContentHash) -> bool {
         let folders = self.set_aside();
-        let disks = self.shared.disks.further();
-        let disks = Vec::from_iter(disks.iter().filter(|disk| disk.may_have_unlisted_files()));
+        let mut disks = self.shared.disks.further();
+        disks.retain(|disk| disk.may_have_unlisted_files());
         if folders.is_empty() && disks.is_empty() {
             return false;
         }
-        for disk in disks {
-            if let Err(error) = presence::restore(&self.shared, disk, hash) {
+
+        for disk in &disks {
+            if let Err(error) = presence::adopt_and_commit(&self.shared, disk, hash) {
                 tracing::debug!(%hash, %error, "cannot use a file that a disk already has");
             }
         }
-        let _turn = ADOPTING.lock();
-        let path = self.shared.folder.disk.block(hash);
-        let within = path.strip_prefix(&self.shared.folder.dir).unwrap_or(&path);
-        for found in folders
-            .iter()
-            .map(|folder| folder.join(within))
-            .filter(|found| found.exists() && matches!(path.try_exists(), Ok(false)))
-        {
-            let disk = &self.shared.folder.disk;
-            let taken = fs::rename(&found, &path).and_then(|()| {
-                presence::restore(&self.shared, disk, hash)
-                    .or_else(|error| presence::keep_as_suspect(&self.shared, disk, hash, error))
-            });
-            if let Err(error) = taken {
+
+        let _adopting = ADOPTING.lock();
+        for folder in &folders {
+            if let Err(error) = self.adopt_from(folder, hash) {
                 tracing::warn!(%hash, %error, "cannot use a file that was set aside");
-                disk.chores.lock().needs_check = true;
+                self.shared.folder.disk.chores.lock().needs_check = true;
             }
         }
         self.shared.holds(hash) == Ok(true)
+    }
+
+    /// Moves the file of a block from a `folder` that was set aside into the data folder, unless
+    /// that has such a file already. The file becomes this node's copy, or a suspect if it is
+    /// damaged.
+    fn adopt_from(&self, folder: &Path, hash: ContentHash) -> io::Result<()> {
+        let disk = &self.shared.folder.disk;
+        let target = disk.block(hash);
+        let relative_path = target
+            .strip_prefix(&self.shared.folder.dir)
+            .unwrap_or(&target);
+        let source = folder.join(relative_path);
+        let may_move = source.exists() && matches!(target.try_exists(), Ok(false));
+        if !may_move {
+            return Ok(());
+        }
+
+        fs::rename(&source, &target)?;
+        if let Err(error) = presence::adopt_and_commit(&self.shared, disk, hash) {
+            presence::keep_as_suspect(&self.shared, disk, hash, error)?;
+        }
+        Ok(())
     }
 }

@@ -52,7 +52,7 @@ pub(crate) struct ArrivalState {
     /// byte. Readers may go on.
     pub(crate) over: bool,
     /// How many transfers of any block had begun when the last one of this block ended.
-    let_go: u64,
+    last_used: u64,
 }
 
 /// The bytes of one block so far.
@@ -69,10 +69,12 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
+    /// Creates the arrival of a block, of which `data` has the verified ranges `here`.
     fn new(
         hash: ContentHash,
         size: u64,
-        (data, outboard): (TempFile, TempFile),
+        data: TempFile,
+        outboard: TempFile,
         here: Vec<Range<u64>>,
     ) -> Self {
         let state = ArrivalState {
@@ -80,7 +82,7 @@ impl Arrival {
             holder: None,
             transfers: 0,
             over: false,
-            let_go: 0,
+            last_used: 0,
         };
         let changed = watch::Sender::default();
         let readers = AtomicUsize::new(0);
@@ -96,11 +98,23 @@ impl Arrival {
         }
     }
 
-    /// Creates the files on the best disk.
+    /// Creates the files of a block on the best disk.
     fn begin(shared: &Shared, hash: ContentHash, size: u64) -> std::io::Result<Self> {
-        shared
-            .on_any_disk(size, &mut Vec::new(), |disk| disk.partial(hash, size))
-            .map(|files| Self::new(hash, size, files, Vec::new()))
+        let (data, outboard) =
+            shared.on_any_disk(size, &mut Vec::new(), |disk| disk.partial(hash, size))?;
+        Ok(Self::new(hash, size, data, outboard, Vec::new()))
+    }
+
+    /// Opens the files that an earlier transfer left, and finds the bytes that match the hash.
+    fn resume(left: &Partial, hash: ContentHash, size: u64) -> std::io::Result<Self> {
+        let (data, outboard) = left.open()?;
+        let tree = Tree {
+            hash,
+            size,
+            outboard: &outboard.file,
+        };
+        let verified = tree.verified(&data.file, data.file.length()?)?;
+        Ok(Self::new(hash, size, data, outboard, verified))
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, ArrivalState> {
@@ -108,19 +122,19 @@ impl Arrival {
     }
 
     /// Reports that a group arrived.
-    pub(crate) fn advanced(&self) {
+    pub(crate) fn notify_progress(&self) {
         self.changed
             .send_modify(|changes| changes.groups = changes.groups.wrapping_add(1));
     }
 
     /// Reports another change that transfers or readers may wait for.
-    pub(crate) fn stirred(&self) {
+    pub(crate) fn notify_change(&self) {
         self.changed
             .send_modify(|changes| changes.others = changes.others.wrapping_add(1));
     }
 
-    /// Whether the block is no longer missing, and has no readers.
-    pub(crate) fn is_pointless(&self, state: &ArrivalState) -> bool {
+    /// Returns whether the block is no longer missing, and has no readers.
+    pub(crate) fn is_unwanted(&self, state: &ArrivalState) -> bool {
         state.over && self.readers.load(Ordering::Acquire) == 0
     }
 
@@ -155,13 +169,13 @@ pub(crate) struct Arrivals {
 }
 
 impl Arrivals {
-    /// Whether a transfer of that block has begun, in this run or an earlier one.
+    /// Returns whether a transfer of that block has begun, in this run or an earlier one.
     pub(crate) fn has_begun(&self, hash: ContentHash) -> bool {
         let known = self.known.lock();
         known.arriving.contains_key(&hash) || known.left.contains_key(&hash)
     }
 
-    /// How many bytes of that block earlier transfers have put on the disk.
+    /// Returns how many bytes of the block earlier transfers have put into the data folder.
     pub(crate) fn allocated(&self, hash: ContentHash) -> u64 {
         let known = self.known.lock();
         let open = known
@@ -173,8 +187,8 @@ impl Arrivals {
         partial.map_or(0, |partial| partial.allocated())
     }
 
-    /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an
-    /// earlier run left.
+    /// Begins a transfer, and keeps the bytes that came before. Blocks the thread while it reads
+    /// what an earlier run left.
     pub(crate) fn join(
         &self,
         shared: &Shared,
@@ -187,6 +201,7 @@ impl Arrivals {
         if let Some(arrival) = self.join_known(hash, size)? {
             return Ok(arrival);
         }
+
         let _one_at_a_time;
         let mut resumed = None;
         if self.known.lock().left.contains_key(&hash) {
@@ -200,6 +215,7 @@ impl Arrivals {
             .as_ref()
             .map_or(0, |arrival| arrival.state().progress.received());
         let is_resumed = resumed.is_some();
+
         // This may wait for a disk, so it comes before the lock.
         let mine = resumed
             .map_or_else(|| Arrival::begin(shared, hash, size), Ok)
@@ -208,6 +224,7 @@ impl Arrivals {
             disk if disk.is_further() => mine.data.grow(shared.usage_of(disk), size, 0),
             _ => shared.require_room(size - received),
         };
+
         let mut known = self.known.lock();
         // Another transfer may have been faster, and the block may no longer be missing.
         let faster = known
@@ -215,13 +232,13 @@ impl Arrivals {
             .get(&hash)
             .filter(|arrival| arrival.size == size)
             .map(Arc::clone);
-        if faster.is_some() || admitted.is_err() && (!is_resumed || mine.data.disk().is_further()) {
+        // Without room, only the bytes that an earlier run left in the data folder stay.
+        let stays_without_room = is_resumed && !mine.data.disk().is_further();
+        if faster.is_some() || (admitted.is_err() && !stays_without_room) {
             mine.discard(&mine.state());
-            known
-                .left
-                .remove(&hash)
-                .into_iter()
-                .for_each(Partial::remove);
+            if let Some(left) = known.left.remove(&hash) {
+                left.remove();
+            }
         }
         let fresh = match faster {
             Some(arrival) => arrival,
@@ -234,15 +251,17 @@ impl Arrivals {
                 Arc::new(mine)
             }
         };
+
         fresh.state().transfers += 1;
         known.arriving.insert(hash, Arc::clone(&fresh));
         drop(known);
-        self.begin();
+        self.notify_begun();
         Ok(fresh)
     }
 
-    /// Joins the known arrival of that size. Removes one of another size that has no transfers: one
-    /// of the records lied.
+    /// Joins the open arrival of the block, if there is one of that size. Removes files of another
+    /// size, because one of the block's records states a false size. Fails if a transfer is using
+    /// those.
     fn join_known(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<Arrival>>, StoreError> {
         let mut known = self.known.lock();
         if known.left.get(&hash).is_some_and(|left| left.size != size)
@@ -250,6 +269,7 @@ impl Arrivals {
         {
             left.remove();
         }
+
         let Some(arrival) = known.arriving.get(&hash).map(Arc::clone) else {
             return Ok(None);
         };
@@ -258,9 +278,10 @@ impl Arrivals {
             state.transfers += 1;
             drop(state);
             drop(known);
-            self.begin();
+            self.notify_begun();
             return Ok(Some(arrival));
         }
+
         if state.transfers > 0 {
             return Err(StoreError(format!(
                 "another transfer of block {hash} is running and expects a different size"
@@ -272,54 +293,57 @@ impl Arrivals {
         Ok(None)
     }
 
-    fn begin(&self) {
+    /// Wakes the readers that wait for a transfer to begin.
+    fn notify_begun(&self) {
         self.begun
             .send_modify(|begun| *begun = begun.wrapping_add(1));
     }
 
-    /// Reads what an earlier run left, and keeps what matches the hash.
+    /// Continues with the files that an earlier transfer left. Returns `None` if there are none, or
+    /// if they cannot be read.
     fn resume(&self, hash: ContentHash, size: u64) -> Option<Arrival> {
         let left = self.known.lock().left.get(&hash).cloned()?;
-        let read = || {
-            let (data, outboard) = left.open()?;
-            let here = Tree {
-                hash,
-                size,
-                outboard: &outboard.file,
+        match Arrival::resume(&left, hash, size) {
+            Ok(arrival) => Some(arrival),
+            Err(error) => {
+                tracing::warn!(
+                    %hash,
+                    %error,
+                    "cannot resume a partial download; restarting it from the beginning"
+                );
+                None
             }
-            .verified(&data.file, data.file.length()?)?;
-            Ok::<_, std::io::Error>(Arrival::new(hash, size, (data, outboard), here))
-        };
-        read().inspect_err(|error| tracing::warn!(%hash, %error, "cannot resume a partial download; restarting it from the beginning")).ok()
+        }
     }
 
-    /// Ends a transfer. If it was the last one, the arrival is kept only if that saves a later
-    /// transfer something.
+    /// Ends a transfer. If it was the last one of its block, the files are kept only if they save a
+    /// later transfer some bytes.
     pub(crate) fn leave(&self, arrival: &Arc<Arrival>) {
         let mut known = self.known.lock();
         let mut state = arrival.state();
         state.transfers -= 1;
-        state.let_go = *self.begun.borrow();
-        let idle = state.transfers == 0;
-        let empty = state.progress.received() == 0;
-        let over = state.over;
-        if idle && (empty || over) {
+        state.last_used = *self.begun.borrow();
+        let is_idle = state.transfers == 0;
+        let is_abandoned = is_idle && state.progress.received() == 0;
+        if is_abandoned {
+            // The next transfer begins another arrival. Readers of this one look for that.
+            state.over = true;
+        }
+        if is_idle && state.over {
             arrival.discard(&state);
         }
-        // The next transfer begins another arrival. Readers of this one look for that.
-        state.over |= idle && empty;
         drop(state);
-        arrival.stirred();
-        if idle
-            && empty
-            && known
-                .arriving
-                .get(&arrival.hash)
-                .is_some_and(|kept| Arc::ptr_eq(kept, arrival))
-        {
+        arrival.notify_change();
+
+        // Another arrival of the block may have taken the place of this one.
+        let is_listed = known
+            .arriving
+            .get(&arrival.hash)
+            .is_some_and(|listed| Arc::ptr_eq(listed, arrival));
+        if is_abandoned && is_listed {
             known.arriving.remove(&arrival.hash);
         }
-        if idle {
+        if is_idle {
             known.close_surplus();
         }
     }
@@ -336,7 +360,7 @@ impl Arrivals {
             state.over = true;
             arrival.discard(&state);
             drop(state);
-            arrival.stirred();
+            arrival.notify_change();
         }
         if let Some(left) = left {
             left.remove();
@@ -346,19 +370,26 @@ impl Arrivals {
     /// Forgets the unfinished blocks on a disk, so that their next transfers choose another one.
     pub(crate) fn forget_on(&self, disk: &Disk) {
         let known = self.known.lock();
-        let open = known
-            .arriving
-            .iter()
-            .map(|(hash, arrival)| (*hash, arrival.data.disk().id));
-        let all =
-            Vec::from_iter(open.chain(known.left.iter().map(|(hash, left)| (*hash, left.disk.id))));
+        let mut hashes = Vec::new();
+        for (hash, arrival) in &known.arriving {
+            if arrival.data.disk().id == disk.id {
+                hashes.push(*hash);
+            }
+        }
+        for (hash, left) in &known.left {
+            if left.disk.id == disk.id {
+                hashes.push(*hash);
+            }
+        }
         drop(known);
-        all.into_iter()
-            .filter(|(_, id)| *id == disk.id)
-            .for_each(|(hash, _)| self.forget(hash));
+
+        for hash in hashes {
+            self.forget(hash);
+        }
     }
 
-    /// Keeps the good parts of a block for its next transfer, unless it is arriving already.
+    /// Keeps the files of an unfinished block for its next transfer. Removes them instead if the
+    /// block is arriving already.
     pub(crate) fn keep(&self, hash: ContentHash, left: Partial) {
         let mut known = self.known.lock();
         let surplus = if known.arriving.contains_key(&hash) {
@@ -374,7 +405,7 @@ impl Arrivals {
 }
 
 impl Store {
-    /// A reader of a large block, if a transfer of it is under way.
+    /// Returns a reader of a large block, if a transfer of it is under way.
     pub(crate) fn arriving(&self, hash: ContentHash) -> Option<Arriving> {
         let known = self.shared.arrivals.known.lock();
         let arrival = known
@@ -387,7 +418,7 @@ impl Store {
         ))
     }
 
-    /// Whether a transfer of the block is under way.
+    /// Returns whether a transfer of the block is under way.
     pub fn is_arriving(&self, hash: ContentHash) -> bool {
         self.arriving(hash).is_some()
     }
@@ -422,7 +453,7 @@ impl Known {
             return;
         }
         let oldest = idle()
-            .min_by_key(|arrival| arrival.state().let_go)
+            .min_by_key(|arrival| arrival.state().last_used)
             .map(|arrival| arrival.hash);
         if let Some(arrival) = oldest.and_then(|hash| self.arriving.remove(&hash)) {
             self.left

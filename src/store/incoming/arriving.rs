@@ -37,7 +37,7 @@ impl Drop for Arriving {
     fn drop(&mut self) {
         self.arrival.readers.fetch_sub(1, Ordering::AcqRel);
         // Transfers may have gone on for this reader alone.
-        self.arrival.stirred();
+        self.arrival.notify_change();
     }
 }
 
@@ -100,18 +100,18 @@ impl Arriving {
         }
     }
 
-    /// Whether no transfer will write to its file any more.
+    /// Returns whether no transfer will write to its file any more.
     pub fn is_over(&self) -> bool {
         self.arrival.state().over
     }
 
-    /// The holder that is sending the block. `None` until that is known.
+    /// Returns the holder that is sending the block. `None` until that is known.
     pub fn source(&self) -> Option<NodeId> {
         self.arrival.state().holder
     }
 
-    /// A reader of the bytes that have arrived. It keeps working after the file has got its final
-    /// name.
+    /// Returns a reader of the bytes that have arrived. It keeps working after the file has got its
+    /// final name.
     pub fn file(&self) -> FileReader {
         let Arrival {
             hash,

@@ -1,4 +1,4 @@
-//! Tracks which bytes of a block have arrived, and chooses the part to request next.
+//! Tracks which bytes of a block have arrived, and chooses the range to request next.
 //!
 //! 1. No byte that has arrived is requested again.
 //! 2. Bytes that a reader waits for are requested first, and the others in ascending order.
@@ -12,8 +12,8 @@ use crate::blocks::tree;
 
 /// The unit of verification, in bytes.
 pub(super) const GROUP: u64 = tree::GROUP as u64;
-/// Most bytes of one request, so an ordinary block takes one. Parts end at multiples of this.
-pub(super) const PART: u64 = BLOCK_SIZE;
+/// Most bytes of one request, so an ordinary block takes one. Requests end at multiples of this.
+pub(super) const MAX_REQUEST: u64 = BLOCK_SIZE;
 
 /// How far one block has come.
 #[derive(Debug)]
@@ -26,18 +26,21 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// For a block of which those ranges are here: whole groups, and the last.
+    /// Creates the progress of a block of `size` bytes, of which the ranges `here` have arrived.
     pub(super) fn new(size: u64, here: impl IntoIterator<Item = Range<u64>>) -> Self {
         let mut progress = Self {
             size,
             here: BTreeMap::new(),
             awaited: Vec::new(),
         };
-        here.into_iter().for_each(|range| progress.insert(range));
+        for range in here {
+            progress.insert(range);
+        }
         progress
     }
 
-    /// The next part to fetch; `None` if everything is here.
+    /// Returns the next range to fetch: the first gap at or after the offset of a waiting reader,
+    /// or else the first gap of the block. Returns `None` if nothing is missing.
     pub(super) fn next(&self) -> Option<Range<u64>> {
         self.awaited
             .iter()
@@ -45,7 +48,7 @@ impl Progress {
             .find_map(|offset| self.gap_from(*offset))
     }
 
-    /// The first part from `offset` on that is not here.
+    /// Returns the first missing range from the group at `offset` on, cut to the size of a request.
     fn gap_from(&self, offset: u64) -> Option<Range<u64>> {
         let start = self.readable(offset - offset % GROUP);
         let next_here = self
@@ -53,29 +56,30 @@ impl Progress {
             .range(start..)
             .next()
             .map_or(self.size, |(start, _)| *start);
-        let end = next_here.min((start - start % PART).saturating_add(PART));
+        let end = next_here.min((start - start % MAX_REQUEST).saturating_add(MAX_REQUEST));
         (start < end).then_some(start..end)
     }
 
-    /// A reader waits for the bytes at `offset`.
+    /// Notes that a reader waits for the bytes at `offset`.
     pub(super) fn begin_wait(&mut self, offset: u64) {
         self.awaited.push(offset);
     }
 
-    /// That reader no longer waits.
+    /// Notes that a reader no longer waits for the bytes at `offset`.
     pub(super) fn end_wait(&mut self, offset: u64) {
         if let Some(place) = self.awaited.iter().position(|awaited| *awaited == offset) {
             self.awaited.remove(place);
         }
     }
 
-    /// Whether readers wait, and none of them for those bytes.
+    /// Returns whether readers are waiting, and none of them for bytes in `range`.
     pub(super) fn is_awaited_only_outside(&self, range: Range<u64>) -> bool {
         !self.awaited.is_empty() && !self.awaited.iter().any(|offset| range.contains(offset))
     }
 
-    /// These verified bytes have been written.
+    /// Notes that the verified bytes in `range` have been written.
     pub(super) fn insert(&mut self, mut range: Range<u64>) {
+        // Join the range that begins before this one, if they touch.
         if let Some((start, end)) = self
             .here
             .range(..=range.start)
@@ -84,6 +88,7 @@ impl Progress {
         {
             range = *start..range.end.max(*end);
         }
+        // Absorb the ranges that begin within it, or at its end.
         while let Some((start, end)) = self
             .here
             .range(range.start..=range.end)
@@ -96,8 +101,8 @@ impl Progress {
         self.here.insert(range.start, range.end);
     }
 
-    /// The end of the bytes that are here from `offset` on without a gap; `offset` itself if that
-    /// byte is not here.
+    /// Returns the end of the bytes that are here from `offset` on without a gap; `offset` itself
+    /// if that byte is not here.
     pub(super) fn readable(&self, offset: u64) -> u64 {
         self.here
             .range(..=offset)
@@ -105,7 +110,7 @@ impl Progress {
             .map_or(offset, |(_, end)| offset.max(*end))
     }
 
-    /// How many bytes are here.
+    /// Returns how many bytes are here.
     pub(super) fn received(&self) -> u64 {
         self.here.iter().map(|(start, end)| end - start).sum()
     }
@@ -121,14 +126,17 @@ mod tests {
 
     use super::*;
 
-    const SIZE: u64 = 3 * PART + 100;
+    const SIZE: u64 = 3 * MAX_REQUEST + 100;
 
     #[test]
     fn what_a_reader_waits_for_comes_first_and_then_the_lowest_gap() {
         let mut progress = Progress::new(SIZE, [0..GROUP, 5 * GROUP..6 * GROUP]);
-        progress.begin_wait(2 * PART + GROUP + 1);
-        assert_eq!(progress.next(), Some(2 * PART + GROUP..3 * PART));
-        progress.end_wait(2 * PART + GROUP + 1);
+        progress.begin_wait(2 * MAX_REQUEST + GROUP + 1);
+        assert_eq!(
+            progress.next(),
+            Some(2 * MAX_REQUEST + GROUP..3 * MAX_REQUEST)
+        );
+        progress.end_wait(2 * MAX_REQUEST + GROUP + 1);
         assert_eq!(progress.next(), Some(GROUP..5 * GROUP));
     }
 
@@ -140,10 +148,10 @@ mod tests {
         ) {
             let mut progress = Progress::new(size, []);
             let mut taken = 0;
-            for (reader, groups) in steps.into_iter().chain(std::iter::repeat((None, PART))) {
+            for (reader, groups) in steps.into_iter().chain(std::iter::repeat((None, MAX_REQUEST))) {
                 reader.inspect(|offset| progress.begin_wait(*offset));
                 let Some(part) = progress.next() else { break };
-                prop_assert!(part.start % GROUP == 0 && part.end <= size.min(part.start + PART));
+                prop_assert!(part.start % GROUP == 0 && part.end <= size.min(part.start + MAX_REQUEST));
                 let end = part.end.min(part.start + groups * GROUP);
                 progress.insert(part.start..end);
                 taken += end - part.start;

@@ -1,7 +1,7 @@
 //! Writes the verified groups of a transfer to their file.
 //!
 //! 1. Groups that a client reads, or is about to read, go through the page cache one by one.
-//! 2. Those of a large replica are collected, and written around the page cache like an upload.
+//! 2. Those of a large kept copy are buffered, and written around the page cache like an upload.
 //! 3. Bytes are written before they are counted, so readers see only bytes that are there.
 
 use std::io;
@@ -14,28 +14,29 @@ use crate::Shared;
 use crate::disks::file::DiskFile;
 use crate::space::reserve::Claim;
 
-/// Most bytes that are collected. The free space of the disk is checked at the same interval.
+/// Most bytes that are buffered. The free space of the disk is checked at the same interval.
 const STEP: u64 = 1 << 20;
 
 /// Takes consecutive groups.
 pub(super) struct Sink<'a> {
     shared: &'a Shared,
     arrival: &'a Arrival,
-    /// The file once more, if it is written around the cache. That mode would break the reads of
-    /// the shared handle.
+    /// A second handle to the file, if that is written with direct I/O. That mode would break the
+    /// reads of the shared handle.
     direct: Option<DiskFile>,
-    /// The offset of `collected`.
+    /// The offset of `buffered`.
     start: u64,
-    collected: Vec<u8>,
-    /// The room for the bytes before that offset.
+    buffered: Vec<u8>,
+    /// The disk space that is reserved for the next bytes, and the offset at which it ends.
     room: Option<(Claim<'a>, u64)>,
 }
 
 impl<'a> Sink<'a> {
+    /// Creates a sink for the groups from the offset `start` on.
     pub(super) fn new(shared: &'a Shared, arrival: &'a Arrival, start: u64) -> Self {
-        let is_large_replica = arrival.size > MEDIUM && !shared.space.is_for_cache(arrival.hash);
+        let is_large_kept_copy = arrival.size > MEDIUM && !shared.space.is_for_cache(arrival.hash);
         // A file that was discarded has no name any more, but its readers may still need bytes.
-        let direct = is_large_replica
+        let direct = is_large_kept_copy
             .then(|| arrival.data.reopen().ok())
             .flatten();
         Self {
@@ -43,13 +44,15 @@ impl<'a> Sink<'a> {
             arrival,
             direct,
             start,
-            collected: Vec::new(),
+            buffered: Vec::new(),
             room: None,
         }
     }
 
+    /// Takes the next verified group. Writes it at once, unless the file is written with direct
+    /// I/O.
     pub(super) fn push(&mut self, group: &[u8]) -> io::Result<()> {
-        let offset = self.start + self.collected.len() as u64;
+        let offset = self.start + self.buffered.len() as u64;
         if self.room.as_ref().is_none_or(|(_, end)| offset >= *end) {
             self.flush()?;
             self.room = None;
@@ -60,10 +63,12 @@ impl<'a> Sink<'a> {
                 offset + step,
             ));
         }
+
+        // Readers need the bytes in the page cache.
         if self.arrival.readers.load(Ordering::Acquire) > 0 {
             self.direct = None;
         }
-        self.collected.extend_from_slice(group);
+        self.buffered.extend_from_slice(group);
         if self.direct.is_none() {
             self.flush()
         } else {
@@ -71,37 +76,40 @@ impl<'a> Sink<'a> {
         }
     }
 
-    /// Writes what was collected. After an error it is lost.
+    /// Writes the buffered groups. After an error they are lost.
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        if self.collected.is_empty() {
+        if self.buffered.is_empty() {
             return Ok(());
         }
         let written = match &self.direct {
-            Some(direct) => direct.write_around_cache(self.start, &self.collected),
-            None => self.arrival.data.file.write(self.start, &self.collected),
+            Some(direct) => direct.write_around_cache(self.start, &self.buffered),
+            None => self.arrival.data.file.write(self.start, &self.buffered),
         };
         if written.is_ok() {
             self.count();
         }
-        self.collected.clear();
+        self.buffered.clear();
         written
     }
 
+    /// Records the buffered groups as written: in the checksums, the progress and the traffic
+    /// counts.
     fn count(&mut self) {
         self.shared
             .checksums
-            .learn(self.arrival.hash, self.start, &self.collected);
-        let length = self.collected.len() as u64;
+            .learn(self.arrival.hash, self.start, &self.buffered);
+        let length = self.buffered.len() as u64;
         let mut state = self.arrival.state();
         let before = state.progress.received();
         state.progress.insert(self.start..self.start + length);
         let new = state.progress.received() - before;
         drop(state);
         self.start += length;
+
         let mut traffic = self.shared.traffic.lock();
         traffic.kept += new;
         traffic.redundant += length - new;
         drop(traffic);
-        self.arrival.advanced();
+        self.arrival.notify_progress();
     }
 }

@@ -24,12 +24,19 @@ pub(crate) struct RemoteObject {
     me: NodeId,
     pub(crate) name: ObjectName,
     size: u64,
-    /// The bytes of the last request, with their offset.
-    window: Mutex<(u64, Bytes)>,
+    window: Mutex<Window>,
+}
+
+/// The bytes that the last request has fetched.
+#[derive(Default)]
+struct Window {
+    /// Their offset in the object.
+    start: u64,
+    bytes: Bytes,
 }
 
 impl Shared {
-    /// The object of a block, if it is offloaded. This makes no request.
+    /// Opens the object of a block, if the block is offloaded to the remote tier. Makes no request.
     pub(crate) fn object(
         &self,
         hash: ContentHash,
@@ -38,31 +45,31 @@ impl Shared {
         if self.usage.lock().remote.is_none() {
             return Ok(None);
         }
-        let Some(serial) = reading(|| {
-            Ok(self
-                .view()?
-                .get(tables::OFFLOADED, &hash.0)?
-                .map(|row| row.value()))
-        })?
-        else {
+        let serial = reading(|| {
+            let view = self.view()?;
+            Ok(view.get(tables::OFFLOADED, &hash.0)?.map(|row| row.value()))
+        })?;
+        let Some(serial) = serial else {
             return Ok(None);
         };
-        self.open_object(ObjectName { hash, serial }, size)
-            .map(Some)
+        let object = self.open_object(ObjectName { hash, serial }, size)?;
+        Ok(Some(object))
     }
 
-    /// The object with that name, whether the database lists it or not. This makes no request.
+    /// Opens the object with that name, whether the database lists it or not. Makes no request.
     pub(crate) fn open_object(
         &self,
         name: ObjectName,
         size: u64,
     ) -> Result<Arc<RemoteObject>, StoreError> {
-        let link = Arc::clone(self.remote.get().ok_or_else(|| {
-            StoreError("the block is in an object store, but --remote-tier is not set".to_owned())
-        })?);
+        let Some(link) = self.remote.get() else {
+            return Err(StoreError(
+                "the block is in an object store, but --remote-tier is not set".to_owned(),
+            ));
+        };
         let me = self.identity.lock().id;
         Ok(Arc::new(RemoteObject {
-            link,
+            link: Arc::clone(link),
             me,
             name,
             size,
@@ -72,7 +79,8 @@ impl Shared {
 }
 
 impl RemoteObject {
-    /// Asks the offloader to bring the file back, unless too many wait for that.
+    /// Asks the offloader to download the object to the local disk, unless too many objects are
+    /// waiting for that.
     pub(crate) fn recall(&self) {
         let mut recalls = self.link.recalls.lock();
         if recalls.len() < MAX_RECALLS {
@@ -80,8 +88,8 @@ impl RemoteObject {
         }
     }
 
-    /// Fails with [`io::ErrorKind::InvalidData`] only if the remote tier says that the object is
-    /// gone or has another length.
+    /// Requests a range of the object. Fails with [`io::ErrorKind::InvalidData`] only if the remote
+    /// tier says that the object is gone or has another length.
     fn fetch(&self, range: Range<u64>) -> io::Result<Bytes> {
         let remote = self.link.usable(self.me).map_err(io::Error::other)?;
         let name = self.name.to_string();
@@ -90,32 +98,37 @@ impl RemoteObject {
             Ok(_) => "the object store returned the wrong number of bytes".to_owned(),
             Err(error) => error.to_string(),
         };
+
         // A missing bucket or a confused proxy says "not found" too, but then also of the marker.
-        let is_lost = || remote.size(&name).is_ok_and(|size| size != Some(self.size));
-        let is_damaged = is_lost() && self.link.look(self.me).is_ok() && is_lost();
-        Err(io::Error::new(
-            if is_damaged {
-                io::ErrorKind::InvalidData
-            } else {
-                io::ErrorKind::Other
-            },
-            why,
-        ))
+        // So the object must seem lost both before and after a good check of the marker.
+        let seems_lost = || remote.size(&name).is_ok_and(|size| size != Some(self.size));
+        if seems_lost() && self.link.check_marker(self.me).is_ok() && seems_lost() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        Err(io::Error::other(why))
     }
 }
 
 impl ReadAt for RemoteObject {
+    /// Reads from the window, after fetching a new one if `position` is outside it.
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let (start, bytes) = &mut *self.window.lock();
-        let end = *start + bytes.len() as u64;
-        if !(*start..end).contains(&position) {
-            let ahead = if position == end { 2 * bytes.len() } else { 0 };
-            let length = ahead.max(buffer.len()).clamp(FIRST_WINDOW, MAX_WINDOW) as u64;
-            (*start, *bytes) = (
-                position,
-                self.fetch(position..self.size.min(position + length))?,
-            );
+        let mut window = self.window.lock();
+        let end = window.start + window.bytes.len() as u64;
+        if !(window.start..end).contains(&position) {
+            // The window doubles for as long as the reads are sequential.
+            let read_ahead = if position == end {
+                2 * window.bytes.len()
+            } else {
+                0
+            };
+            let length = read_ahead.max(buffer.len()).clamp(FIRST_WINDOW, MAX_WINDOW) as u64;
+            let bytes = self.fetch(position..self.size.min(position + length))?;
+            *window = Window {
+                start: position,
+                bytes,
+            };
         }
-        (&bytes[..]).read_at(position - *start, buffer)
+        let bytes: &[u8] = &window.bytes;
+        bytes.read_at(position - window.start, buffer)
     }
 }

@@ -19,14 +19,15 @@ use tokio::time::sleep;
 
 use super::{ObjectName, RemoteChange, RemoteLink, RemoteTier};
 use crate::scrub::inspection::Inspection;
+use crate::view::View;
 use crate::{BlockGuard, BlockReader, Booking, FileReader, Store, reading, tables};
 
 /// The pause when there is nothing to do.
-const IDLE: Duration = Duration::from_millis(250);
+const IDLE_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a failure.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often the marker is read while all is well.
-const LOOK: Duration = Duration::from_secs(10);
+const MARKER_INTERVAL: Duration = Duration::from_secs(10);
 /// Most objects that a round sends, and most that it deletes.
 const PAGE: usize = 64;
 /// How many of them are under way at once.
@@ -44,193 +45,205 @@ pub struct Offloader {
 impl Offloader {
     /// Runs until its runtime ends.
     pub async fn run(self) {
-        join3(self.watch(), self.carry(), self.bring_back()).await;
+        join3(self.watch_marker(), self.run_rounds(), self.run_recalls()).await;
     }
 
-    async fn watch(&self) {
-        let mut was_well = true;
+    /// Checks the marker object periodically, and logs when the remote tier fails and recovers.
+    async fn watch_marker(&self) {
+        let mut was_failing = false;
         loop {
-            let looked = self.look().await;
+            let is_marker_right = self.check_marker().await.is_ok();
             let error = self.store.remote_error();
-            match (&error, std::mem::replace(&mut was_well, error.is_none())) {
-                (Some(error), true) => {
-                    tracing::error!(%error, "requests to the object store are failing; new blocks stay on the local disk until it recovers")
-                }
-                (None, false) => tracing::info!("the object store has recovered"),
-                (Some(_), false) | (None, true) => {}
+            match &error {
+                Some(error) if !was_failing => tracing::error!(
+                    %error,
+                    "requests to the object store are failing; new blocks stay on the local disk \
+                         until it recovers"
+                ),
+                None if was_failing => tracing::info!("the object store has recovered"),
+                Some(_) | None => {}
             }
-            sleep(if looked.is_ok() { LOOK } else { AGAIN }).await;
+            was_failing = error.is_some();
+            sleep(if is_marker_right {
+                MARKER_INTERVAL
+            } else {
+                RETRY_DELAY
+            })
+            .await;
         }
     }
 
-    pub(super) async fn look(&self) -> io::Result<()> {
-        self.blocking(|offloader| {
-            offloader
-                .link
-                .look(offloader.store.identity().id)
-                .map_err(io::Error::other)
+    /// Checks that the marker object names this node.
+    pub(super) async fn check_marker(&self) -> io::Result<()> {
+        self.run_blocking(|offloader| {
+            let me = offloader.store.identity().id;
+            offloader.link.check_marker(me).map_err(io::Error::other)
         })
         .await
     }
 
-    async fn carry(&self) {
-        let mut behind = None;
+    /// Sends and deletes objects in endless rounds, and publishes the error of the last round.
+    async fn run_rounds(&self) {
+        let mut cursor = None;
         loop {
-            let round = self.round(&mut behind).await;
-            let pause = round.as_ref().map_or(
-                AGAIN,
-                |has_more| if *has_more { Duration::ZERO } else { IDLE },
-            );
-            *self.link.stuck.lock() = round.err().map(Into::into);
+            let result = self.round(&mut cursor).await;
+            let pause = match result {
+                Ok(true) => Duration::ZERO,
+                Ok(false) => IDLE_PAUSE,
+                Err(_) => RETRY_DELAY,
+            };
+            *self.link.round_error.lock() = result.err().map(Into::into);
             sleep(pause).await;
         }
     }
 
-    /// Sends and deletes a page of objects. Returns whether more may wait. Sending continues after
-    /// `behind`, so that blocks that fail do not hold up the others.
-    pub(super) async fn round(&self, behind: &mut Option<ContentHash>) -> io::Result<bool> {
-        let is_adopting = self
-            .store
-            .usage()
-            .remote
-            .is_some_and(|remote| remote.unseen.is_some());
-        if is_adopting {
+    /// Sends one page of the unsent blocks, and deletes one page of the unused objects. Returns
+    /// whether more work may be waiting.
+    ///
+    /// Sending continues after the hash in `cursor`, so that blocks that fail do not hold up the
+    /// others.
+    pub(super) async fn round(&self, cursor: &mut Option<ContentHash>) -> io::Result<bool> {
+        // Blocks that are older than the remote tier enter the queue step by step.
+        let usage = self.store.usage().remote;
+        let has_older_blocks = usage.is_some_and(|usage| usage.unseen.is_some());
+        if has_older_blocks {
             self.store.change_remote(RemoteChange::Adopt).await?;
         }
-        let (unsent, undeleted) = reading(|| self.due(*behind)).map_err(io::Error::other)?;
-        *behind = unsent.get(PAGE - 1).map(|name| name.hash);
-        let has_more = is_adopting || behind.is_some() || undeleted.len() == PAGE;
-        Self::each(unsent, |name| self.send(name))
-            .await
-            .and(Self::each(undeleted, |name| self.delete(name)).await)
-            .map(|()| has_more)
+
+        let (unsent, undeleted) = reading(|| {
+            let view = self.store.shared.view()?;
+            Ok((unsent_page(&view, *cursor)?, undeleted_page(&view)?))
+        })
+        .map_err(io::Error::other)?;
+        // After a page that is not full, the next round starts from the beginning.
+        *cursor = unsent.get(PAGE - 1).map(|last| last.hash);
+        let has_more = has_older_blocks || cursor.is_some() || undeleted.len() == PAGE;
+
+        // The deletions run even if a block could not be sent.
+        let sent = Self::for_all(unsent, |name| self.send(name)).await;
+        let deleted = Self::for_all(undeleted, |name| self.delete(name)).await;
+        sent?;
+        deleted?;
+        Ok(has_more)
     }
 
-    /// Tries all, and returns the first failure.
-    async fn each<F: Future<Output = io::Result<()>>>(
+    /// Runs `act` for all `names`, [`AT_ONCE`] at a time, even if some fail. Returns the first
+    /// error.
+    async fn for_all<F: Future<Output = io::Result<()>>>(
         names: Vec<ObjectName>,
         act: impl Fn(ObjectName) -> F,
     ) -> io::Result<()> {
-        stream::iter(names)
+        let results: Vec<io::Result<()>> = stream::iter(names)
             .map(act)
             .buffer_unordered(AT_ONCE)
-            .collect::<Vec<_>>()
-            .await
-            .into_iter()
             .collect()
+            .await;
+        results.into_iter().collect()
     }
 
-    fn due(
-        &self,
-        behind: Option<ContentHash>,
-    ) -> Result<(Vec<ObjectName>, Vec<ObjectName>), redb::Error> {
-        let view = self.store.shared.view()?;
-        let start = behind
-            .as_ref()
-            .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
-        let unsent = view
-            .range(tables::UNSENT, (start, Bound::Unbounded))?
-            .take(PAGE);
-        let unsent = unsent.map(|row| {
-            row.map(|(hash, serial)| ObjectName {
-                hash: ContentHash(*hash.value()),
-                serial: serial.value(),
-            })
-        });
-        let undeleted = view
-            .range(tables::UNDELETED, ..)?
-            .take(PAGE)
-            .map(|row| row.map(|(key, _)| tables::undeleted_name(key.value())));
-        Ok((
-            unsent.collect::<Result<_, _>>()?,
-            undeleted.collect::<Result<_, _>>()?,
-        ))
-    }
+    /// Uploads a block, and reads its last byte back to make sure that the object exists. Returns
+    /// false if the block is gone or damaged. Blocks the thread.
+    fn upload(&self, name: ObjectName) -> io::Result<bool> {
+        let remote = self.remote()?;
+        let inspection = self.store.inspect(name.hash).map_err(io::Error::other)?;
+        let Inspection::InSteps(steps) = inspection else {
+            return Ok(false);
+        };
 
-    async fn send(&self, name: ObjectName) -> io::Result<()> {
-        let is_sent = self.blocking(move |offloader| {
-            let remote = offloader.remote()?;
-            let key = name.to_string();
-            // If the block is gone or damaged, the writer takes it off the queue.
-            let Inspection::Begun(steps) = offloader
-                .store
-                .inspect(name.hash)
-                .map_err(io::Error::other)?
-            else {
-                return Ok(false);
-            };
-            let file = &steps.file;
-            let size = steps.file.size();
-            remote.write(&key, size, &|range| checked(file, range))?;
-            let is_there = remote.read(&key, size - 1..size)? == checked(file, size - 1..size)?;
-            if is_there {
-                Ok(true)
-            } else {
-                Err(io::Error::other(
-                    "the object store returned different data than was uploaded",
-                ))
-            }
-        });
-        if is_sent.await? {
-            self.store.change_remote(RemoteChange::Sent(name)).await
-        } else {
-            Ok(())
+        let file = &steps.file;
+        let key = name.to_string();
+        remote.write(&key, file.size(), &|range| read_verified(file, range))?;
+
+        let last_byte = file.size() - 1..file.size();
+        if remote.read(&key, last_byte.clone())? != read_verified(file, last_byte)? {
+            return Err(io::Error::other(
+                "the object store returned different data than was uploaded",
+            ));
         }
+        Ok(true)
     }
 
+    /// Uploads a block, and commits that it is offloaded.
+    async fn send(&self, name: ObjectName) -> io::Result<()> {
+        let is_sent = self
+            .run_blocking(move |offloader| offloader.upload(name))
+            .await?;
+        // If the block is gone or damaged instead, the writer takes it off the queue.
+        if is_sent {
+            self.store.change_remote(RemoteChange::Sent(name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes an object, and commits that it is gone.
     async fn delete(&self, name: ObjectName) -> io::Result<()> {
-        self.blocking(move |offloader| offloader.remote()?.delete(&name.to_string()))
+        self.run_blocking(move |offloader| offloader.remote()?.delete(&name.to_string()))
             .await?;
         self.store.change_remote(RemoteChange::Deleted(name)).await
     }
 
-    async fn bring_back(&self) {
+    /// Downloads the objects that clients have read to the local disk, one after the other.
+    async fn run_recalls(&self) {
         loop {
             let next = self.link.recalls.lock().pop_first();
             let Some((name, size)) = next else {
-                sleep(IDLE).await;
+                sleep(IDLE_PAUSE).await;
                 continue;
             };
             if let Err(error) = self.recall(name, size).await {
-                tracing::debug!(%name, %error, "cannot download a block from the object store to the local disk");
+                tracing::debug!(
+                    %name,
+                    %error,
+                    "cannot download a block from the object store to the local disk"
+                );
             }
         }
     }
 
-    /// Gives an offloaded block a spare file, if it is worth its place in the cache.
+    /// Downloads an offloaded block into a local file, unless it has one or is too large for the
+    /// cache.
     pub(super) async fn recall(&self, name: ObjectName, size: u64) -> io::Result<()> {
         let _guard = BlockGuard::new(&self.store.shared, name.hash);
-        let Some(BlockReader::File(object)) =
-            self.store.block(name.hash).map_err(io::Error::other)?
-        else {
+        let block = self.store.block(name.hash).map_err(io::Error::other)?;
+        let Some(BlockReader::File(reader)) = block else {
             return Ok(());
         };
-        if object.object().is_none() || !self.store.may_cache(size) {
+        if !reader.is_from_remote() || !self.store.may_cache(size) {
             return Ok(());
         }
+
         let mut booking = Booking::new(&self.store.shared);
         booking.extend(size).await?;
-        let placed = self.blocking(move |offloader| {
-            let shared = &offloader.store.shared;
-            let file = shared.folder.disk.temporary()?;
-            for offset in (0..size).step_by(STEP) {
-                // Without --space, cache makes way only as the disk fills.
-                tokio::runtime::Handle::current().block_on(booking.extend(0))?;
-                let _room = shared.claim_room(STEP as u64)?;
-                file.file.write_around_cache(
-                    offset,
-                    &checked(&object, offset..size.min(offset + STEP as u64))?,
-                )?;
-            }
-            shared.guards.wait_for_deletion(name.hash);
-            shared
-                .folder
-                .disk
-                .place(name.hash, &file, None)
-                .map(|()| booking)
+        let download = self.run_blocking(move |offloader| {
+            offloader.download(&reader, name.hash, size, &mut booking)?;
+            Ok(booking)
         });
-        let _booking = placed.await?;
+        // The space stays booked until the commit counts the file.
+        let _booking = download.await?;
         self.store.change_remote(RemoteChange::Recalled(name)).await
+    }
+
+    /// Copies a block from `reader` into a durable file in the data folder. Blocks the thread.
+    fn download(
+        &self,
+        reader: &FileReader,
+        hash: ContentHash,
+        size: u64,
+        booking: &mut Booking,
+    ) -> io::Result<()> {
+        let shared = &self.store.shared;
+        let temporary = shared.folder.disk.temporary()?;
+        for offset in (0..size).step_by(STEP) {
+            // Without --space, cache makes way only as the disk fills. Booking nothing waits for
+            // that.
+            tokio::runtime::Handle::current().block_on(booking.extend(0))?;
+            let _room = shared.claim_room(STEP as u64)?;
+            let chunk = read_verified(reader, offset..size.min(offset + STEP as u64))?;
+            temporary.file.write_around_cache(offset, &chunk)?;
+        }
+        shared.guards.wait_for_deletion(hash);
+        // The Merkle tree has stayed on the disk.
+        shared.folder.disk.place(hash, &temporary, None)
     }
 
     fn remote(&self) -> io::Result<&dyn RemoteTier> {
@@ -239,7 +252,8 @@ impl Offloader {
             .map_err(io::Error::other)
     }
 
-    async fn blocking<T: Send + 'static>(
+    /// Runs `work` on the blocking pool.
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -250,11 +264,36 @@ impl Offloader {
     }
 }
 
-fn checked(block: &FileReader, range: Range<u64>) -> io::Result<Bytes> {
-    block
-        .read(
-            range.start,
-            usize::try_from(range.end - range.start).map_err(io::Error::other)?,
-        )
-        .map_err(io::Error::other)
+/// Lists the next page of the blocks that wait to be sent, beginning after the hash `after`.
+fn unsent_page(view: &View, after: Option<ContentHash>) -> Result<Vec<ObjectName>, redb::Error> {
+    let start = after
+        .as_ref()
+        .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
+    let mut names = Vec::new();
+    for row in view
+        .range(tables::UNSENT, (start, Bound::Unbounded))?
+        .take(PAGE)
+    {
+        let (hash, serial) = row?;
+        names.push(ObjectName {
+            hash: ContentHash(*hash.value()),
+            serial: serial.value(),
+        });
+    }
+    Ok(names)
+}
+
+/// Lists the first page of the objects that wait to be deleted.
+fn undeleted_page(view: &View) -> Result<Vec<ObjectName>, redb::Error> {
+    let mut names = Vec::new();
+    for row in view.range(tables::UNDELETED, ..)?.take(PAGE) {
+        let (key, _) = row?;
+        names.push(tables::undeleted_name(key.value()));
+    }
+    Ok(names)
+}
+
+fn read_verified(block: &FileReader, range: Range<u64>) -> io::Result<Bytes> {
+    let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
+    block.read(range.start, length).map_err(io::Error::other)
 }

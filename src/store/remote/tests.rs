@@ -211,7 +211,7 @@ async fn a_restored_store_keeps_an_offloaded_block_on_its_own_disk() {
     let [piece, data] = ["piece", "data"].map(|name| dir.path().join(name));
     std::fs::write(&piece, &scene.bytes).unwrap();
     let source = |_| std::fs::File::open(&piece).map(Some);
-    let store = Restoration::of_dump((&data, &[]), CLUSTER, [9; 32], &dump[..], &source, false)
+    let store = Restoration::of_dump(&data, &[], CLUSTER, [9; 32], &dump[..], &source, false)
         .unwrap()
         .0
         .finish(true)
@@ -235,7 +235,7 @@ async fn a_remote_tier_that_is_away_or_seems_empty_confirms_nothing_and_loses_no
         Some(RemoteTierError::Unmarked)
     );
     *scene.remote.objects.lock() = objects;
-    scene.offloader.look().await.unwrap();
+    scene.offloader.check_marker().await.unwrap();
     assert!(scene.reads());
 }
 
@@ -387,13 +387,13 @@ async fn spare_files_stay_while_the_bucket_is_empty() {
     let scene = Scene::unsent().await;
     scene.carry().await;
     let objects = std::mem::take(&mut *scene.remote.objects.lock());
-    assert!(scene.offloader.look().await.is_err());
+    assert!(scene.offloader.check_marker().await.is_err());
     scene.remote.is_away.store(true, Ordering::Relaxed);
-    assert!(scene.offloader.look().await.is_err());
+    assert!(scene.offloader.check_marker().await.is_err());
     assert!(!scene.squeeze().await && scene.reads());
     scene.remote.is_away.store(false, Ordering::Relaxed);
     *scene.remote.objects.lock() = objects;
-    scene.offloader.look().await.unwrap();
+    scene.offloader.check_marker().await.unwrap();
     assert!(scene.squeeze().await && scene.reads());
 }
 

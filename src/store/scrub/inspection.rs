@@ -49,16 +49,16 @@ pub(crate) struct RowCheck {
     pub(crate) are_indexes_right: bool,
 }
 
-/// What came of beginning to check a block.
+/// The result of opening a block for a check.
 pub enum Inspection {
     /// The block is not here any more.
     Gone,
     /// It is damaged, and no longer counts as here.
     Damaged,
-    /// All of it was checked and is right: that many bytes.
-    Right(u64),
+    /// It is small and intact, and has that many bytes.
+    Intact(u64),
     /// It is large, and has to be checked step by step.
-    Begun(Steps),
+    InSteps(Steps),
 }
 
 /// Checks a large block in steps.
@@ -68,14 +68,13 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Checks the next bytes and returns how many they were; 0 at the end. Blocks.
+    /// Verifies the next bytes of the block, and returns how many they were. Returns 0 at the end.
+    /// Blocks the thread.
     pub fn step(&mut self) -> Result<u64, ReadError> {
         let length = STEP.min(self.file.size() - self.offset);
         if length > 0 {
-            self.file.verify(
-                self.offset,
-                usize::try_from(length).map_err(std::io::Error::other)?,
-            )?;
+            let bytes = usize::try_from(length).map_err(std::io::Error::other)?;
+            self.file.verify(self.offset, bytes)?;
             self.offset += length;
         }
         Ok(length)
@@ -83,7 +82,8 @@ impl Steps {
 }
 
 impl Store {
-    /// The block after `behind`, in the order of hashes.
+    /// Returns the stored block with the lowest hash above `behind`, or the first block if that is
+    /// `None`.
     pub fn next_block(
         &self,
         behind: Option<ContentHash>,
@@ -101,16 +101,19 @@ impl Store {
         })
     }
 
-    /// Begins to check a block. Blocks.
+    /// Opens a block for a check. A small block is verified at once, and a large one by the steps
+    /// in the result. Blocks the thread.
     pub fn inspect(&self, hash: ContentHash) -> Result<Inspection, StoreError> {
         let shared = &self.shared;
-        let file = match blocks::open_now(shared, hash)? {
+        let file = match blocks::open_blocking(shared, hash)? {
             None if shared.damages.is_noted(hash) => return Ok(Inspection::Damaged),
             None => return Ok(Inspection::Gone),
-            Some(BlockReader::Inline(bytes)) => return Ok(Inspection::Right(bytes.len() as u64)),
+            Some(BlockReader::Inline(bytes)) => return Ok(Inspection::Intact(bytes.len() as u64)),
             Some(BlockReader::File(file)) => file,
         };
-        // A spare file may go at any time, so it counts only if its object is there too.
+
+        // The local file of an offloaded block may be evicted at any time. So also test that its
+        // object exists, by reading the last byte of that.
         if !file.is_from_remote()
             && let Some(object) = shared.object(hash, file.size())?
         {
@@ -127,70 +130,77 @@ impl Store {
                 }
             }
         }
-        Ok(Inspection::Begun(Steps { file, offset: 0 }))
+        Ok(Inspection::InSteps(Steps { file, offset: 0 }))
     }
 
-    /// Reads every byte of a block, and returns whether it is here and right. Blocks.
+    /// Reads every byte of a block, and returns whether this node has an intact copy. Blocks the
+    /// thread.
     pub fn is_whole(&self, hash: ContentHash) -> bool {
-        match self.inspect(hash) {
-            Ok(Inspection::Right(_)) => true,
-            Ok(Inspection::Begun(mut steps)) => loop {
-                match steps.step() {
-                    Ok(1..) => {}
-                    ended => return ended.is_ok(),
-                }
-            },
-            Ok(Inspection::Gone | Inspection::Damaged) | Err(_) => false,
+        let mut steps = match self.inspect(hash) {
+            Ok(Inspection::InSteps(steps)) => steps,
+            Ok(Inspection::Intact(_)) => return true,
+            Ok(Inspection::Gone | Inspection::Damaged) | Err(_) => return false,
+        };
+        loop {
+            match steps.step() {
+                Ok(0) => return true,
+                Ok(_) => {}
+                Err(_) => return false,
+            }
         }
     }
 
-    /// Checks all records, and the indexes against them. Blocks.
+    /// Checks all records, and the indexes against them. Blocks the thread.
     pub(crate) fn check_rows(&self) -> Result<RowCheck, StoreError> {
+        let shared = &self.shared;
         reading(|| {
-            // Within a checkpoint there is no summary to check.
-            let no_checkpoint = self.shared.database.checkpoint.lock();
-            let view = self.shared.view()?;
+            // During a checkpoint the database has no summary to check.
+            let no_checkpoint = shared.database.checkpoint.lock();
+            let view = shared.view()?;
             drop(no_checkpoint);
-            let mut checked = rows::Checked::new(&self.shared.hasher);
+
+            let mut checked = rows::Checked::new(&shared.hasher);
             for partition in 0..=u8::MAX {
                 // A node that stops waits for this thread.
-                if self.shared.queue.is_closed() {
+                if shared.queue.is_closed() {
                     return Err(redb::Error::DatabaseClosed);
                 }
                 checked.join(rows::check_share(
                     &view,
-                    &self.shared.hasher,
+                    &shared.hasher,
                     partition..=partition,
                 )?);
             }
+
+            // The indexes can be judged only against intact records.
             let damaged = checked.damaged.len();
+            let are_indexes_right = damaged > 0 || checked.matches_indexes(&view)?;
             Ok(RowCheck {
                 damaged,
-                are_indexes_right: damaged > 0 || checked.matches_indexes(&view)?,
+                are_indexes_right,
             })
         })
     }
 
-    /// Does the check that the opening has left out, if it has. A fault degrades the store, and the
-    /// reopening repairs it. Blocks.
+    /// Checks the records and their indexes, if the start has skipped that. Damage degrades the
+    /// store, whose reopening then repairs it. Blocks the thread.
     pub(crate) fn verify_records(&self) -> Result<(), StoreError> {
         if self.shared.is_verified.load(Ordering::Relaxed) {
             return Ok(());
         }
-        match self.check_rows()? {
-            RowCheck {
-                damaged: 0,
-                are_indexes_right: true,
-            } => self.shared.is_verified.store(true, Ordering::Relaxed),
-            _ => self.shared.database.health.degrade(Degraded {
+        let rows = self.check_rows()?;
+        if rows.damaged == 0 && rows.are_indexes_right {
+            self.shared.is_verified.store(true, Ordering::Relaxed);
+        } else {
+            self.shared.database.health.degrade(Degraded {
                 why: "a record or an index is damaged".to_owned(),
                 no_room: false,
-            }),
+            });
         }
         Ok(())
     }
 
-    /// The progress of a scrub that was stored last.
+    /// Returns the progress of a scrub that was stored last.
     pub fn scrub(&self) -> Result<Option<ScrubState>, StoreError> {
         reading(|| self.shared.view()?.meta(tables::SCRUB))
     }

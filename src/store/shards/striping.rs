@@ -1,11 +1,14 @@
-//! The format of shards (proposal 0063). It is a format on disk: the tests pin its bytes.
+//! The format of shards (proposal 0063). It is a format on disk: the tests check its exact bytes.
 //!
 //! ```text
 //!  block    | 128 KiB                 | 128 KiB                 | rest   |
-//!  stripes  | proof and bytes, padded | proof and bytes, padded | ...    |   Bao encoding of that range
-//!  units    | 0 | 1 | 2 | 3 |  4 | 5                                         k equal parts, and m of parity
+//!  stripes  | proof and bytes, padded | proof and bytes, padded | ...    |
+//!  units    | 0 | 1 | 2 | 3 |  4 | 5
 //!  shard 1  | unit 1 of stripe 0 | unit 1 of stripe 1 | ... | label |
 //! ```
+//!
+//! A *stripe* is the Bao encoding of a range of the block. It is cut into k data *units* of equal
+//! size, from which m parity units are computed.
 //!
 //! 1. A stripe carries its own Merkle proof. So any k units of it can be verified against the hash
 //!    of the block.
@@ -23,12 +26,10 @@ use gossip_cdn_protocol::{Block, ContentHash};
 use parking_lot::Mutex;
 use rustfs_erasure_codec::galois_8::ReedSolomon;
 
-use crate::blocks::tree::{self, GROUP};
+use crate::blocks::tree::{self, GROUP, TREE_NODE};
 
 /// The bytes of a block in each of its stripes but the last.
 const STRIPE: u64 = 128 << 10;
-/// The bytes of one inner node of a Merkle tree.
-const PAIR: u64 = 64;
 /// The end of a label.
 const MAGIC: &[u8; 8] = b"gcshard1";
 /// The bytes of a label: the hash and the size of the block, the shard, and [`MAGIC`].
@@ -57,7 +58,7 @@ pub struct Stripe {
 }
 
 impl Stripe {
-    /// The numbers of the stripes that a range of a block touches.
+    /// Returns the numbers of the stripes that a range of a block touches.
     pub fn covering(range: &Range<u64>) -> Range<u64> {
         range.start / STRIPE..range.end.div_ceil(STRIPE)
     }
@@ -67,26 +68,26 @@ impl Stripe {
         number * STRIPE
     }
 
-    /// The bytes of a block that the stripe with that number has. The range is empty if there is no
-    /// such stripe.
+    /// Returns the bytes of a block that the stripe with that number has. The range is empty if
+    /// there is no such stripe.
     pub(crate) fn range_in(block: Block, number: u64) -> Range<u64> {
         let start = number.saturating_mul(STRIPE);
         start..block.size.min(start.saturating_add(STRIPE))
     }
 
-    /// Its bytes. Fails unless they are those of that block.
+    /// Decodes the bytes of the stripe. Fails unless they match the hash of `block`.
     pub fn verified(&self, block: Block) -> io::Result<Vec<u8>> {
         tree::decode(block.hash, block.size, &self.range, &self.encoded)
     }
 }
 
 impl Striping {
-    /// The number of stripes.
+    /// Returns the number of stripes.
     pub fn count(self) -> u64 {
         self.block.size.div_ceil(STRIPE)
     }
 
-    /// A stripe without its encoding.
+    /// Returns the stripe with that number, with an empty buffer for its encoding.
     pub(super) fn empty(self, number: u64) -> Stripe {
         Stripe {
             number,
@@ -95,31 +96,42 @@ impl Striping {
         }
     }
 
-    /// Every stripe has room for the longest proof: its ancestors in the tree, and its own inner
-    /// nodes.
+    /// Returns the length of each unit of the stripe with that number: its bytes and its Merkle
+    /// proof, divided among the data shards.
     fn unit_size(self, stripe: u64) -> usize {
-        let proof = PAIR
-            * (u64::from(self.count().next_power_of_two().ilog2()) + STRIPE / GROUP as u64 - 1);
+        // Every stripe has room for the longest proof: its ancestors in the tree, and its own inner
+        // nodes.
+        let ancestors = u64::from(self.count().next_power_of_two().ilog2());
+        let inner_nodes = STRIPE / GROUP as u64 - 1;
+        let proof = (ancestors + inner_nodes) * TREE_NODE as u64;
+
         let range = Stripe::range_in(self.block, stripe);
-        usize::try_from(proof + range.end - range.start)
-            .unwrap_or(usize::MAX)
-            .div_ceil(self.code.data())
+        let encoded = usize::try_from(proof + range.end - range.start).unwrap_or(usize::MAX);
+        encoded.div_ceil(self.code.data())
     }
 
-    /// The offset and the length of some stripes in a shard; `None` unless the block has them.
+    /// Returns the offset and the length of the units of some stripes in a shard's file. Returns
+    /// `None` if the block lacks those stripes, or if the code does not apply to the block.
     pub fn span(self, stripes: &Range<u64>) -> Option<(u64, usize)> {
-        let is_valid = !stripes.is_empty()
-            && stripes.end <= self.count()
-            && self.code.applies_to(self.block.size);
-        is_valid.then(|| {
-            (
-                stripes.start * self.unit_size(0) as u64,
-                stripes.clone().map(|stripe| self.unit_size(stripe)).sum(),
-            )
-        })
+        let has_stripes = !stripes.is_empty() && stripes.end <= self.count();
+        if !has_stripes || !self.code.applies_to(self.block.size) {
+            return None;
+        }
+        // Only the last stripe can be shorter than the first.
+        let offset = stripes.start * self.unit_size(0) as u64;
+        let length = stripes.clone().map(|stripe| self.unit_size(stripe)).sum();
+        Some((offset, length))
     }
 
-    /// The last bytes of a shard.
+    /// Returns the length of each shard's file, or `None` if the code does not apply to the block.
+    pub(crate) fn shard_size(self) -> Option<u64> {
+        let last_stripe = self.count().saturating_sub(1)..self.count();
+        let (offset, length) = self.span(&last_stripe)?;
+        Some(offset + (length + LABEL) as u64)
+    }
+
+    /// Returns the label that ends a shard's file: the hash and the size of the block, the shard,
+    /// and a magic number.
     pub fn label(self, shard: Shard) -> Vec<u8> {
         [
             &self.block.hash.0[..],
@@ -130,90 +142,95 @@ impl Striping {
         .concat()
     }
 
-    /// The units of a stripe, in the order of their indexes. The stripe may come from another code.
-    pub(super) fn split(
-        self,
-        Stripe {
-            number,
-            mut encoded,
-            ..
-        }: Stripe,
-        needs_parity: bool,
-    ) -> io::Result<Vec<Bytes>> {
-        let size = self.unit_size(number);
-        encoded.resize(size * self.code.data(), 0);
+    /// Cuts a stripe into its data units, followed by its parity units if `needs_parity`. The
+    /// stripe may have been joined from the shards of another code.
+    pub(super) fn split(self, stripe: Stripe, needs_parity: bool) -> io::Result<Vec<Bytes>> {
+        let unit_size = self.unit_size(stripe.number);
+        let mut encoded = stripe.encoded;
+        encoded.resize(unit_size * self.code.data(), 0);
+
         if needs_parity {
-            encoded.extend_from_slice(&vec![0; size * self.code.parity()]);
+            encoded.extend_from_slice(&vec![0; unit_size * self.code.parity()]);
             let codec = self.codec()?;
-            let mut units = Vec::from_iter(encoded.chunks_mut(size));
-            // Unit by unit, because only then does the library choose its instructions by the
-            // processor.
+            let mut units = Vec::from_iter(encoded.chunks_mut(unit_size));
+            // Encode unit by unit, because only then does the library use the fastest instructions
+            // of the processor.
             for index in 0..self.code.data() {
                 codec
                     .encode_single(index, &mut units)
                     .map_err(io::Error::other)?;
             }
         }
-        let units = Bytes::from(encoded);
-        Ok(units
-            .chunks(size)
-            .map(|unit| units.slice_ref(unit))
+
+        let all_units = Bytes::from(encoded);
+        Ok(all_units
+            .chunks(unit_size)
+            .map(|unit| all_units.slice_ref(unit))
             .collect())
     }
 
-    /// What one shard has of a stripe.
+    /// Computes the unit that `shard` has of a stripe.
     pub fn unit(self, shard: Shard, stripe: Stripe) -> io::Result<Bytes> {
-        Ok(self
-            .split(stripe, shard.index() >= self.code.data())?
-            .swap_remove(shard.index()))
+        let is_parity = shard.index() >= self.code.data();
+        let mut units = self.split(stripe, is_parity)?;
+        Ok(units.swap_remove(shard.index()))
     }
 
-    /// Puts stripes together from their [`Self::span`] in enough different shards.
+    /// Rebuilds some stripes from `spans`, which has their [`Self::span`] of at least k different
+    /// shards. The stripes are not verified yet.
     pub fn join(
         self,
         stripes: Range<u64>,
         spans: &[(Shard, Bytes)],
     ) -> impl Iterator<Item = io::Result<Stripe>> {
-        stripes.enumerate().map(move |(place, number)| {
-            let start = place * self.unit_size(0);
-            let size = self.unit_size(number);
-            let unit_of = |wanted: Shard| {
-                spans
-                    .iter()
-                    .find(|(shard, _)| *shard == wanted)?
-                    .1
-                    .get(start..start + size)
-            };
-            let mut units = Vec::from_iter(self.code.shards().map(unit_of));
-            let has_all_data = units[..self.code.data()].iter().all(Option::is_some);
-            units.truncate(if has_all_data {
-                self.code.data()
-            } else {
-                self.code.width()
-            });
-            let mut stripe = self.empty(number);
-            for unit in &units {
-                match unit {
-                    Some(unit) => stripe.encoded.extend_from_slice(unit),
-                    None => stripe.encoded.extend_from_slice(&vec![0; size]),
-                }
-            }
-            if !has_all_data {
-                let mut slots = Vec::from_iter(
-                    stripe
-                        .encoded
-                        .chunks_mut(size)
-                        .zip(units.iter().map(Option::is_some)),
-                );
-                self.codec()?
-                    .reconstruct_data(&mut slots)
-                    .map_err(io::Error::other)?;
-            }
-            stripe.encoded.truncate(size * self.code.data());
-            Ok(stripe)
+        stripes.enumerate().map(move |(index, number)| {
+            let offset = index * self.unit_size(0);
+            self.join_stripe(number, spans, offset)
         })
     }
 
+    /// Rebuilds the stripe with that number from its units, which begin at `offset` in each of the
+    /// `spans`.
+    fn join_stripe(
+        self,
+        number: u64,
+        spans: &[(Shard, Bytes)],
+        offset: usize,
+    ) -> io::Result<Stripe> {
+        let unit_size = self.unit_size(number);
+        let data_units = self.code.data();
+
+        // The unit of each shard, or `None` if it is not available.
+        let mut units: Vec<Option<&[u8]>> = Vec::with_capacity(self.code.width());
+        for wanted in self.code.shards() {
+            let span = spans.iter().find(|(shard, _)| *shard == wanted);
+            units.push(span.and_then(|(_, bytes)| bytes.get(offset..offset + unit_size)));
+        }
+        // The data units are the stripe itself. Parity is needed only to replace absent ones.
+        let has_all_data = units[..data_units].iter().all(Option::is_some);
+        if has_all_data {
+            units.truncate(data_units);
+        }
+
+        let mut stripe = self.empty(number);
+        for unit in &units {
+            match unit {
+                Some(unit) => stripe.encoded.extend_from_slice(unit),
+                None => stripe.encoded.extend_from_slice(&vec![0; unit_size]),
+            }
+        }
+        if !has_all_data {
+            let is_present = units.iter().map(Option::is_some);
+            let mut slots = Vec::from_iter(stripe.encoded.chunks_mut(unit_size).zip(is_present));
+            self.codec()?
+                .reconstruct_data(&mut slots)
+                .map_err(io::Error::other)?;
+        }
+        stripe.encoded.truncate(unit_size * data_units);
+        Ok(stripe)
+    }
+
+    /// Returns the Reed-Solomon codec of this code, which is built at its first use.
     fn codec(self) -> io::Result<Arc<ReedSolomon>> {
         let mut codecs = CODECS.lock();
         if let Some(codec) = codecs.get(&self.code) {
@@ -221,17 +238,17 @@ impl Striping {
         }
         let codec =
             ReedSolomon::new(self.code.data(), self.code.parity()).map_err(io::Error::other)?;
-        Ok(Arc::clone(
-            codecs.entry(self.code).or_insert(Arc::new(codec)),
-        ))
+        let codec = Arc::new(codec);
+        codecs.insert(self.code, Arc::clone(&codec));
+        Ok(codec)
     }
 }
 
-/// The block and the shard that a label names.
+/// Returns the block and the shard that a label names, or `None` if the bytes are no label.
 pub(super) fn read_label(label: &[u8; LABEL]) -> Option<(ContentHash, Shard)> {
+    // The size of the block is between these two fields.
     let fields = label.strip_suffix(MAGIC)?;
-    Some((
-        ContentHash(*fields.first_chunk()?),
-        Shard::from_bytes(*fields.last_chunk()?)?,
-    ))
+    let block = ContentHash(*fields.first_chunk()?);
+    let shard = Shard::from_bytes(*fields.last_chunk()?)?;
+    Some((block, shard))
 }

@@ -21,10 +21,11 @@ use super::unverified::rest_of_page;
 use crate::blocks::damage::Evidence;
 use crate::blocks::medium::cause_of;
 use crate::blocks::presence;
+use crate::database::health::is_full;
 use crate::disks::file::DiskFile;
 use crate::remote::ObjectName;
-use crate::shards::striping::LABEL;
 use crate::upload::spill::Spill;
+use crate::view::View;
 use crate::writer::queue::{BlockRow, Request};
 use crate::{BlockGuard, Booking, INLINE_MAX, Shared, Stripe, Striping, reading, tables};
 
@@ -47,60 +48,71 @@ enum Replacement {
 }
 
 impl Suspect {
-    /// The length that it should have, in bytes.
+    /// Returns the length that it should have, in bytes.
     pub fn size(&self) -> u64 {
         self.row.size
     }
 
-    /// Whether a check is pointless for now: its disk is offline, or is about to take back all its
-    /// files.
+    /// Returns whether a check of the suspect is pointless for now: its disk is offline, or has
+    /// just returned and is about to have all its files checked.
     pub fn waits_for_disk(&self) -> bool {
-        match self.shared.online_disk(self.row.location.disk) {
-            Some(disk) => self.row.cause == SuspectCause::Offline && !disk.chores.lock().is_checked,
-            None => self.shared.disks.knows(self.row.location.disk),
-        }
+        let id = self.row.location.disk;
+        let Some(disk) = self.shared.online_disk(id) else {
+            // A disk that the operator has removed will not return.
+            return self.shared.disks.knows(id);
+        };
+        self.row.cause == SuspectCause::Offline && !disk.chores.lock().is_checked
     }
 
-    /// Reads all its bytes again, and computes its tree again if necessary. If they match its hash,
-    /// it counts again. If they are gone, it is forgotten. After an error it is still a suspect.
+    /// Reads all bytes of the suspect again, and computes its Merkle tree again if necessary. If
+    /// the bytes match its hash, it counts as stored again. If they are gone, it is forgotten.
+    /// After an error it is still a suspect.
     pub async fn check(&self) -> io::Result<()> {
         let suspect = self.clone();
         spawn_blocking(move || suspect.check_now()).await?
     }
 
+    /// Does the work of [`Self::check`] on the caller's thread.
     fn check_now(&self) -> io::Result<()> {
+        let location = self.row.location;
         match self.verify() {
             Ok(Some(row)) => self.commit(row),
             Ok(None) => {
                 self.shared
-                    .note_damage(self.hash, Evidence::NoFile(self.row.location));
+                    .note_damage(self.hash, Evidence::NoFile(location));
                 Ok(())
             }
             Err(error) => {
-                if let Some(cause) = cause_of(&error).filter(|cause| *cause > self.row.cause) {
+                // The database keeps the gravest cause.
+                if let Some(cause) = cause_of(&error)
+                    && cause > self.row.cause
+                {
                     self.shared
-                        .note_damage(self.hash, Evidence::File(self.row.location, cause));
+                        .note_damage(self.hash, Evidence::File(location, cause));
                 }
                 Err(error)
             }
         }
     }
 
-    /// The row with which it counts again; `None` if its bytes are gone.
+    /// Verifies the stored bytes of the suspect, and returns the row that makes them a copy again.
+    /// Returns `None` if the bytes are gone, and fails if they are wrong or cannot be read.
     fn verify(&self) -> io::Result<Option<BlockRow>> {
-        let &Self {
-            ref shared,
-            hash,
-            row,
-        } = self;
-        if row.size <= INLINE_MAX as u64 {
+        let shared = &self.shared;
+        let hash = self.hash;
+        if self.row.size <= INLINE_MAX as u64 {
             let bytes =
                 reading(|| tables::inline::get(&shared.view()?, hash)).map_err(io::Error::other)?;
-            return bytes.map(|bytes| self.small_row(bytes)).transpose();
+            let Some(bytes) = bytes else {
+                return Ok(None);
+            };
+            return Ok(Some(self.small_row(bytes)?));
         }
-        if let Some(serial) = row.object {
+
+        if let Some(serial) = self.row.object {
+            // Reading one byte shows only whether the object is gone.
             let object = shared
-                .open_object(ObjectName { hash, serial }, row.size)
+                .open_object(ObjectName { hash, serial }, self.row.size)
                 .map_err(io::Error::other)?;
             return match object.read_at(0, &mut [0]) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
@@ -109,15 +121,18 @@ impl Suspect {
                 )),
             };
         }
-        match shared.online_disk(row.location.disk) {
-            Some(disk) => presence::recognise(shared, &disk, hash),
-            None if shared.disks.knows(row.location.disk) => {
-                Err(io::ErrorKind::ResourceBusy.into())
-            }
+
+        let id = self.row.location.disk;
+        match shared.online_disk(id) {
+            Some(disk) => presence::adopt_file(shared, &disk, hash),
+            // The disk is offline.
+            None if shared.disks.knows(id) => Err(io::ErrorKind::ResourceBusy.into()),
+            // The operator has removed the disk.
             None => Ok(None),
         }
     }
 
+    /// Returns the row that stores a small block. Fails unless `bytes` match the hash.
     fn small_row(&self, bytes: Bytes) -> io::Result<BlockRow> {
         if ContentHash::of(&bytes) != self.hash {
             return Err(io::ErrorKind::InvalidData.into());
@@ -125,63 +140,71 @@ impl Suspect {
         Ok(BlockRow::small(&self.shared, self.hash, bytes))
     }
 
+    /// Commits the row of a verified copy, and waits for that. A suspect that was cache becomes
+    /// cache again.
     fn commit(&self, row: BlockRow) -> io::Result<()> {
         let row = BlockRow {
             is_cache: self.row.is_cache,
             ..row
         };
-        Handle::current()
-            .block_on(
-                self.shared
-                    .queue
-                    .ask(|reply| Request::Block(row, Some(reply))),
-            )
-            .map_err(io::Error::other)
+        let commit = self
+            .shared
+            .queue
+            .ask(|reply| Request::Block(row, Some(reply)));
+        Handle::current().block_on(commit).map_err(io::Error::other)
     }
 
-    /// Its block, and which piece of that it is. `None` for a shard whose block no live version
-    /// names.
+    /// Returns the block that the suspect belongs to, and which piece of that block it is. Returns
+    /// `None` for a shard whose block no live version refers to.
     pub fn piece(&self) -> Result<Option<(Block, Piece)>, StoreError> {
         reading(|| {
             let view = self.shared.view()?;
-            let Some(hash) = view
-                .get(tables::SHARD_FILES, &self.hash.0)?
-                .map(|row| ContentHash(*row.value().0))
-            else {
-                return Ok(Some((
-                    Block {
-                        hash: self.hash,
-                        size: self.row.size,
-                    },
-                    Piece::Whole,
-                )));
+            if let Some(row) = view.get(tables::SHARD_FILES, &self.hash.0)? {
+                let (block_hash, _sibling_hashes) = row.value();
+                return self.piece_as_shard(&view, ContentHash(*block_hash));
+            }
+            let block = Block {
+                hash: self.hash,
+                size: self.row.size,
             };
-            let stated_size = view.get(tables::MISSING, &hash.0)?.map(|row| row.value().0);
-            let Some(size) = view.copy(hash)?.map(|copy| copy.size).or(stated_size) else {
-                return Ok(None);
-            };
-            let Some((shard, _)) = view
-                .listed_shards(hash)?
-                .into_iter()
-                .find(|(_, file)| *file == self.hash)
-            else {
-                return Ok(None);
-            };
-            // A record may state a false size, with which the units would land at the wrong
-            // offsets.
-            let striping = Striping {
-                block: Block { hash, size },
-                code: shard.code(),
-            };
-            let last = striping.span(&(striping.count().saturating_sub(1)..striping.count()));
-            let fits = last
-                .is_some_and(|(offset, length)| offset + (length + LABEL) as u64 == self.row.size);
-            Ok(fits.then_some((striping.block, Piece::Shard(shard))))
+            Ok(Some((block, Piece::Whole)))
         })
     }
 
-    /// Rebuilds it from the stripes of its block, which `read` supplies by their numbers. It counts
-    /// again if this succeeds, and stays a suspect otherwise.
+    /// Returns the block with that hash, and which of its shards the suspect is. Returns `None` if
+    /// the size of the block is unknown, or does not agree with the size of the suspect.
+    fn piece_as_shard(
+        &self,
+        view: &View,
+        hash: ContentHash,
+    ) -> Result<Option<(Block, Piece)>, redb::Error> {
+        let stated_size = view.size_of_missing(hash)?;
+        let stored_size = view.copy(hash)?.map(|copy| copy.size);
+        let Some(size) = stored_size.or(stated_size) else {
+            return Ok(None);
+        };
+        let shards = view.listed_shards(hash)?;
+        let Some(&(shard, _)) = shards.iter().find(|(_, file)| *file == self.hash) else {
+            return Ok(None);
+        };
+
+        // A record may state a false size, with which a repair would write at the wrong offsets.
+        let block = Block { hash, size };
+        let striping = Striping {
+            block,
+            code: shard.code(),
+        };
+        if striping.shard_size() != Some(self.row.size) {
+            return Ok(None);
+        }
+        Ok(Some((block, Piece::Shard(shard))))
+    }
+
+    /// Rebuilds the suspect from the stripes of its block, which `read` supplies by their numbers.
+    /// It counts as stored again if this succeeds, and stays a suspect otherwise.
+    ///
+    /// The right bytes go into a new file. Only if no disk has room for that is the suspect's own
+    /// file overwritten.
     pub async fn rebuild(&self, read: impl AsyncFn(u64) -> io::Result<Stripe>) -> io::Result<()> {
         let _guard = BlockGuard::new(&self.shared, self.hash);
         let mut booking = Booking::new(&self.shared);
@@ -190,18 +213,13 @@ impl Suspect {
             result = self.write(Self::begin_beside, &read).await;
         }
         match result {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-                ) =>
-            {
-                self.write(Self::begin_in_place, &read).await
-            }
+            Err(error) if is_full(&error) => self.write(Self::begin_in_place, &read).await,
             result => result,
         }
     }
 
+    /// Writes the right bytes of the suspect stripe by stripe, and commits them. `begin` opens the
+    /// file that they go to, unless they are few enough for the database.
     async fn write(
         &self,
         begin: fn(&Self) -> io::Result<Replacement>,
@@ -211,49 +229,50 @@ impl Suspect {
             .piece()
             .map_err(io::Error::other)?
             .ok_or(io::ErrorKind::NotFound)?;
-        let suspect = self.clone();
-        let is_inline = self.row.size <= INLINE_MAX as u64;
-        let mut replacement = if is_inline {
+        let mut replacement = if self.row.size <= INLINE_MAX as u64 {
             Replacement::Memory(Vec::new())
         } else {
+            let suspect = self.clone();
             spawn_blocking(move || begin(&suspect)).await??
         };
+
         for number in Stripe::covering(&(0..block.size)) {
             let stripe = read(number).await?;
             let shared = Arc::clone(&self.shared);
-            replacement = spawn_blocking(move || {
-                replacement.append(&shared, &bytes_of(block, piece, stripe)?)
-            })
-            .await??;
+            let task = spawn_blocking(move || {
+                let bytes = piece_bytes(block, piece, stripe)?;
+                replacement.append(&shared, &bytes)
+            });
+            replacement = task.await??;
         }
+
         let suspect = self.clone();
         spawn_blocking(move || suspect.finish(replacement)).await?
     }
 
+    /// Creates a new file for the right bytes.
     fn begin_beside(&self) -> io::Result<Replacement> {
-        Ok(Replacement::NewFile(Box::new(Spill::new(
-            &self.shared,
-            self.row.size,
-        )?)))
+        let file = Spill::new(&self.shared, self.row.size)?;
+        Ok(Replacement::NewFile(Box::new(file)))
     }
 
+    /// Opens the suspect's own file, so that its wrong pages can be overwritten.
     fn begin_in_place(&self) -> io::Result<Replacement> {
         let disk = self
             .shared
             .online_disk(self.row.location.disk)
             .ok_or(io::ErrorKind::ResourceBusy)?;
-        Ok(Replacement::InPlace(
-            disk.open_for_repair(self.hash, self.row.size)?,
-            0,
-        ))
+        let file = disk.open_for_repair(self.hash, self.row.size)?;
+        Ok(Replacement::InPlace(file, 0))
     }
 
+    /// Makes a complete replacement durable, and commits it. Fails if it has the wrong hash.
     fn finish(&self, replacement: Replacement) -> io::Result<()> {
         match replacement {
             Replacement::Memory(bytes) => self.commit(self.small_row(bytes.into())?),
             Replacement::NewFile(spill) => {
-                // A file is named by its own hash. So a wrongly computed shard lands elsewhere, and
-                // is collected.
+                // A file is named by its own hash. So a wrongly computed shard gets another name,
+                // under which garbage collection deletes it after the commit.
                 let row = spill.place(&self.shared)?;
                 let is_right = row.hash == self.hash;
                 self.commit(row)?;
@@ -263,13 +282,17 @@ impl Suspect {
                     Err(io::ErrorKind::InvalidData.into())
                 }
             }
-            Replacement::InPlace(file, _) => file.sync().and_then(|()| self.check_now()),
+            Replacement::InPlace(file, _) => {
+                file.sync()?;
+                self.check_now()
+            }
         }
     }
 }
 
-/// Verifies a stripe, and returns the bytes that a piece has for it.
-fn bytes_of(block: Block, piece: Piece, stripe: Stripe) -> io::Result<Vec<u8>> {
+/// Verifies a stripe, and returns the bytes that `piece` has for it: the plain bytes for a whole
+/// copy, or one unit for a shard.
+fn piece_bytes(block: Block, piece: Piece, stripe: Stripe) -> io::Result<Vec<u8>> {
     let plain = stripe.verified(block)?;
     let Piece::Shard(shard) = piece else {
         return Ok(plain);
@@ -280,6 +303,7 @@ fn bytes_of(block: Block, piece: Piece, stripe: Stripe) -> io::Result<Vec<u8>> {
     };
     let is_last = stripe.range.end == block.size;
     let mut unit = striping.unit(shard, stripe)?.to_vec();
+    // The file of a shard ends with its label.
     if is_last {
         unit.extend(striping.label(shard));
     }
@@ -287,6 +311,7 @@ fn bytes_of(block: Block, piece: Piece, stripe: Stripe) -> io::Result<Vec<u8>> {
 }
 
 impl Replacement {
+    /// Adds the next bytes.
     fn append(self, shared: &Shared, bytes: &[u8]) -> io::Result<Self> {
         match self {
             Self::Memory(earlier) => Ok(Self::Memory([&earlier, bytes].concat())),

@@ -454,7 +454,7 @@ async fn a_kept_suspect_is_not_replaced_by_mere_cache() {
         .await
         .unwrap();
     let incoming = store.incoming(holder.hash, holder.block.size).unwrap();
-    let Next::Part(part) = incoming.next() else {
+    let Next::Fetch(part) = incoming.next() else {
         panic!("nothing has arrived")
     };
     let mut encoded = Vec::new();

@@ -1,7 +1,7 @@
 //! Reads what a piece has of one stripe, without verifying it. The only use of these bytes is
 //! [`Stripe::combine`].
 //!
-//! | piece | part |
+//! | piece | bytes |
 //! |---|---|
 //! | a shard | its unit of the stripe |
 //! | a whole copy with a Merkle tree | the Bao encoding of the stripe |
@@ -23,7 +23,7 @@ use gossip_cdn_protocol::{Block, ContentHash};
 use quick_cache::sync::Cache;
 use redb::Error;
 
-use crate::blocks::tree::{self, BLOCK, TREELESS_MAX, Tree};
+use crate::blocks::tree::{self, BAO_GROUP, TREELESS_MAX, Tree};
 use crate::disks::Location;
 use crate::disks::file::DiskFile;
 use crate::remote::ObjectName;
@@ -59,32 +59,38 @@ enum Tolerant {
 }
 
 impl Store {
-    /// What a piece has of the stripe with that number. **The bytes may be wrong.** Fails with
-    /// [`io::ErrorKind::NotFound`] if this node has no such piece, or the block no such stripe.
-    /// Blocks.
+    /// Reads what a piece has of the stripe with that number. **The bytes may be wrong.** Fails
+    /// with [`io::ErrorKind::NotFound`] if this node has no such piece, or the block has no such
+    /// stripe. Blocks the thread.
     pub fn read_unverified(&self, block: Block, piece: Piece, stripe: u64) -> io::Result<Bytes> {
         let shared = &self.shared;
-        let stored =
-            reading(|| StoredPiece::find(shared, block.hash, piece)).map_err(io::Error::other)?;
-        let range = Stripe::range_in(block, stripe);
-        let stored = stored
-            .filter(|_| !range.is_empty())
+        let stored = reading(|| StoredPiece::find(shared, block.hash, piece))
+            .map_err(io::Error::other)?
             .ok_or(io::ErrorKind::NotFound)?;
+        let range = Stripe::range_in(block, stripe);
+        if range.is_empty() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
         let data = stored.open(shared)?;
+
+        // The caller may state a false size for the block, so check it against the stored piece.
         match piece {
             Piece::Shard(shard) => {
-                let span = Striping {
+                let striping = Striping {
                     block,
                     code: shard.code(),
+                };
+                let (offset, length) = striping
+                    .span(&(stripe..stripe + 1))
+                    .ok_or(io::ErrorKind::NotFound)?;
+                if offset + length as u64 > stored.file.size {
+                    return Err(io::ErrorKind::NotFound.into());
                 }
-                .span(&(stripe..stripe + 1));
-                let is_inside =
-                    |(offset, length): &(u64, usize)| offset + *length as u64 <= stored.file.size;
-                let (offset, length) = span.filter(is_inside).ok_or(io::ErrorKind::NotFound)?;
                 data.read(offset, length)
             }
             Piece::Whole if stored.file != block => Err(io::ErrorKind::NotFound.into()),
             Piece::Whole => match usize::try_from(block.size) {
+                // Without a stored tree, only the whole block can be verified.
                 Ok(length) if length <= TREELESS_MAX => data.read(0, length),
                 Ok(_) | Err(_) => stored.encode(shared, &data, &range).map(Bytes::from),
             },
@@ -93,6 +99,7 @@ impl Store {
 }
 
 impl StoredPiece {
+    /// Looks up where this node has a piece of `block`, as a suspect or as a good copy.
     fn find(shared: &Shared, block: ContentHash, piece: Piece) -> Result<Option<Self>, Error> {
         let view = shared.view()?;
         let Some(hash) = view.possible_pieces(block)?.remove(&piece) else {
@@ -122,6 +129,7 @@ impl StoredPiece {
         }))
     }
 
+    /// Opens the bytes of the piece: in the database, in the remote tier, or in a file.
     fn open(&self, shared: &Shared) -> io::Result<Tolerant> {
         let Block { hash, size } = self.file;
         if size <= INLINE_MAX as u64 {
@@ -130,22 +138,24 @@ impl StoredPiece {
             return Ok(Tolerant::Memory(bytes.ok_or(io::ErrorKind::NotFound)?));
         }
         if let Some(serial) = self.object {
-            return shared
+            let object = shared
                 .open_object(ObjectName { hash, serial }, size)
-                .map(Tolerant::Object)
-                .map_err(io::Error::other);
+                .map_err(io::Error::other)?;
+            return Ok(Tolerant::Object(object));
         }
+
         let disk = shared
             .online_disk(self.location.disk)
             .ok_or(io::ErrorKind::ResourceBusy)?;
-        Ok(Tolerant::File(
-            disk.open(disk.block(hash))?
-                .ok_or(io::ErrorKind::NotFound)?,
-        ))
+        let file = disk
+            .open(disk.block(hash))?
+            .ok_or(io::ErrorKind::NotFound)?;
+        Ok(Tolerant::File(file))
     }
 
-    /// Encodes a range of a whole copy with its stored tree, or with a computed one if only the
-    /// tree is damaged.
+    /// Returns the Bao encoding of a range of a whole copy, whose bytes are `data`, even if it does
+    /// not match the hash. Uses the stored Merkle tree, or a computed one if only the tree is
+    /// damaged.
     fn encode(&self, shared: &Shared, data: &Tolerant, range: &Range<u64>) -> io::Result<Vec<u8>> {
         let Block { hash, size } = self.file;
         let disk = shared
@@ -153,40 +163,47 @@ impl StoredPiece {
             .ok_or(io::ErrorKind::ResourceBusy)?;
         let mut outboard = match disk.open(disk.outboard(hash)) {
             Ok(Some(file)) => Tolerant::File(file),
+            // A tree that cannot be opened reads as zeros.
             Ok(None) | Err(_) => Tolerant::Memory(Bytes::new()),
         };
+
+        // A verified encoding shows whether the range is intact, and if not, whether its tree is
+        // wrong.
         let mut encoded = Vec::new();
-        match (Tree {
+        let stored_tree = Tree {
             hash,
             size,
             outboard: &outboard,
-        })
-        .encode(data, range, &mut encoded)
+        };
+        let Err(error) = stored_tree.encode(data, range, &mut encoded) else {
+            return Ok(encoded);
+        };
+        if matches!(error, EncodeError::ParentHashMismatch(_))
+            && let Some(computed) = self.computed_tree(shared, data)?
         {
-            Ok(()) => return Ok(encoded),
-            Err(EncodeError::ParentHashMismatch(_)) => {
-                let compute = || {
-                    tree::compute(data, size)
-                        .map(|(found, tree)| (found == hash).then(|| tree.into()))
-                };
-                if let Some(computed) = shared
-                    .computed_trees
-                    .0
-                    .get_or_insert_with(&(hash, self.location.serial), compute)?
-                {
-                    outboard = Tolerant::Memory(computed);
-                }
-            }
-            Err(_) => {}
+            outboard = Tolerant::Memory(computed);
         }
+
+        // Encode the range again, this time without verifying it.
         encoded.clear();
         let outboard = PostOrderOutboard {
             root: hash.0.into(),
-            tree: BaoTree::new(size, BLOCK),
+            tree: BaoTree::new(size, BAO_GROUP),
             data: outboard,
         };
         encode_ranges(data, outboard, &tree::chunks(range), &mut encoded)?;
         Ok(encoded)
+    }
+
+    /// Computes the Merkle tree of a whole copy from its bytes, `data`, or takes it from the cache.
+    /// Returns `None` if those bytes do not match the hash.
+    fn computed_tree(&self, shared: &Shared, data: &Tolerant) -> io::Result<Option<Bytes>> {
+        let Block { hash, size } = self.file;
+        let ComputedTrees(cache) = &shared.computed_trees;
+        cache.get_or_insert_with(&(hash, self.location.serial), || {
+            let (actual_hash, tree) = tree::compute(data, size)?;
+            Ok((actual_hash == hash).then(|| tree.into()))
+        })
     }
 }
 
@@ -199,21 +216,26 @@ impl Tolerant {
 }
 
 impl ReadAt for Tolerant {
+    /// Reads some bytes. If the page at `position` is absent or unreadable, returns zeros up to the
+    /// end of that page.
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let page = buffer.len().min(rest_of_page(position));
-        let read = match self {
+        let length_in_page = buffer.len().min(rest_of_page(position));
+        let result = match self {
             Self::Memory(bytes) => (&bytes[..]).read_at(position, buffer),
+            // A long read may fail because of a later page, so try the first page alone too.
             Self::File(file) => file
                 .read_at(position, buffer)
-                .or_else(|_| file.read_at(position, &mut buffer[..page])),
+                .or_else(|_| file.read_at(position, &mut buffer[..length_in_page])),
             // An object store fails as a whole, and each further attempt would be a request.
             Self::Object(object) => return object.read_at(position, buffer),
         };
-        if let Ok(count @ 1..) = read {
-            return Ok(count);
+        match result {
+            Ok(0) | Err(_) => {
+                buffer[..length_in_page].fill(0);
+                Ok(length_in_page)
+            }
+            Ok(count) => Ok(count),
         }
-        buffer[..page].fill(0);
-        Ok(page)
     }
 }
 
@@ -223,7 +245,7 @@ impl Size for Tolerant {
     }
 }
 
-/// The number of bytes from an offset to the end of its page.
+/// Returns the number of bytes from an offset to the end of its page.
 pub(super) fn rest_of_page(offset: u64) -> usize {
     PAGE - usize::try_from(offset % PAGE as u64).unwrap_or(0)
 }

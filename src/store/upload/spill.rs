@@ -8,7 +8,6 @@ use std::io;
 use std::sync::Arc;
 
 use crc_fast::{CrcAlgorithm, Digest};
-use gossip_cdn_protocol::ContentHash;
 
 use crate::Shared;
 use crate::blocks::tree::{TREELESS_MAX, TreeFile};
@@ -38,9 +37,10 @@ impl Spill {
         let mut tried = Vec::new();
         shared
             .on_any_disk(bytes, &mut tried, Self::on)
-            .map(|spill| spill.after(tried))
+            .map(|spill| spill.with_tried(tried))
     }
 
+    /// Creates the temporary files of a block on `disk`.
     fn on(disk: &Arc<Disk>) -> io::Result<Self> {
         let written = Written {
             data: disk.temporary()?,
@@ -54,7 +54,8 @@ impl Spill {
         })
     }
 
-    fn after(self, tried: Vec<DiskId>) -> Self {
+    /// Notes the disks that were tried for this block, so that it never returns to one of them.
+    fn with_tried(self, tried: Vec<DiskId>) -> Self {
         Self {
             written: Written {
                 tried,
@@ -68,7 +69,8 @@ impl Spill {
         self.written.length
     }
 
-    /// Takes the next buffer.
+    /// Appends the next buffer. If the disk fails or is full, moves the block to another disk
+    /// first.
     pub(crate) fn absorb(mut self, shared: &Shared, buffer: &[u8]) -> io::Result<Self> {
         while let Err(error) = self.append(shared, buffer) {
             self = self.written.relocate(shared, buffer.len() as u64, error)?;
@@ -76,6 +78,7 @@ impl Spill {
         Ok(self)
     }
 
+    /// Writes a buffer to the end of the file, and adds it to the tree and the checksum.
     fn append(&mut self, shared: &Shared, buffer: &[u8]) -> io::Result<()> {
         let Written {
             data,
@@ -97,15 +100,15 @@ impl Spill {
     pub(crate) fn place(mut self, shared: &Arc<Shared>) -> io::Result<BlockRow> {
         loop {
             let Self { written, tree } = self;
-            let place = |(hash, outboard): (ContentHash, TempFile)| {
+            let placed = tree.finish().and_then(|(hash, outboard)| {
                 shared.place(
                     hash,
                     written.length,
                     &written.data,
                     Some(&outboard).filter(|_| written.length > TREELESS_MAX as u64),
                 )
-            };
-            match tree.finish().and_then(place) {
+            });
+            match placed {
                 Ok(row) => return Ok(row),
                 Err(error) => self = written.relocate(shared, 0, error)?,
             }
@@ -114,20 +117,21 @@ impl Spill {
 }
 
 impl Written {
-    /// Copies the bytes to a disk that has room for `more` besides. Fails with `error` if there is
-    /// none.
+    /// Copies the bytes so far to another disk that has room for `more` bytes besides, after a
+    /// write has failed with `error`. Fails with that error if no disk takes them.
     fn relocate(mut self, shared: &Shared, more: u64, error: io::Error) -> io::Result<Spill> {
         let mut tried = std::mem::take(&mut self.tried);
-        let error = self.data.disk().blamed_for(error);
+        let error = self.data.disk().error_for_caller(error);
         match shared.on_any_disk(self.length + more, &mut tried, |disk| {
             self.copy_to(shared, disk)
         }) {
-            Ok(Some(spill)) => Ok(spill.after(tried)),
+            Ok(Some(spill)) => Ok(spill.with_tried(tried)),
             Ok(None) | Err(_) => Err(error),
         }
     }
 
-    /// `None` if the bytes cannot be read back.
+    /// Copies the bytes so far into new files on `disk`. Returns `None` if they cannot be read
+    /// back, or no longer match their checksum.
     fn copy_to(&self, shared: &Shared, disk: &Arc<Disk>) -> io::Result<Option<Spill>> {
         let mut spill = Spill::on(disk)?;
         while let rest @ 1.. = self.length - spill.length() {

@@ -21,7 +21,7 @@ use std::thread::{Builder, JoinHandle};
 
 use redb::{Durability, Error};
 
-use crate::database::checked::BLOCK;
+use crate::database::checked::PAGE;
 use crate::tables::summary;
 use crate::view::Memtables;
 use crate::view::memtable::Memtable;
@@ -141,7 +141,7 @@ pub(crate) fn put(
 /// About the most bytes of pages that a row changes: a leaf and its parent, besides those for its
 /// value.
 fn changed_bytes((_, value): &tables::Row) -> usize {
-    2 * BLOCK + value.as_ref().map_or(0, |value| value.len())
+    2 * PAGE + value.as_ref().map_or(0, |value| value.len())
 }
 
 #[cfg(test)]

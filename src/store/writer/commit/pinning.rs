@@ -101,7 +101,7 @@ mod tests {
 
     /// Receives all parts of a large block from `source`.
     async fn receive(incoming: &Incoming, source: &Fixture, hash: ContentHash) {
-        while let Next::Part(part) = incoming.next() {
+        while let Next::Fetch(part) = incoming.next() {
             let mut encoded = Vec::new();
             assert!(
                 source
