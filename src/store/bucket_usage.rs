@@ -26,7 +26,7 @@ use crate::{Store, reading};
 /// the record and the index rows of an empty object occupy on each node.
 pub const RECORD_OVERHEAD: u64 = 512;
 
-/// Ends the key of the row that counts a bucket's unfinished uploads.
+/// The suffix of the key of the row that counts a bucket's unfinished uploads.
 const UNFINISHED: &str = "unfinished";
 
 /// How much a bucket holds.
@@ -49,21 +49,21 @@ pub enum Destination {
     Part(BlobId),
 }
 
-/// The cost of a record in bytes: the overhead, the media type, and the key and headers if it is an
-/// object.
+/// Returns the bytes that a record counts towards a quota, apart from its content: the overhead,
+/// the media type, and the key and headers if it is an object.
 pub fn record_cost(media_type: &str, object: Option<&Object>) -> u64 {
-    let headers = |object: &Object| {
-        object
-            .headers
-            .iter()
-            .map(|(name, value)| name.len() + value.len())
-            .sum::<usize>()
-    };
-    RECORD_OVERHEAD
-        + (media_type.len() + object.map_or(0, |object| object.key.len() + headers(object))) as u64
+    let mut text_bytes = media_type.len();
+    if let Some(object) = object {
+        text_bytes += object.key.len();
+        for (name, value) in object.headers.iter() {
+            text_bytes += name.len() + value.len();
+        }
+    }
+    RECORD_OVERHEAD + text_bytes as u64
 }
 
-/// The cost of a version in bytes: its content, its record and its file name.
+/// Returns the bytes that a version counts towards a quota: its content, its record and its file
+/// name.
 pub fn version_cost(payload: &Payload) -> u64 {
     let name = payload.file_name().map_or(0, str::len) as u64;
     payload
@@ -72,8 +72,8 @@ pub fn version_cost(payload: &Payload) -> u64 {
 }
 
 impl BucketUsage {
-    /// The usage of one record. The queue of a webhook is counted like a bucket, with its events as
-    /// objects.
+    /// Returns what one record adds to the usage of its bucket. The queue of a webhook is counted
+    /// like a bucket, with its events as objects.
     fn of(record: &Record) -> Self {
         if let Some(batch) = EventBatch::of(record) {
             return Self {
@@ -81,49 +81,47 @@ impl BucketUsage {
                 bytes: 0,
             };
         }
-        let costs = record
-            .versions()
-            .iter()
-            .map(|version| match &version.content {
+
+        let mut usage = Self::default();
+        for version in record.versions() {
+            let cost = match &version.content {
                 Content::Payload(payload) => version_cost(payload),
                 Content::DeleteMarker(marker) => RECORD_OVERHEAD + marker.key.len() as u64,
                 Content::Upload(upload) => record_cost(&upload.media_type, Some(&upload.object)),
                 Content::Tombstone | Content::Bucket(_) | Content::System(_) => 0,
-            });
-        let is_current = record
-            .winner()
-            .is_some_and(|winner| winner.object().is_some() && !winner.content.is_archived());
-        Self {
-            objects: is_current.into(),
-            bytes: costs.fold(0, u64::saturating_add),
+            };
+            usage.bytes = usage.bytes.saturating_add(cost);
         }
+        if let Some(winner) = record.winner()
+            && winner.object().is_some()
+            && !winner.content.is_archived()
+        {
+            usage.objects = 1;
+        }
+        usage
     }
 }
 
 impl Store {
-    /// What the records say that a bucket holds.
+    /// Returns the number of objects and bytes in a bucket, without its unfinished uploads.
     pub fn bucket_usage(&self, owner: OwnerId, bucket: &str) -> Result<BucketUsage, StoreError> {
-        reading(|| stored(&self.shared.view()?, &index_key(owner, bucket, "")).map(Into::into))
+        reading(|| stored_usage(&self.shared.view()?, &index_key(owner, bucket, "")))
     }
 
-    /// How many events wait for a webhook.
+    /// Returns the number of events that wait to be delivered to a webhook.
     pub fn waiting_events(&self, owner: OwnerId, webhook: &str) -> Result<u64, StoreError> {
-        reading(|| {
-            Ok(BucketUsage::from(stored(
-                &self.shared.view()?,
-                &index_key(owner, "", webhook),
-            )?)
-            .objects)
-        })
+        let key = index_key(owner, "", webhook);
+        let queue = reading(|| stored_usage(&self.shared.view()?, &key))?;
+        Ok(queue.objects)
     }
 
-    /// The bytes of a bucket's unfinished multipart uploads.
+    /// Returns the bytes of a bucket's unfinished multipart uploads.
     pub fn unfinished_bytes(&self, owner: OwnerId, bucket: &str) -> Result<u64, StoreError> {
         reading(|| unfinished_bytes(&self.shared.view()?, owner, bucket))
     }
 
-    /// The usage of a bucket including its unfinished uploads, and of each destination, all as of
-    /// the same moment.
+    /// Returns the usage of a bucket including its unfinished uploads, and the usage of each of the
+    /// `destinations`. All are read from one snapshot.
     pub fn occupancy(
         &self,
         owner: OwnerId,
@@ -132,87 +130,105 @@ impl Store {
     ) -> Result<(BucketUsage, Vec<BucketUsage>), StoreError> {
         reading(|| {
             let view = self.shared.view()?;
-            let mut total = BucketUsage::from(stored(&view, &index_key(owner, bucket, ""))?);
-            total.bytes = total
-                .bytes
-                .saturating_add(unfinished_bytes(&view, owner, bucket)?);
-            let of_record = |blob| {
-                Ok(BucketUsage::of(
-                    &view.record(self.key(blob))?.unwrap_or_default(),
-                ))
-            };
-            let of_destination = |destination: &Destination| -> Result<BucketUsage, Error> {
-                match *destination {
-                    Destination::Object(blob) | Destination::Part(blob) => of_record(blob),
-                    Destination::Upload(upload) => {
-                        let parts = self.parts_in(&view, (owner, upload), 0, usize::MAX)?;
-                        let costs = parts
-                            .iter()
-                            .filter_map(|(_, part)| part.content.payload())
-                            .map(version_cost);
-                        Ok(BucketUsage {
-                            objects: 0,
-                            bytes: costs
-                                .fold(of_record(upload.record(owner))?.bytes, u64::saturating_add),
-                        })
+            let mut total = stored_usage(&view, &index_key(owner, bucket, ""))?;
+            let unfinished = unfinished_bytes(&view, owner, bucket)?;
+            total.bytes = total.bytes.saturating_add(unfinished);
+
+            let mut usages = Vec::new();
+            for destination in destinations {
+                usages.push(match *destination {
+                    Destination::Object(blob) | Destination::Part(blob) => {
+                        self.record_usage(&view, blob)?
                     }
-                }
-            };
-            Ok((
-                total,
-                destinations
-                    .iter()
-                    .map(of_destination)
-                    .collect::<Result<_, _>>()?,
-            ))
+                    Destination::Upload(upload) => self.upload_usage(&view, owner, upload)?,
+                });
+            }
+            Ok((total, usages))
         })
     }
-}
 
-/// The objects and bytes of a row, or a change of them. A peer can claim any size, so the type is
-/// wide enough that a sum never overflows and can always be undone.
-type Counters = (i128, i128);
+    fn record_usage(&self, view: &View, blob: BlobId) -> Result<BucketUsage, Error> {
+        let record = view.record(self.key(blob))?.unwrap_or_default();
+        Ok(BucketUsage::of(&record))
+    }
 
-impl From<Counters> for BucketUsage {
-    fn from((objects, bytes): Counters) -> Self {
-        let clamp = |count: i128| u64::try_from(count.max(0)).unwrap_or(u64::MAX);
-        Self {
-            objects: clamp(objects),
-            bytes: clamp(bytes),
+    /// Returns the usage of a multipart upload: the bytes of its own record and of all its parts.
+    fn upload_usage(
+        &self,
+        view: &View,
+        owner: OwnerId,
+        upload: UploadId,
+    ) -> Result<BucketUsage, Error> {
+        let parts = self.parts_in(view, owner, upload, 0, usize::MAX)?;
+        let mut bytes = self.record_usage(view, upload.record(owner))?.bytes;
+        for (_, part) in &parts {
+            if let Some(payload) = part.content.payload() {
+                bytes = bytes.saturating_add(version_cost(payload));
+            }
         }
+        Ok(BucketUsage { objects: 0, bytes })
     }
 }
 
-fn stored(view: &View, key: &[u8]) -> Result<Counters, Error> {
-    Ok(view
-        .get(tables::BUCKET_USAGE, key)?
-        .map(|row| row.value())
-        .unwrap_or_default())
+/// The objects and bytes of a row, or a change of them. A peer can report any size, so the type is
+/// wide enough that a sum never overflows and can always be undone.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Counters {
+    pub(crate) objects: i128,
+    pub(crate) bytes: i128,
+}
+
+impl Counters {
+    /// Reads the row with this key. Both counters are zero if there is no such row.
+    fn read(view: &View, key: &[u8]) -> Result<Self, Error> {
+        let Some(row) = view.get(tables::BUCKET_USAGE, key)? else {
+            return Ok(Self::default());
+        };
+        let (objects, bytes) = row.value();
+        Ok(Self { objects, bytes })
+    }
+
+    fn is_zero(self) -> bool {
+        self == Self::default()
+    }
+}
+
+/// Returns the counters in the row with this key, clamped to the range of `u64`.
+fn stored_usage(view: &View, key: &[u8]) -> Result<BucketUsage, Error> {
+    let counters = Counters::read(view, key)?;
+    let clamp = |count: i128| u64::try_from(count.max(0)).unwrap_or(u64::MAX);
+    Ok(BucketUsage {
+        objects: clamp(counters.objects),
+        bytes: clamp(counters.bytes),
+    })
 }
 
 fn unfinished_bytes(view: &View, owner: OwnerId, bucket: &str) -> Result<u64, Error> {
-    Ok(BucketUsage::from(stored(view, &index_key(owner, bucket, UNFINISHED))?).bytes)
+    Ok(stored_usage(view, &index_key(owner, bucket, UNFINISHED))?.bytes)
 }
 
-/// The key of the row in which a record counts, if it does.
-fn row_of(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
+/// Returns the key of the row that counts a record, or `None` if no row counts it.
+fn counter_key(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
+    let owner = blob.owner()?;
     if !blob.is_hidden() {
-        let (bucket, _) = record.place().filter(|(_, key)| !key.is_empty())?;
-        return Some(index_key(blob.owner()?, bucket, ""));
+        let (bucket, key) = record.place()?;
+        if key.is_empty() {
+            // This record holds the settings of the bucket.
+            return None;
+        }
+        return Some(index_key(owner, bucket, ""));
     }
     if let Some(batch) = EventBatch::of(record) {
-        return Some(index_key(blob.owner()?, "", &batch.webhook));
+        return Some(index_key(owner, "", &batch.webhook));
     }
+
+    // Of the other hidden records, only multipart uploads and their parts count.
     let content = &record.winner()?.content;
-    let of_part = || Some(&content.payload()?.part()?.multipart.as_ref()?.bucket);
-    Some(index_key(
-        blob.owner()?,
-        content
-            .upload()
-            .map(|upload| &upload.object.bucket)
-            .or_else(of_part)?,
-        UNFINISHED,
-    ))
+    let bucket = match content.upload() {
+        Some(upload) => &upload.object.bucket,
+        None => &content.payload()?.part()?.multipart.as_ref()?.bucket,
+    };
+    Some(index_key(owner, bucket, UNFINISHED))
 }
 
 /// How one commit changes the counters, by the key of each bucket's row.
@@ -220,38 +236,45 @@ fn row_of(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
 pub(crate) struct UsageChanges(BTreeMap<Vec<u8>, Counters>);
 
 impl UsageChanges {
-    /// Notes that the record of a blob changed from `old` to `new`.
-    pub(crate) fn note(&mut self, blob: BlobId, old: Option<&Record>, new: &Record) {
-        for (record, sign) in old.map(|old| (old, -1)).into_iter().chain([(new, 1)]) {
-            let Some(row) = row_of(blob, record) else {
-                continue;
-            };
-            let usage = BucketUsage::of(record);
-            let counters = self.0.entry(row).or_default();
-            *counters = (
-                counters.0 + sign * i128::from(usage.objects),
-                counters.1 + sign * i128::from(usage.bytes),
-            );
+    /// Subtracts the usage of a blob's `old` record, and adds the usage of its `new` record.
+    pub(crate) fn on_record_changed(&mut self, blob: BlobId, old: Option<&Record>, new: &Record) {
+        if let Some(old) = old {
+            self.add(blob, old, -1);
         }
+        self.add(blob, new, 1);
     }
 
-    /// The change of each row.
+    /// Adds the usage of a record, multiplied by `sign`, to the row that counts the record.
+    fn add(&mut self, blob: BlobId, record: &Record, sign: i128) {
+        let Some(key) = counter_key(blob, record) else {
+            return;
+        };
+        let usage = BucketUsage::of(record);
+        let counters = self.0.entry(key).or_default();
+        counters.objects += sign * i128::from(usage.objects);
+        counters.bytes += sign * i128::from(usage.bytes);
+    }
+
+    /// Returns the key and the change of each row.
     pub(crate) fn counters(&self) -> impl Iterator<Item = (&[u8], Counters)> {
         self.0
             .iter()
             .map(|(key, counters)| (key.as_slice(), *counters))
     }
 
-    /// Adds the changes to the stored counters.
+    /// Adds the changes to the stored counters. Removes the rows that become zero.
     pub(crate) fn apply(self, rows: &mut Changes) -> Result<(), Error> {
-        for (key, change) in self.0.into_iter().filter(|(_, change)| *change != (0, 0)) {
-            let before = stored(rows, &key)?;
-            match (
-                before.0.saturating_add(change.0),
-                before.1.saturating_add(change.1),
-            ) {
-                (0, 0) => rows.remove(tables::BUCKET_USAGE, &key),
-                after => rows.insert(tables::BUCKET_USAGE, &key, after),
+        for (key, change) in self.0 {
+            if change.is_zero() {
+                continue;
+            }
+            let mut total = Counters::read(rows, &key)?;
+            total.objects = total.objects.saturating_add(change.objects);
+            total.bytes = total.bytes.saturating_add(change.bytes);
+            if total.is_zero() {
+                rows.remove(tables::BUCKET_USAGE, &key);
+            } else {
+                rows.insert(tables::BUCKET_USAGE, &key, (total.objects, total.bytes));
             }
         }
         Ok(())

@@ -2,8 +2,10 @@
 //! checkpointed into the database. Each commit is appended as one record, followed by one fsync.
 //!
 //! ```text
-//! record   sequence number (8), length of the body (4), checksum (16), body, zero padding to the end of the block
-//! mark     sequence number of the next record (8), zeros (4), checksum (16), zero padding to the end of the block
+//! record   sequence number (8), length of the body (4), checksum (16), body,
+//!          zero padding to the end of the page
+//! mark     sequence number of the next record (8), zeros (4), checksum (16),
+//!          zero padding to the end of the page
 //! ```
 //!
 //! Sizes are in bytes, and integers are big-endian. A record here is an entry of the journal, not
@@ -14,8 +16,8 @@
 //! 1. A record is durable when its append returns. The file is preallocated with zeros, so an
 //!    append changes no file system metadata.
 //! 2. A record is overwritten only after a checkpoint has made its changes durable in the database
-//!    ([`Journal::restart`], [`Journal::release`]). Each record starts a new block of 4 KiB, so an
-//!    append never rewrites a block of an earlier record.
+//!    ([`Journal::restart`], [`Journal::release`]). Each record starts a new page of 4 KiB, so an
+//!    append never rewrites a page of an earlier record.
 //! 3. Recovery replays a prefix of the records that includes every acknowledged record. An invalid
 //!    last record is treated as a torn write and erased. An invalid record that is followed by a
 //!    valid record or by a mark is corruption, and recovery fails.
@@ -34,14 +36,14 @@ use std::path::Path;
 use super::database::drop_page_cache;
 use super::folder::faults::{Faults, Operation};
 
-/// Bytes of a block: a page of memory, which the system writes whole.
-const BLOCK: usize = 4096;
-/// Bytes before the body of a record.
+/// The size of a page of memory in bytes. The operating system writes whole pages.
+const PAGE: usize = 4096;
+/// The number of bytes before the body of a record.
 const HEAD: usize = 28;
-/// Bytes of the file.
+/// The size of the file in bytes.
 pub(super) const CAPACITY: usize = 16 << 20;
-/// If the tables lack more bytes than this while they are taking some, a client's write might soon
-/// wait: one half of the journal is full, and half of the other.
+/// If more bytes than this wait for the tables during a checkpoint, a client's write might soon
+/// have to wait: one half of the journal is full, and half of the other.
 pub(super) const BEHIND: u64 = 12 << 20;
 
 /// The journal of a folder, open for appending.
@@ -49,18 +51,31 @@ pub(super) const BEHIND: u64 = 12 << 20;
 pub(super) struct Journal {
     file: File,
     key: [u8; 32],
-    /// The sequence of the next record.
+    /// The sequence number of the next record.
     sequence: u64,
-    /// Where the next record goes; a multiple of [`BLOCK`].
+    /// Where the next record goes; a multiple of [`PAGE`].
     offset: usize,
-    /// Where the half begins that is being written.
-    start: usize,
-    /// The first sequence of that half.
-    turned: u64,
-    /// The first sequence that the database does not have.
-    first: u64,
+    /// The offset of the half that is being written.
+    half_start: usize,
+    /// The sequence number of the first record in that half.
+    first_in_half: u64,
+    /// The sequence number of the first record that the database does not have.
+    checkpointed_until: u64,
     capacity: usize,
     faults: Faults,
+}
+
+/// A valid record in the bytes of the file.
+struct StoredRecord<'file> {
+    offset: usize,
+    body: &'file [u8],
+}
+
+impl StoredRecord<'_> {
+    /// Returns the offset after the record's padding.
+    fn end(&self) -> usize {
+        self.offset + padded_length(self.body.len())
+    }
 }
 
 impl Journal {
@@ -92,85 +107,98 @@ impl Journal {
             faults.inject(&file, Operation::Sync)?;
             file.sync_all()?;
         }
+
         let mut journal = Self {
             file,
             key,
             sequence,
             offset: 0,
-            start: 0,
-            turned: sequence,
-            first: sequence,
+            half_start: 0,
+            first_in_half: sequence,
+            checkpointed_until: sequence,
             capacity,
             faults,
         };
-        let records = journal.chain(&bytes, sequence);
+        let records = journal.find_records(&bytes, sequence);
         journal.sequence += records.len() as u64;
         journal.expect_no_later_record(&bytes)?;
         journal.wipe_torn(&bytes, &records)?;
-        if let Some((place, body)) = records.last() {
-            journal.start = place / journal.half() * journal.half();
-            journal.offset = place + blocks(body.len());
-            let in_this_half = records.iter().rev().take_while(|(place, _)| {
-                (journal.start..journal.start + journal.half()).contains(place)
-            });
-            journal.turned = journal.sequence - in_this_half.count() as u64;
-        }
-        Ok((journal, records.into_iter().map(|(_, body)| body).collect()))
+        journal.continue_after(&records);
+
+        let bodies = records.iter().map(|record| record.body.to_vec()).collect();
+        Ok((journal, bodies))
     }
 
-    /// The records from that sequence on, wherever it is in the file, each with its offset and its
-    /// body. The next record follows directly, or begins one of the halves.
-    fn chain(&self, bytes: &[u8], from: u64) -> Vec<(usize, Vec<u8>)> {
-        let is_first = |offset: &usize| self.body_at(bytes, *offset, from..=from).is_some();
-        let Some(mut offset) = (0..bytes.len()).step_by(BLOCK).find(is_first) else {
-            return Vec::new();
+    /// Moves the write position behind the last of the recovered `records`, in the same half.
+    fn continue_after(&mut self, records: &[StoredRecord<'_>]) {
+        let Some(last) = records.last() else {
+            return;
         };
+        self.offset = last.end();
+        self.half_start = last.offset - last.offset % self.half();
+
+        let current_half = self.half_start..self.half_start + self.half();
+        let records_in_half = records
+            .iter()
+            .rev()
+            .take_while(|record| current_half.contains(&record.offset))
+            .count();
+        self.first_in_half = self.sequence - records_in_half as u64;
+    }
+
+    /// Returns the consecutive records from the sequence number `from` on. The first record may be
+    /// anywhere in the file.
+    fn find_records<'file>(&self, bytes: &'file [u8], from: u64) -> Vec<StoredRecord<'file>> {
         let mut records = Vec::new();
         let mut sequence = from;
-        loop {
-            let places = [offset, 0, self.half()];
-            let found = places
-                .into_iter()
-                .find_map(|place| Some((place, self.body_at(bytes, place, sequence..=sequence)?)));
-            let Some((place, body)) = found else {
-                return records;
-            };
-            records.push((place, body.to_vec()));
-            offset = place + blocks(body.len());
+        let mut next =
+            page_offsets(bytes).find_map(|offset| self.record_at(bytes, offset, from..=from));
+        while let Some(record) = next {
+            // The next record follows directly, or begins one of the halves.
+            let offsets = [record.end(), 0, self.half()];
+            records.push(record);
             sequence += 1;
+            next = offsets
+                .into_iter()
+                .find_map(|offset| self.record_at(bytes, offset, sequence..=sequence));
         }
+        records
     }
 
+    /// Returns the size of one half of the file in bytes.
     fn half(&self) -> usize {
         self.capacity / 2
     }
 
-    /// The body of the record at `offset`, if it is whole and has one of these sequences.
-    fn body_at<'bytes>(
+    /// Returns the record at `offset`, if it is intact and its sequence number is in `sequences`.
+    fn record_at<'file>(
         &self,
-        bytes: &'bytes [u8],
+        bytes: &'file [u8],
         offset: usize,
         sequences: std::ops::RangeInclusive<u64>,
-    ) -> Option<&'bytes [u8]> {
+    ) -> Option<StoredRecord<'file>> {
         let (sequence, rest) = bytes.get(offset..)?.split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<4>()?;
         let (checksum, rest) = rest.split_first_chunk::<16>()?;
         let sequence = u64::from_be_bytes(*sequence);
-        let body = rest.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
-        (sequences.contains(&sequence) && self.checksum(sequence, body) == *checksum)
-            .then_some(body)
+        let length = usize::try_from(u32::from_be_bytes(*length)).ok()?;
+        let body = rest.get(..length)?;
+
+        let is_valid = sequences.contains(&sequence) && self.checksum(sequence, body) == *checksum;
+        is_valid.then_some(StoredRecord { offset, body })
     }
 
+    /// Returns the first 16 bytes of the keyed hash of a record.
     fn checksum(&self, sequence: u64, body: &[u8]) -> [u8; 16] {
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         hasher.update(&sequence.to_be_bytes()).update(body);
-        let mut half = [0; 16];
-        hasher.finalize_xof().fill(&mut half);
-        half
+        let mut checksum = [0; 16];
+        hasher.finalize_xof().fill(&mut checksum);
+        checksum
     }
 
-    /// The head of the mark for all records before `sequence`. It is no valid record, whose body
-    /// would be empty.
+    /// Returns the head of the commit mark for all records before `sequence`. It cannot be mistaken
+    /// for a record, because its checksum is not that of an empty body.
     fn mark(&self, sequence: u64) -> Vec<u8> {
         [
             &sequence.to_be_bytes()[..],
@@ -180,58 +208,65 @@ impl Journal {
         .concat()
     }
 
-    /// The sequence of the mark at `offset`, if there is one.
+    /// Returns the sequence number in the commit mark at `offset`, or `None` if no mark is there.
     fn mark_at(&self, bytes: &[u8], offset: usize) -> Option<u64> {
-        let head = bytes
-            .get(offset..offset + HEAD)
-            .filter(|head| head[8..12] == [0; 4])?;
-        let sequence = u64::from_be_bytes(*head.first_chunk()?);
-        (sequence > 0 && *head == self.mark(sequence)).then_some(sequence)
-    }
-
-    /// Fails if there is a record or a mark behind the last readable record. Each is written after
-    /// all records before it are on disk, so nothing can follow a record that a crash cut. Either a
-    /// record was damaged, or the database is older than its journal because it was restored
-    /// without it.
-    fn expect_no_later_record(&self, bytes: &[u8]) -> io::Result<()> {
-        let later = self.sequence + 1..=u64::MAX;
-        let is_later = |offset| {
-            self.body_at(bytes, offset, later.clone()).is_some()
-                || self
-                    .mark_at(bytes, offset)
-                    .is_some_and(|next| later.contains(&next))
-        };
-        if (0..bytes.len()).step_by(BLOCK).any(is_later) {
-            Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the journal has a corrupt record, or the database is older than the journal",
-            ))
-        } else {
-            Ok(())
+        let head = bytes.get(offset..offset + HEAD)?;
+        let length_field = &head[8..12];
+        if *length_field != [0; 4] {
+            return None;
         }
+        let sequence = u64::from_be_bytes(*head.first_chunk()?);
+        let is_mark = sequence > 0 && *head == self.mark(sequence);
+        is_mark.then_some(sequence)
     }
 
-    /// Wipes the first blocks that a crash left of the next record. Otherwise that record could
-    /// become whole again: if a later one is written to the same place, ends alike, and a crash
-    /// cuts only its first block.
-    fn wipe_torn(&self, bytes: &[u8], records: &[(usize, Vec<u8>)]) -> io::Result<()> {
-        let is_kept = |offset| {
-            records
+    /// Fails if the file has a record or a commit mark that was written after the first unreadable
+    /// record.
+    ///
+    /// Records and marks are written only when all earlier records are on disk, so a crash cannot
+    /// cause this. Either a record was damaged, or the database was restored without its journal
+    /// and is older.
+    fn expect_no_later_record(&self, bytes: &[u8]) -> io::Result<()> {
+        for offset in page_offsets(bytes) {
+            let later = self.sequence + 1..=u64::MAX;
+            let is_later_mark = self
+                .mark_at(bytes, offset)
+                .is_some_and(|next| later.contains(&next));
+            if is_later_mark || self.record_at(bytes, offset, later).is_some() {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "the journal has a corrupt record, or the database is older than the journal",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Zeroes the first page of a record that a crash left incomplete (a torn write). `records` are
+    /// the valid records, which are not touched.
+    ///
+    /// Otherwise the torn record could become valid later: a new record with the same ending might
+    /// be written at the same offset, and a second crash might lose only its first page.
+    fn wipe_torn(&self, bytes: &[u8], records: &[StoredRecord<'_>]) -> io::Result<()> {
+        let next_sequence = self.sequence.to_be_bytes();
+        let mut has_wiped = false;
+        for offset in page_offsets(bytes) {
+            if !bytes[offset..].starts_with(&next_sequence) {
+                continue;
+            }
+            let is_in_valid_record = records
                 .iter()
-                .any(|(place, body)| (*place..place + blocks(body.len())).contains(&offset))
-        };
-        let next = self.sequence.to_be_bytes();
-        let is_torn = |offset: &usize| {
-            bytes
-                .get(*offset..)
-                .is_some_and(|rest| rest.starts_with(&next))
-                && !is_kept(*offset)
-                && self.mark_at(bytes, *offset).is_none()
-        };
-        let torn: Vec<_> = (0..bytes.len()).step_by(BLOCK).filter(is_torn).collect();
-        torn.iter()
-            .try_for_each(|offset| self.write(&[0; BLOCK], *offset))?;
-        if torn.is_empty() { Ok(()) } else { self.sync() }
+                .any(|record| (record.offset..record.end()).contains(&offset));
+            if is_in_valid_record || self.mark_at(bytes, offset).is_some() {
+                continue;
+            }
+            self.write(&[0; PAGE], offset)?;
+            has_wiped = true;
+        }
+        if has_wiped {
+            self.sync()?;
+        }
+        Ok(())
     }
 
     fn write(&self, bytes: &[u8], offset: usize) -> io::Result<()> {
@@ -251,10 +286,11 @@ impl Journal {
         let Ok(length) = u32::try_from(body.len()) else {
             return Ok(false);
         };
-        let size = blocks(body.len());
-        if self.offset + size + BLOCK > self.start + self.half() {
+        let size = padded_length(body.len());
+        if self.offset + size + PAGE > self.half_start + self.half() {
             return Ok(false);
         }
+
         let mut record = Vec::with_capacity(size);
         record.extend_from_slice(&self.sequence.to_be_bytes());
         record.extend_from_slice(&length.to_be_bytes());
@@ -265,56 +301,65 @@ impl Journal {
         self.sync()?;
         self.offset += size;
         self.sequence += 1;
+
+        // The mark is not synced, and the next record overwrites it.
         let mut mark = self.mark(self.sequence);
-        mark.resize(BLOCK, 0);
+        mark.resize(PAGE, 0);
         self.write(&mark, self.offset)?;
         Ok(true)
     }
 
-    /// Continues in the other half. Returns false if the database does not have all records of that
-    /// half yet.
-    pub(super) fn turn(&mut self) -> bool {
-        if self.first < self.turned {
+    /// Continues at the start of the other half. Returns false, and changes nothing, if that half
+    /// still has records that the database lacks.
+    pub(super) fn switch_half(&mut self) -> bool {
+        if self.has_full_half() {
             return false;
         }
-        self.start = self.half() - self.start;
-        (self.offset, self.turned) = (self.start, self.sequence);
+        self.half_start = if self.half_start == 0 { self.half() } else { 0 };
+        self.offset = self.half_start;
+        self.first_in_half = self.sequence;
         true
     }
 
-    /// Notes that everything before `sequence` is durable in the database. Its half may be
-    /// overwritten.
+    /// Notes that all records before `sequence` are durable in the database, so that their half may
+    /// be overwritten.
     pub(super) fn release(&mut self, sequence: u64) {
-        self.first = self.first.max(sequence);
+        self.checkpointed_until = self.checkpointed_until.max(sequence);
     }
 
-    /// Notes that everything appended so far is durable in the database. The next records overwrite
-    /// it.
+    /// Notes that all records so far are durable in the database, and continues at the start of the
+    /// file.
     pub(super) fn restart(&mut self) {
-        (self.offset, self.start) = (0, 0);
-        (self.turned, self.first) = (self.sequence, self.sequence);
+        self.offset = 0;
+        self.half_start = 0;
+        self.first_in_half = self.sequence;
+        self.checkpointed_until = self.sequence;
     }
 
-    /// The sequence of the next record. Before a restart the database must have all records before
-    /// it.
+    /// Returns the sequence number of the next record.
     pub(super) fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    /// Whether the half that is not being written has records that the tables lack.
+    /// Returns whether the half that is not being written has records that the database lacks.
     pub(super) fn has_full_half(&self) -> bool {
-        self.first < self.turned
+        self.checkpointed_until < self.first_in_half
     }
 
-    /// Whether the database has every record.
+    /// Returns whether the database has every record.
     pub(super) fn is_empty(&self) -> bool {
-        self.first == self.sequence
+        self.checkpointed_until == self.sequence
     }
 }
 
-/// The length of a record in whole blocks, in bytes.
-fn blocks(body: usize) -> usize {
-    (HEAD + body).next_multiple_of(BLOCK)
+/// Returns the offset of each page in `bytes`.
+fn page_offsets(bytes: &[u8]) -> impl Iterator<Item = usize> {
+    (0..bytes.len()).step_by(PAGE)
+}
+
+/// Returns the length of a record whose body has `body` bytes, padded to whole pages.
+fn padded_length(body: usize) -> usize {
+    (HEAD + body).next_multiple_of(PAGE)
 }
 
 #[cfg(test)]
@@ -326,7 +371,7 @@ mod tests {
     use super::*;
 
     const KEY: [u8; 32] = [7; 32];
-    const SMALL: usize = 16 * BLOCK;
+    const SMALL: usize = 16 * PAGE;
 
     impl Journal {
         /// The bodies of the records that the tables lack, with their sequences.
@@ -334,11 +379,11 @@ mod tests {
             let mut bytes =
                 vec![0; usize::try_from(self.file.metadata()?.len()).unwrap_or(self.capacity)];
             self.file.read_exact_at(&mut bytes, 0)?;
-            Ok((self.first..self.sequence)
+            Ok((self.checkpointed_until..self.sequence)
                 .zip(
-                    self.chain(&bytes, self.first)
+                    self.find_records(&bytes, self.checkpointed_until)
                         .into_iter()
-                        .map(|(_, body)| body),
+                        .map(|record| record.body.to_vec()),
                 )
                 .collect())
         }
@@ -373,7 +418,7 @@ mod tests {
                 journal.offset,
                 journal.sequence()
             ),
-            (SMALL as u64, 3 * BLOCK, 3)
+            (SMALL as u64, 3 * PAGE, 3)
         );
     }
 
@@ -383,10 +428,10 @@ mod tests {
         let (mut journal, _) = open(&path, 1);
         assert!(
             journal
-                .append(&vec![1; SMALL / 2 - HEAD - 2 * BLOCK])
+                .append(&vec![1; SMALL / 2 - HEAD - 2 * PAGE])
                 .unwrap()
         );
-        assert!(!journal.append(&[2; BLOCK]).unwrap());
+        assert!(!journal.append(&[2; PAGE]).unwrap());
         assert!(journal.append(b"fits").unwrap() && !journal.append(b"full").unwrap());
         assert_eq!(open(&path, 1).1.last().unwrap(), b"fits");
     }
@@ -396,16 +441,16 @@ mod tests {
         let (_folder, path) = folder();
         let (mut journal, _) = open(&path, 1);
         fill(&mut journal, &[&[9; 5000]]);
-        let mut end = [0; BLOCK];
-        journal.file.read_exact_at(&mut end, BLOCK as u64).unwrap();
-        // The crash has lost the second block, and came before the mark.
+        let mut end = [0; PAGE];
+        journal.file.read_exact_at(&mut end, PAGE as u64).unwrap();
+        // The crash has lost the second page, and came before the mark.
         journal
             .file
-            .write_all_at(&[0; 2 * BLOCK], BLOCK as u64)
+            .write_all_at(&[0; 2 * PAGE], PAGE as u64)
             .unwrap();
         assert!(open(&path, 1).1.is_empty());
-        // Simulate a later record that ends alike and lacks its first block.
-        journal.file.write_all_at(&end, BLOCK as u64).unwrap();
+        // Simulate a later record that ends alike and lacks its first page.
+        journal.file.write_all_at(&end, PAGE as u64).unwrap();
         assert!(open(&path, 1).1.is_empty());
     }
 
@@ -425,10 +470,10 @@ mod tests {
         let (_folder, path) = folder();
         let (mut journal, _) = open(&path, 1);
         fill(&mut journal, &[b"1", b"2"]);
-        assert!(journal.turn() && journal.has_full_half());
-        fill(&mut journal, &[b"3", &vec![4; SMALL / 2 - 3 * BLOCK]]);
+        assert!(journal.switch_half() && journal.has_full_half());
+        fill(&mut journal, &[b"3", &vec![4; SMALL / 2 - 3 * PAGE]]);
         assert!(
-            !journal.turn(),
+            !journal.switch_half(),
             "the database does not have the first half yet"
         );
         assert_eq!(open(&path, 1).1.len(), 4);
@@ -442,7 +487,7 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(sequences(&journal), [3, 4]);
-        assert!(journal.turn());
+        assert!(journal.switch_half());
         fill(&mut journal, &[b"5"]);
         assert_eq!(
             (sequences(&journal), open(&path, 3).1.len()),
@@ -482,7 +527,7 @@ mod tests {
                 assert_eq!(open(&path, 1).1.len(), 3, "an opening leaves the mark");
                 journal
                     .file
-                    .write_all_at(b"x", (record * BLOCK + field) as u64)
+                    .write_all_at(b"x", (record * PAGE + field) as u64)
                     .unwrap();
                 assert_eq!(
                     Journal::open(&path, KEY, 1, SMALL, Faults::default())
@@ -518,7 +563,7 @@ mod tests {
     proptest! {
         #![proptest_config(crate::fixture::cases(300))]
         /// Appends, restarts, turns, and crashes in the middle of an append, which leave any of its
-        /// blocks on disk. The next run continues behind what it found, or begins anew if the
+        /// pages on disk. The next run continues behind what it found, or begins anew if the
         /// tables have it.
         #[test]
         fn a_start_reads_what_was_reported_and_at_most_one_more(
@@ -540,7 +585,7 @@ mod tests {
                 let mut checkpoint = None;
                 for (length, step) in steps {
                     let body = vec![journal.sequence().to_be_bytes()[7]; length];
-                    if step == 0 && journal.turn() {
+                    if step == 0 && journal.switch_half() {
                         checkpoint = Some(journal.sequence());
                     } else if step == 3 && checkpoint.is_some() {
                         // The database also takes what the other half begins with.
@@ -559,17 +604,17 @@ mod tests {
                     }
                     prop_assert!(journal.bodies().unwrap().into_iter().map(|(_, body)| body).eq(appended.iter().cloned()));
                 }
-                // The last append: some of its blocks reach the disk, in any order.
+                // The last append: some of its pages reach the disk, in any order.
                 let before = std::fs::read(&path).unwrap();
                 if journal.append(&vec![9; torn]).unwrap() {
-                    let at = journal.offset - blocks(torn);
+                    let at = journal.offset - padded_length(torn);
                     let whole = std::fs::read(&path).unwrap()[at..journal.offset].to_vec();
                     // The crash comes before the mark.
-                    journal.file.write_all_at(&before[journal.offset..][..BLOCK], journal.offset as u64).unwrap();
-                    for (n, block) in whole.chunks(BLOCK).enumerate() {
-                        let offset = at + n * BLOCK;
-                        let old = before.get(offset..offset + block.len()).map_or_else(|| vec![0; block.len()], <[u8]>::to_vec);
-                        let bytes = if landed >> n & 1 == 1 { block } else { &old };
+                    journal.file.write_all_at(&before[journal.offset..][..PAGE], journal.offset as u64).unwrap();
+                    for (n, page) in whole.chunks(PAGE).enumerate() {
+                        let offset = at + n * PAGE;
+                        let old = before.get(offset..offset + page.len()).map_or_else(|| vec![0; page.len()], <[u8]>::to_vec);
+                        let bytes = if landed >> n & 1 == 1 { page } else { &old };
                         journal.file.write_all_at(bytes, offset as u64).unwrap();
                     }
                 }

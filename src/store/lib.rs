@@ -1,10 +1,10 @@
 //! The storage engine of a node. Records, members, messages and small blocks are stored in one
-//! embedded database (redb). Large blocks are content-addressed files next to it. To the store,
-//! each block of a file is a block.
+//! embedded database (redb). Large blocks are content-addressed files next to it.
 //!
 //! ```text
-//!  changes from the core ──> bounded queue ──> writer thread ──> journal (write-ahead log), one fsync per batch
-//!                                                            └─> memtable ──checkpoint──> database tables
+//!  changes from the core ──> bounded queue ──> writer thread
+//!                                               ├─> journal (write-ahead log), one fsync per batch
+//!                                               └─> memtable ──checkpoint──> database tables
 //!  uploads from clients ──┐
 //!  transfers from peers ──┴──> block files, garbage-collected when no record refers to them
 //!  readers ──────────────────> snapshots of the tables and the memtable, and open block files
@@ -12,38 +12,40 @@
 //!
 //! 1. A write is acknowledged only after its commit is durable. Writes commit in the order in which
 //!    they were queued.
-//! 2. The record (metadata) of an upload never becomes durable before the uploaded block
-//!    (content).
+//! 2. The record (metadata) of an upload never becomes durable before its blocks (content).
 //! 3. A block file is synced, then renamed to its final name, and only then added to the
 //!    database.
 //! 4. Readers see only committed state, and never wait for the writer.
 //! 5. After a disk error the store is degraded: it serves reads but refuses writes until
 //!    [`Store::reopen`] succeeds.
 //!
-//! | module | subject |
-//! |---|---|
-//! | `folder` | the layout of the data folder, its lock and its format file; JSON with checksums; fault injection |
-//! | `disks` | the disks that hold block files: their choice, their threads and their state |
-//! | `opening` | startup and crash recovery |
-//! | `database` | the database file and its checksums, the read-only degraded mode, and the return of free pages to the disk |
-//! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
-//! | `journal` | the write-ahead log |
-//! | `view` | snapshot reads (MVCC) over the tables and the memtables |
-//! | `writer` | the write queue, group commit, checkpoints, garbage collection, cache eviction |
-//! | `upload` | blocks from clients |
-//! | `incoming` | resumable transfers of large blocks from peers |
-//! | `blocks` | verified reads, Merkle trees, guards, the memory cache, and files that are gone |
-//! | `shards` | the shards of erasure-coded blocks: their format, and their computation |
-//! | `scrub` | the periodic check for bit rot |
-//! | `suspects` | pieces that failed a read or a check: how they are kept, read, checked again and repaired |
-//! | `space` | the storage limit, and what happens when the disk is full |
-//! | `remote` | the remote tier: offloading block files to an object store |
-//! | `queries` | what the protocol core reads |
-//! | `log` | the log of messages and ordered writes, and its Paxos state |
-//! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
-//! | `bucket_usage` | the number of objects and bytes in each bucket |
-//! | `backup` | snapshots for backups, and the data folder of a restored node |
-//! | [`set_aside`] | moving a damaged database out of the way, and taking from it what is intact |
+//! The modules are:
+//!
+//! - `folder`: the layout of the data folder, its lock and its format file; JSON with checksums;
+//!   fault injection
+//! - `disks`: the disks that hold block files: their choice, their threads and their state
+//! - `opening`: startup and crash recovery
+//! - `database`: the database file and its checksums, the read-only degraded mode, and the return
+//!   of free pages to the disk
+//! - `tables`: the schema: tables, record encoding, secondary indexes, row checksums
+//! - `journal`: the write-ahead log
+//! - `view`: snapshot reads (MVCC) over the tables and the memtables
+//! - `writer`: the write queue, group commit, checkpoints, garbage collection, cache eviction
+//! - `upload`: blocks from clients
+//! - `incoming`: resumable transfers of large blocks from peers
+//! - `blocks`: verified reads, Merkle trees, guards, the memory cache, and files that are gone
+//! - `shards`: the shards of erasure-coded blocks: their format, and their computation
+//! - `scrub`: the periodic check for bit rot
+//! - `suspects`: pieces that failed a read or a check: how they are kept, read, checked again and
+//!   repaired
+//! - `space`: the storage limit, and what happens when the disk is full
+//! - `remote`: the remote tier: offloading block files to an object store
+//! - `queries`: what the protocol core reads
+//! - `log`: the log of messages and ordered writes, and its Paxos state
+//! - `list`, `objects`: paginated listings of blobs, and of the keys in a bucket
+//! - `bucket_usage`: the number of objects and bytes in each bucket
+//! - `backup`: snapshots for backups, and the data folder of a restored node
+//! - [`set_aside`]: moving a damaged database out of the way, and taking from it what is intact
 
 mod backup;
 mod blocks;
@@ -133,16 +135,18 @@ pub use writer::Writer;
 use writer::queue::{BlockRow, Queue, Request};
 pub use writer::queue::{Reply, Room};
 
-/// Largest block kept inside the database, in bytes. Larger ones are files.
+/// The size of the largest block that is stored inside the database, in bytes. Larger blocks are
+/// files.
 pub const INLINE_MAX: usize = 65_472;
 // Peers ask in batches for exactly the blocks that are kept inside the database.
 const _: () = assert!(INLINE_MAX as u64 == gossip_cdn_protocol::placement::transfer::SMALL);
 
 /// A store that failed on a full disk is reopened once this many bytes are free, even if the
 /// reserve is larger. A guess: a few commits of the greatest size.
-const ENOUGH: u64 = 64 << 20;
-/// That store is not reopened with fewer bytes free than this, even if there is no reserve.
-const LEAST: u64 = 1 << 20;
+const REOPEN_FREE_MAX: u64 = 64 << 20;
+/// A store that failed on a full disk is not reopened with fewer free bytes than this, even if
+/// there is no reserve.
+const REOPEN_FREE_MIN: u64 = 1 << 20;
 
 /// How much of the disk is kept free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -150,7 +154,7 @@ pub enum Reserve {
     /// 5 % of the disk or 1 GiB, whichever is less.
     #[default]
     Usual,
-    /// That many bytes.
+    /// This many bytes.
     Bytes(u64),
 }
 
@@ -164,7 +168,7 @@ pub struct Options {
     /// Disk space that records and messages leave free. Blocks leave more: see
     /// [`FileSystem::headroom`].
     pub reserve: Reserve,
-    /// Most bytes of blocks; if `None`, only the disk limits them.
+    /// The limit on the total size of all blocks, in bytes. If `None`, only the disk limits them.
     pub space: Option<u64>,
     /// An Ed25519 seed from a secure random source, used if the folder is new or takes a new key.
     pub fresh_key: [u8; 32],
@@ -180,7 +184,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// A store with a small cache, no reserve and no limit.
+    /// Returns options with a small cache, no reserve and no limit.
     pub fn small(cluster: &str, fresh_key: [u8; 32]) -> Self {
         Self {
             cluster: cluster.into(),
@@ -211,21 +215,24 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The identity of the node with that key and incarnation. `node_credentials` are those that it
-    /// had before.
+    /// Builds the identity of the node whose key has the seed `secret`. The node renews its
+    /// `previous_credentials` if it has any, and otherwise gets credentials from `entry`.
     fn new(
         secret: [u8; 32],
         incarnation: u64,
-        node_credentials: Option<&NodeCredentials>,
+        previous_credentials: Option<&NodeCredentials>,
         entry: Option<&Enrolment>,
     ) -> Self {
         let key = SecretKey::from(secret);
-        let node_credentials = node_credentials
-            .map(|node_credentials| node_credentials.renewed(&key, entry))
-            .or_else(|| entry?.node_credentials(&key));
-        let PublicKey(public) = node_credentials
-            .as_ref()
-            .map_or(key.public(), |node_credentials| node_credentials.first);
+        let node_credentials = match previous_credentials {
+            Some(previous) => Some(previous.renewed(&key, entry)),
+            None => entry.and_then(|entry| entry.node_credentials(&key)),
+        };
+        // In a closed network the id comes from the node's first key, so it survives a new key.
+        let PublicKey(public) = match &node_credentials {
+            Some(credentials) => credentials.first,
+            None => key.public(),
+        };
         Self {
             secret,
             public,
@@ -235,23 +242,23 @@ impl Identity {
         }
     }
 
-    /// Whether the node belongs to a closed network, and its admission is for its present identity.
+    /// Returns whether the node belongs to a closed network, and its admission is for its present
+    /// identity.
     pub fn is_admitted(&self) -> bool {
         self.node_credentials
             .as_ref()
             .is_some_and(NodeCredentials::is_admitted)
     }
 
-    /// The owner of the node. All nodes of an open network belong to the founder.
+    /// Returns the owner of the node. All nodes of an open network belong to the founder.
     pub fn owner(&self) -> OwnerId {
-        self.node_credentials
-            .as_ref()
-            .map_or(OwnerId::FOUNDER, |credentials| {
-                credentials.admission.owner()
-            })
+        match &self.node_credentials {
+            Some(credentials) => credentials.admission.owner(),
+            None => OwnerId::FOUNDER,
+        }
     }
 
-    /// What the core needs to sign; `None` in an open network.
+    /// Returns what the core needs to sign for this node, or `None` in an open network.
     pub fn credentials(self) -> Option<Credentials> {
         Some(Credentials {
             node: self.node_credentials?,
@@ -279,15 +286,15 @@ pub struct Usage {
     pub tombstones: u64,
     /// Blobs with several live versions, deleted or not.
     pub conflicts: u64,
-    /// Blocks here.
+    /// Blocks that are stored on this node.
     pub blocks: u64,
-    /// Bytes of these blocks.
+    /// The total size of the stored blocks.
     pub block_bytes: u64,
     /// Missing blocks whose copy here was damaged.
     pub damaged: u64,
-    /// The blocks here that are cache.
+    /// The stored blocks that are cached copies, and may be evicted.
     pub cached: u64,
-    /// Bytes of these blocks.
+    /// The total size of the cached copies.
     pub cached_bytes: u64,
     /// Shards that this node keeps. They are among the blocks.
     pub shards: u64,
@@ -310,7 +317,8 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Whether anything can make way: cache, or spare files.
+    /// Returns whether there is anything to evict: cached copies, or spare files of offloaded
+    /// blocks.
     fn has_evictable(&self) -> bool {
         self.cached > 0 || self.remote.is_some_and(|remote| remote.spare_bytes > 0)
     }
@@ -319,14 +327,14 @@ impl Usage {
 /// The size and the free space of a file system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FileSystem {
-    /// All its bytes.
+    /// The total size in bytes.
     pub size: u64,
     /// Bytes free, the reserve and the headroom included.
     pub free: u64,
     /// Bytes that records and messages leave free.
     pub reserve: u64,
-    /// Bytes above the reserve that blocks leave free for records and messages. None if there is
-    /// no reserve.
+    /// Bytes above the reserve that blocks leave free for records and messages. Zero if there is no
+    /// reserve.
     pub headroom: u64,
 }
 
@@ -334,6 +342,7 @@ pub struct FileSystem {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Generation(u64);
 
+/// The state that all handles of a store share with its writer.
 struct Shared {
     queue: Queue,
     guards: Guards,
@@ -345,9 +354,10 @@ struct Shared {
     /// Commits since the start.
     commits: AtomicU64,
     identity: Mutex<Identity>,
+    /// The committed rows that are not yet in the tables.
     recent: Memtables,
-    /// The summary of the records, counted at the opening. `None` once it was read or a batch wrote
-    /// something.
+    /// The summary of the records, computed when the store was opened. `None` once it has been
+    /// read, or a commit has changed something.
     counted: Mutex<Option<Summary>>,
     /// Whether all records were checked since the opening.
     is_verified: AtomicBool,
@@ -358,12 +368,12 @@ struct Shared {
     buffer_budget: Arc<Semaphore>,
     space: space::SpaceState,
     remote: OnceLock<Arc<remote::RemoteLink>>,
-    /// Bytes that the journal has and the tables do not.
+    /// Bytes that are in the journal and not yet in the tables.
     journal_backlog: AtomicU64,
-    /// Most bytes by which the tables grow when they take the backlog.
+    /// An upper bound on the bytes by which the tables will grow when the backlog is checkpointed.
     owed: AtomicU64,
-    /// Bytes that are about to be written to block files.
-    claimed: AtomicU64,
+    /// Bytes that are reserved for writes to block files.
+    reserved_bytes: AtomicU64,
     /// About how many bytes of the database small blocks have freed since the last trim, and not
     /// taken again.
     freed: AtomicU64,
@@ -396,18 +406,18 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Whether no store was ever opened in that folder. A folder that cannot be read is not new.
+    /// Returns whether no store was ever opened in `dir`. A folder that cannot be read is not new.
     pub fn is_new(dir: &Path) -> bool {
         matches!(folder::format_file_path(dir).try_exists(), Ok(false))
     }
 
-    /// Opens the folder and creates what is missing. Locks and checks it, raises the incarnation
-    /// durably, and sweeps what a crash left.
+    /// Opens the store in `dir`, and creates it if necessary. Locks and checks the folder, durably
+    /// raises the node's incarnation, and deletes the leftovers of a crash.
     pub fn open(dir: &Path, options: Options) -> Result<(Self, Writer), OpenError> {
         Self::open_with(dir, options, Faults::default())
     }
 
-    /// The same, on a disk that may fail as a test plans it.
+    /// Opens the store like [`Self::open`], and injects the disk faults that a test has planned.
     fn open_with(
         dir: &Path,
         options: Options,
@@ -429,7 +439,7 @@ impl Store {
         self.shared.database.health.recover();
     }
 
-    /// Why the store cannot write at the moment; `None` if it can.
+    /// Returns why the store cannot write at the moment, or `None` if it can.
     pub fn degraded(&self) -> Option<Degraded> {
         self.shared.database.health.degraded()
     }
@@ -439,34 +449,37 @@ impl Store {
         self.shared.database.health.watch()
     }
 
-    /// Whether the store failed because the disk was full, and too little is free to reopen it. It
-    /// needs as much as the reserve, but at least 1 MiB and at most 64 MiB.
+    /// Returns whether the store failed because the disk was full, and too little is free to reopen
+    /// it. Reopening needs as much as the reserve, but at least 1 MiB and at most 64 MiB.
     pub fn is_too_full(&self) -> bool {
-        let wanted = |disk: FileSystem| disk.reserve.clamp(LEAST, ENOUGH);
-        self.degraded().is_some_and(|degraded| degraded.no_room)
-            && self
-                .file_system()
-                .is_ok_and(|disk| disk.free < wanted(disk))
+        let ran_out_of_room = self.degraded().is_some_and(|degraded| degraded.no_room);
+        if !ran_out_of_room {
+            return false;
+        }
+        let Ok(disk) = self.file_system() else {
+            return false;
+        };
+        disk.free < disk.reserve.clamp(REOPEN_FREE_MIN, REOPEN_FREE_MAX)
     }
 
-    /// How often the store failed since the start, and how often it was opened again.
+    /// Returns how often the store has failed since the start, and how often it was reopened.
     pub fn error_counts(&self) -> (u64, u64) {
         self.shared.database.health.counts()
     }
 
-    /// The present generation of the store. [`Self::reopen`] begins a new one.
+    /// Returns the present generation of the store. [`Self::reopen`] begins a new generation.
     pub fn generation(&self) -> Generation {
         self.shared.generation()
     }
 
-    /// The identity of this node. It changes with every opening, and when the node takes another
-    /// key.
+    /// Returns the identity of this node. It changes with every opening, and when the node takes
+    /// another key.
     pub fn identity(&self) -> Identity {
         self.shared.identity.lock().clone()
     }
 
-    /// Takes another key, made from a secure random seed, after everything queued. The key is
-    /// durable when this returns.
+    /// Replaces the node's key, after all queued requests. `secret` must be a secure random seed.
+    /// The key is durable when this returns.
     pub async fn take_key(&self, secret: [u8; 32]) -> Result<(), StoreError> {
         self.shared
             .queue
@@ -474,6 +487,7 @@ impl Store {
             .await
     }
 
+    /// Durably stores `value` as JSON, under `name` in [`tables::META`].
     async fn put_meta(&self, name: &'static str, value: &impl Serialize) -> Result<(), StoreError> {
         let json = tables::to_json(&[], value).map_err(|error| StoreError(error.to_string()))?;
         self.shared
@@ -482,18 +496,20 @@ impl Store {
             .await
     }
 
-    /// The persisted members, in the order of their node ids.
+    /// Returns the persisted members, in the order of their node ids.
     pub fn members(&self) -> Result<Vec<Member>, StoreError> {
         reading(|| {
-            self.shared
-                .view()?
-                .range(tables::MEMBERS, ..)?
-                .map(|row| tables::from_json(row?.1.value()))
-                .collect()
+            let view = self.shared.view()?;
+            let mut members = Vec::new();
+            for row in view.range(tables::MEMBERS, ..)? {
+                let (_, json) = row?;
+                members.push(tables::from_json(json.value())?);
+            }
+            Ok(members)
         })
     }
 
-    /// The addresses that were introduced by hand and never answered.
+    /// Returns the addresses that were introduced by hand and have never answered.
     pub fn contacts(&self) -> Result<Vec<String>, StoreError> {
         reading(|| self.shared.view()?.meta(tables::CONTACTS)).map(Option::unwrap_or_default)
     }
@@ -504,49 +520,48 @@ impl Store {
         self.shared.database.marks.cancel();
     }
 
-    /// The key of a blob's record, whether the record exists or not.
+    /// Returns the key of a blob's record, whether the record exists or not.
     pub fn key(&self, blob: BlobId) -> RecordKey {
         self.shared.hasher.key(blob)
     }
 
-    /// The committed record of a blob.
+    /// Returns the committed record of a blob.
     pub fn blob(&self, blob: BlobId) -> Result<Option<Record>, StoreError> {
         gossip_cdn_protocol::Store::record(self, self.key(blob))
     }
 
-    /// The committed record of a blob, and a view of its blocks as of the same commit.
+    /// Returns the committed record of a blob, and a snapshot for reading its blocks as of the same
+    /// commit. Returns `None` if the blob has no record.
     pub fn read_view(&self, blob: BlobId) -> Result<Option<(Record, ReadView)>, StoreError> {
         reading(|| {
             let noted = self.shared.damages.noted();
             let view = self.shared.view()?;
-            let record = view.record(self.key(blob))?;
-            Ok(record.map(|record| {
-                (
-                    record,
-                    ReadView {
-                        shared: Arc::clone(&self.shared),
-                        noted,
-                        view,
-                    },
-                )
-            }))
+            let Some(record) = view.record(self.key(blob))? else {
+                return Ok(None);
+            };
+            let read_view = ReadView {
+                shared: Arc::clone(&self.shared),
+                noted,
+                view,
+            };
+            Ok(Some((record, read_view)))
         })
     }
 
-    /// A page of blobs.
+    /// Returns a page of blobs.
     pub fn list(&self, query: &ListQuery) -> Result<ListPage, ListError> {
         reading(|| Ok(list::page(&self.shared, query)))?
     }
 
-    /// A block; `None` if it is not here or its copy is damaged. A small block is verified at
-    /// once, and a large one whenever its bytes are read.
+    /// Opens a block for reading. Returns `None` if it is not here or its copy is damaged. A small
+    /// block is verified at once, and a large block whenever its bytes are read.
     pub fn block(&self, hash: ContentHash) -> Result<Option<BlockReader>, StoreError> {
         blocks::open(&self.shared, None, hash)
     }
 
-    /// Takes a small block from a peer. It is durable when this returns, unless nothing names or
-    /// pins it. Like an upload, it fails with [`io::ErrorKind::StorageFull`] if the disk has no
-    /// room for it.
+    /// Verifies and stores a small block from a peer. The block is durable when this returns,
+    /// unless nothing refers to it, pins it or guards it. Like an upload, this fails with
+    /// [`io::ErrorKind::StorageFull`] if the disk has no room.
     pub async fn put_verified(&self, hash: ContentHash, bytes: Bytes) -> Result<(), PutError> {
         if bytes.len() > INLINE_MAX {
             return Err(PutError::TooLarge);
@@ -555,13 +570,16 @@ impl Store {
             self.shared.traffic.lock().wrong += bytes.len() as u64;
             return Err(PutError::WrongBytes);
         }
+
         let size = bytes.len() as u64;
         let _guard = BlockGuard::new(&self.shared, hash);
-        // A condemned block is still visible until the commit that removes it.
+        // A block that garbage collection has condemned is still visible until the commit that
+        // removes it, so it must be stored again.
         if !self.shared.guards.is_condemned(hash) && self.shared.holds(hash)? {
             self.shared.traffic.lock().redundant += size;
             return Ok(());
         }
+
         self.shared.require_room(size)?;
         let row = BlockRow {
             is_cache: self.shared.space.is_for_cache(hash),
@@ -580,44 +598,46 @@ impl Store {
         self.shared.traffic.lock().received += bytes as u64;
     }
 
-    /// Block bytes received from other nodes since the start.
+    /// Returns the counts of block bytes received from other nodes since the start.
     pub fn traffic(&self) -> TrafficCounts {
         *self.shared.traffic.lock()
     }
 
-    /// Guards a block for a write that names it without bringing its bytes. If it is here
-    /// afterwards, it stays. Blocks while it is being removed.
+    /// Guards a block for a write that refers to it without bringing its bytes. If the block is
+    /// here when this returns, it stays. Blocks the thread while garbage collection is deleting the
+    /// block.
     pub fn guard(&self, hash: ContentHash) -> BlockGuard {
         let guard = BlockGuard::new(&self.shared, hash);
         self.shared.guards.wait_for_deletion(hash);
         guard
     }
 
-    /// The same, but the copy may become cache. It is not evicted.
+    /// Guards a block like [`Self::guard`], but allows its copy to be handed off and become cache.
+    /// The copy is not evicted while it is guarded.
     pub fn pin_as_cache(&self, hash: ContentHash) -> BlockGuard {
         self.guard(hash).into_cache_guard()
     }
 
-    /// Guards a block for a reader who will open it later. Never blocks, so a garbage collection
-    /// under way still removes it.
+    /// Guards a block for a reader that will open it later. This never waits, so a deletion that is
+    /// under way still removes the block.
     pub fn pin_for_reader(&self, hash: ContentHash) -> BlockGuard {
         BlockGuard::new(&self.shared, hash)
     }
 
-    /// Guards the blocks that `persist` pins durably. Hold the result until the persist
-    /// is committed, because a transfer may bring the bytes before that. Never blocks.
+    /// Guards the blocks that `persist` pins durably. Hold the guards until `persist` is committed,
+    /// because a transfer may bring the bytes before that. This never waits.
     pub fn pin_ahead(&self, persist: &Persist) -> Vec<BlockGuard> {
         newly_pinned(persist)
             .map(|hash| BlockGuard::new(&self.shared, hash))
             .collect()
     }
 
-    /// How much of the data folder's file system is free, and how much of that is the reserve.
+    /// Returns the size, the free space and the reserve of the data folder's file system.
     pub fn file_system(&self) -> io::Result<FileSystem> {
         self.shared.file_system()
     }
 
-    /// Counts of the damage found and repaired since the start.
+    /// Returns the counts of the damage found and repaired since the start.
     pub fn damage(&self) -> DamageCounts {
         DamageCounts {
             corrected_bits: self.shared.database.health.corrected_bits(),
@@ -625,12 +645,12 @@ impl Store {
         }
     }
 
-    /// How many commits were made since the start. Each is synced to the disk.
+    /// Returns the number of commits since the start. Each was synced to the disk.
     pub fn commits(&self) -> u64 {
         self.shared.commits.load(Ordering::Relaxed)
     }
 
-    /// How much is stored.
+    /// Returns how much is stored, as of the last commit.
     pub fn usage(&self) -> Usage {
         self.shared.usage.lock().clone()
     }
@@ -645,35 +665,37 @@ pub struct ReadView {
 }
 
 impl ReadView {
-    /// A block of the blob for a client, like [`Store::block`]. A block that is read often
-    /// comes from memory.
+    /// Opens a block of the blob for a client, like [`Store::block`]. A block that is read often is
+    /// served from memory.
     pub fn block(self, hash: ContentHash) -> Result<Option<BlockReader>, StoreError> {
         let Self {
             shared,
             noted,
             view,
         } = self;
-        if let Some(bytes) = shared
-            .hot
-            .get(hash)
-            .filter(|_| !shared.damages.is_noted(hash))
+        if let Some(bytes) = shared.hot.get(hash)
+            && !shared.damages.is_noted(hash)
         {
             shared.space.on_read(hash);
             return Ok(Some(BlockReader::Inline(bytes)));
         }
-        let reader = blocks::open(
-            &shared,
-            Some(view).filter(|_| !noted.contains_key(&hash)),
-            hash,
-        )?;
-        if let Some(BlockReader::File(file)) = &reader
+
+        // The snapshot may still list a copy that is known to be damaged, so do not use it then.
+        let snapshot = if noted.contains_key(&hash) {
+            drop(view);
+            None
+        } else {
+            Some(view)
+        };
+        let Some(reader) = blocks::open(&shared, snapshot, hash)? else {
+            return Ok(None);
+        };
+        // If the block is read from the remote tier, ask for a local file of it.
+        if let BlockReader::File(file) = &reader
             && let Some(object) = file.object()
         {
             object.recall();
         }
-        let Some(reader) = reader else {
-            return Ok(None);
-        };
         shared.space.on_read(hash);
         Ok(Some(shared.hot.keep(hash, reader)))
     }
@@ -692,6 +714,7 @@ impl Shared {
         self.queue.wake();
     }
 
+    /// Returns whether a block is stored here, and no damage of its copy has been reported.
     fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
         if self.damages.is_noted(hash) {
             return Ok(false);
@@ -699,22 +722,26 @@ impl Shared {
         reading(|| self.view()?.has(tables::BLOCKS, &hash.0))
     }
 
-    /// Takes the blocks that waited for these records or pins. From now on they are written with
-    /// them, even if their guards are dropped.
+    /// Takes the small uploaded blocks that wait in memory for a record or a pin in `persist`. The
+    /// caller writes them in the same commit, even if their uploads have ended by then.
     fn take_waiting(self: &Arc<Self>, persist: &Persist) -> Vec<BlockRow> {
-        let blocks = persist
+        let referenced = persist
             .records
             .iter()
             .flat_map(|change| change.record.payloads())
-            .filter_map(Payload::only_block);
-        let rows = blocks
-            .map(|block| block.hash)
-            .chain(newly_pinned(persist))
-            .filter_map(|hash| Some(BlockRow::small(self, hash, self.guards.take_waiting(hash)?)));
-        rows.collect()
+            .filter_map(Payload::only_block)
+            .map(|block| block.hash);
+
+        let mut rows = Vec::new();
+        for hash in referenced.chain(newly_pinned(persist)) {
+            if let Some(bytes) = self.guards.take_waiting(hash) {
+                rows.push(BlockRow::small(self, hash, bytes));
+            }
+        }
+        rows
     }
 
-    /// Everything that is committed, as of now.
+    /// Returns a snapshot of everything that is committed.
     fn view(&self) -> Result<View, Error> {
         self.recent.view(|| self.database.begin_read())
     }
@@ -724,25 +751,26 @@ impl Shared {
     }
 }
 
+/// Returns the blocks for which `persist` adds a durable pin.
 fn newly_pinned(persist: &Persist) -> impl Iterator<Item = ContentHash> {
-    persist.pins.iter().filter_map(|change| {
-        if let PinChange::Add(pin) = change {
-            Some(pin.hash)
-        } else {
-            None
-        }
+    persist.pins.iter().filter_map(|change| match change {
+        PinChange::Add(pin) => Some(pin.hash),
+        PinChange::Remove(..) => None,
     })
 }
 
-/// Reads the database. redb may panic on a damaged page, and that becomes an error like any other.
+/// Runs `read` like [`unless_damaged`], and converts its error into a [`StoreError`].
 fn reading<T>(read: impl FnOnce() -> Result<T, Error>) -> Result<T, StoreError> {
     unless_damaged(read).map_err(store_error)
 }
 
-/// The same, with an error of redb.
-fn unless_damaged<T>(act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    let damaged = |_| Err(Error::Corrupted("a database page is corrupt".to_owned()));
-    catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(damaged)
+/// Runs an `operation` on the database. redb may panic on a damaged page, so this turns a panic
+/// into [`Error::Corrupted`].
+fn unless_damaged<T>(operation: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    match catch_unwind(AssertUnwindSafe(operation)) {
+        Ok(result) => result,
+        Err(_) => Err(Error::Corrupted("a database page is corrupt".to_owned())),
+    }
 }
 
 /// Converts an error of redb.

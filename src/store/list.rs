@@ -53,7 +53,7 @@ pub struct ListQuery {
     pub which: Which,
     /// The cursor of the previous page.
     pub after: Option<String>,
-    /// Most entries of the page; at least 1.
+    /// The maximum number of entries in the page; at least 1.
     pub limit: usize,
 }
 
@@ -90,7 +90,7 @@ impl From<Error> for ListError {
     }
 }
 
-/// The five indexes, by the first byte of their cursors.
+/// The index that serves a list.
 #[derive(Clone, Copy)]
 enum Index {
     Newest,
@@ -101,6 +101,7 @@ enum Index {
 }
 
 impl Index {
+    /// Returns the index that serves `query`.
     fn of(query: &ListQuery) -> Result<Self, ListError> {
         match (query.which, query.order, &query.name) {
             (Which::Live, Order::Newest, None) => Ok(Self::Newest),
@@ -116,14 +117,15 @@ impl Index {
         }
     }
 
-    /// The next places after that key, at most `count`. `search` is folded, and only for names.
-    fn places(
+    /// Returns at most `count` entries of this index that come after the key `after`. Only the
+    /// index of names uses `search`, which must be [`folded`].
+    fn entries(
         self,
         view: &View,
         search: &str,
         after: Option<Vec<u8>>,
         count: usize,
-    ) -> Result<Vec<ListPlace>, ListError> {
+    ) -> Result<Vec<IndexEntry>, ListError> {
         match self {
             Self::Newest => by_stamp(view, tables::NEWEST, after, count),
             Self::Tombstones => by_stamp(view, tables::TOMBSTONES, after, count),
@@ -133,6 +135,7 @@ impl Index {
         }
     }
 
+    /// Returns the first byte of this index's cursors.
     fn letter(self) -> u8 {
         match self {
             Self::Newest => b'n',
@@ -143,13 +146,14 @@ impl Index {
         }
     }
 
+    /// Encodes a key of this index as a cursor for clients.
     fn cursor(self, key: &[u8]) -> String {
         let mut bytes = vec![self.letter()];
         bytes.extend_from_slice(key);
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// The key behind a cursor of this index.
+    /// Decodes a cursor into a key. Fails if the cursor is malformed or belongs to another index.
     fn key(self, cursor: &str) -> Result<Vec<u8>, ListError> {
         let bytes = URL_SAFE_NO_PAD
             .decode(cursor)
@@ -161,137 +165,172 @@ impl Index {
     }
 }
 
-/// A place in an index: the key for the cursor, and the blob.
-type ListPlace = (Vec<u8>, BlobId);
+/// A row of an index.
+struct IndexEntry {
+    /// The key of the row, from which a cursor is made.
+    key: Vec<u8>,
+    blob: BlobId,
+}
 
-/// Reads a page.
+/// Reads the page of blobs that `query` asks for.
 pub(super) fn page(shared: &Shared, query: &ListQuery) -> Result<ListPage, ListError> {
     let index = Index::of(query)?;
-    let mut after = query
-        .after
-        .as_deref()
-        .map(|cursor| index.key(cursor))
-        .transpose()?;
+    let mut after = match &query.after {
+        Some(cursor) => Some(index.key(cursor)?),
+        None => None,
+    };
     let view = shared.view()?;
     let limit = query.limit.max(1);
     let search = folded(query.name.as_deref().unwrap_or_default());
-    let is_listed = |cursor: &[u8], record: &Record| {
-        !matches!(index, Index::Name) || is_first(cursor, &search, record)
-    };
-    let mut cursors = Vec::new();
+
+    // Read one entry more than asked for, to learn whether there is a next page.
+    let mut keys = Vec::new();
     let mut entries = Vec::new();
-    // One entry more than asked for tells whether there is a next page.
     while entries.len() <= limit {
-        let places = index.places(&view, &search, after.take(), limit + 1 - entries.len())?;
-        let Some((last, _)) = places.last() else {
+        let count = limit + 1 - entries.len();
+        let candidates = index.entries(&view, &search, after.take(), count)?;
+        let Some(last) = candidates.last() else {
             break;
         };
-        after = Some(last.clone());
-        for (cursor, blob) in places {
-            if let Some(record) = view
-                .record(shared.hasher.key(blob))?
-                .filter(|record| is_listed(&cursor, record))
-            {
-                cursors.push(cursor);
-                entries.push((blob, record));
+        after = Some(last.key.clone());
+
+        for IndexEntry { key, blob } in candidates {
+            let Some(record) = view.record(shared.hasher.key(blob))? else {
+                continue;
+            };
+            // A search can match several words of one name. List the blob only once.
+            if matches!(index, Index::Name) && !is_first_match(&key, &search, &record) {
+                continue;
             }
+            keys.push(key);
+            entries.push((blob, record));
         }
     }
-    let next = entries
-        .get(limit)
-        .and_then(|_| Some(index.cursor(cursors.get(limit - 1)?)));
+
+    let has_more = entries.len() > limit;
+    let next = has_more.then(|| index.cursor(&keys[limit - 1]));
     entries.truncate(limit);
     Ok(ListPage { entries, next })
 }
 
+/// Returns at most `count` entries of an index by stamp, newest first, that are older than the key
+/// `after`.
 fn by_stamp(
     view: &View,
     table: StoreTable<&'static StampBytes, ()>,
     after: Option<Vec<u8>>,
     count: usize,
-) -> Result<Vec<ListPlace>, ListError> {
-    let before: Option<StampBytes> = exactly(after)?;
-    let end = before.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-    let place = |key: &StampBytes| (key.to_vec(), tables::stamp_blob(key));
-    view.range_back(table, (Bound::Unbounded, end))?
-        .take(count)
-        .map(|row| Ok(place(row?.0.value())))
-        .collect()
+) -> Result<Vec<IndexEntry>, ListError> {
+    let after: Option<StampBytes> = fixed_size_key(after)?;
+    let end = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+    let mut entries = Vec::new();
+    for row in view.range_back(table, (Bound::Unbounded, end))?.take(count) {
+        let (key, _) = row?;
+        entries.push(IndexEntry {
+            key: key.value().to_vec(),
+            blob: tables::stamp_blob(key.value()),
+        });
+    }
+    Ok(entries)
 }
 
-fn by_id(view: &View, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListError> {
-    let after: Option<[u8; 16]> = exactly(after)?;
+/// Returns at most `count` entries of the index by GUID that come after the key `after`.
+fn by_id(view: &View, after: Option<Vec<u8>>, count: usize) -> Result<Vec<IndexEntry>, ListError> {
+    let after: Option<[u8; 16]> = fixed_size_key(after)?;
     let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-    let place = |id: &[u8; 16]| (id.to_vec(), BlobId(Uuid::from_bytes(*id)));
-    view.range(tables::IDS, (start, Bound::Unbounded))?
+    let mut entries = Vec::new();
+    for row in view
+        .range(tables::IDS, (start, Bound::Unbounded))?
         .take(count)
-        .map(|row| Ok(place(row?.0.value())))
-        .collect()
+    {
+        let (id, _) = row?;
+        entries.push(IndexEntry {
+            key: id.value().to_vec(),
+            blob: BlobId(Uuid::from_bytes(*id.value())),
+        });
+    }
+    Ok(entries)
 }
 
-/// Names that begin with `search`, then names with a further word that does; without a search all
-/// names.
+/// Returns at most `count` entries of the index of names that come after the key `after`.
+///
+/// Names that begin with `search` come first, followed by names in which a later word begins with
+/// `search`. An empty search returns all names.
 fn by_name(
     view: &View,
     search: &str,
     after: Option<Vec<u8>>,
     count: usize,
-) -> Result<Vec<ListPlace>, ListError> {
-    if after
-        .as_deref()
-        .is_some_and(|after| indexes::name_and_blob(after).is_none())
+) -> Result<Vec<IndexEntry>, ListError> {
+    if let Some(after) = &after
+        && indexes::name_and_blob(after).is_none()
     {
         return Err(ListError::InvalidCursor);
     }
-    let names = search.to_owned();
-    let words = format!("{WORDS}{search}");
-    let mark = WORDS.to_string();
-    let mut places = Vec::new();
-    for prefix in std::iter::once(names).chain((!search.is_empty()).then_some(words)) {
-        // Begin at the prefix, even if the cursor lies before it.
+
+    // The rows for later words begin with `WORDS`, and sort after the rows for whole names.
+    let word_marker = WORDS.to_string();
+    let mut prefixes = vec![search.to_owned()];
+    if !search.is_empty() {
+        prefixes.push(format!("{word_marker}{search}"));
+    }
+
+    let mut entries = Vec::new();
+    for prefix in prefixes {
+        // Begin at the cursor or at the prefix, whichever comes later.
         let start = match &after {
             Some(after) if after.as_slice() >= prefix.as_bytes() => {
                 Bound::Excluded(after.as_slice())
             }
             Some(_) | None => Bound::Included(prefix.as_bytes()),
         };
-        for row in view
-            .range(tables::NAMES, (start, Bound::Unbounded))?
-            .take(count - places.len())
-        {
-            let key = row?.0.value().to_vec();
-            let Some((_, blob)) = indexes::name_and_blob(&key) else {
+        let rows = view.range(tables::NAMES, (start, Bound::Unbounded))?;
+        for row in rows.take(count - entries.len()) {
+            let (key, _) = row?;
+            let key = key.value();
+            let Some((_, blob)) = indexes::name_and_blob(key) else {
                 continue;
             };
-            if !key.starts_with(prefix.as_bytes())
-                || prefix.is_empty() && key.starts_with(mark.as_bytes())
-            {
+            let is_match = if search.is_empty() {
+                !key.starts_with(word_marker.as_bytes())
+            } else {
+                key.starts_with(prefix.as_bytes())
+            };
+            if !is_match {
                 break;
             }
-            places.push((key, blob));
+            entries.push(IndexEntry {
+                key: key.to_vec(),
+                blob,
+            });
         }
     }
-    Ok(places)
+    Ok(entries)
 }
 
-/// Whether the entry of that cursor is the first of its name that the search finds. So no blob is
-/// listed twice.
-fn is_first(cursor: &[u8], search: &str, record: &Record) -> bool {
+/// Returns whether `key`, from the index of names, is for the first place in the record's file name
+/// that matches `search`.
+fn is_first_match(key: &[u8], search: &str, record: &Record) -> bool {
     let payload = record.winner().and_then(|winner| winner.content.payload());
-    let name = payload
+    let file_name = payload
         .and_then(|payload| payload.file_name())
         .unwrap_or_default();
-    let first = indexed_names(name)
+    let first_match = indexed_names(file_name)
         .into_iter()
         .find(|name| name.trim_start_matches(WORDS).starts_with(search));
-    first.is_some_and(|first| {
-        indexes::name_and_blob(cursor).is_some_and(|(name, _)| name == first.as_bytes())
-    })
+    match (first_match, indexes::name_and_blob(key)) {
+        (Some(first_match), Some((name_in_key, _))) => name_in_key == first_match.as_bytes(),
+        (None, _) | (_, None) => false,
+    }
 }
 
-fn exactly<const N: usize>(key: Option<Vec<u8>>) -> Result<Option<[u8; N]>, ListError> {
-    key.map(|key| key.try_into().map_err(|_| ListError::InvalidCursor))
-        .transpose()
+/// Converts the key of a cursor into an array. Fails if the key has another length.
+fn fixed_size_key<const N: usize>(key: Option<Vec<u8>>) -> Result<Option<[u8; N]>, ListError> {
+    let Some(key) = key else {
+        return Ok(None);
+    };
+    let array = key.try_into().map_err(|_| ListError::InvalidCursor)?;
+    Ok(Some(array))
 }
 
 #[cfg(test)]

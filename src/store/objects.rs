@@ -27,12 +27,12 @@ use gossip_cdn_protocol::model::version::Date;
 use gossip_cdn_protocol::{ContentHash, Stamp, StoreError, Version, WallTime};
 use redb::Error;
 
-use super::tables::encoding::{Rest, flag, write_number, write_text};
+use super::tables::encoding::{RowReader, flag, write_number, write_text};
 use super::view::View;
 use super::{Store, reading, tables};
 
-/// No UTF-8 text has this byte, so a prefix with it comes after everything that begins with the
-/// prefix.
+/// A byte that no UTF-8 text contains. A prefix followed by this byte sorts after every key that
+/// begins with the prefix.
 const BEYOND: u8 = 0xff;
 /// The flag of a version whose stamp is its id.
 const HAS_ID: u8 = 1;
@@ -44,7 +44,7 @@ const HAS_LIFECYCLE: u8 = 4;
 const HAS_DATE: u8 = 8;
 /// The flag of a date that is not confirmed.
 const UNCONFIRMED: u8 = 16;
-/// The flag of a hash that is not the BLAKE3 of the bytes.
+/// The flag of a hash that is not the BLAKE3 hash of the content.
 const HASH_OF_LIST: u8 = 32;
 /// The flag of an imported version.
 const IMPORTED: u8 = 64;
@@ -52,14 +52,14 @@ const IMPORTED: u8 = 64;
 /// Which keys of a bucket to list.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct KeyQuery<'a> {
-    /// Only keys that begin with this.
+    /// Lists only keys that begin with this prefix.
     pub prefix: &'a str,
-    /// Keys that have this text after the prefix are listed as one folder, up to the text's end. It
-    /// may be empty.
+    /// Keys that contain the delimiter after the prefix are grouped into a folder, whose name ends
+    /// with the delimiter. An empty delimiter groups nothing.
     pub delimiter: &'a str,
-    /// Only keys and folders after this one.
+    /// Lists only keys and folders that sort after this one.
     pub after: &'a str,
-    /// Most keys and folders together.
+    /// The maximum number of keys and folders together.
     pub limit: usize,
 }
 
@@ -74,7 +74,7 @@ pub struct KeyPage {
     pub next: Option<String>,
 }
 
-/// What a list tells of an object's winner.
+/// One version of an object, as a listing shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedObject {
     /// Its whole key.
@@ -85,7 +85,7 @@ pub struct ListedObject {
     pub date: Date,
     /// See [`gossip_cdn_protocol::Payload::hash`].
     pub hash: ContentHash,
-    /// Whether that is the BLAKE3 of its bytes.
+    /// Whether `hash` is the BLAKE3 hash of the content.
     pub has_blake3: bool,
     /// Its length in bytes.
     pub size: u64,
@@ -100,18 +100,20 @@ pub struct ListedObject {
 }
 
 impl KeyQuery<'_> {
-    /// The folder under which a key is listed, if it is.
+    /// Returns the folder (common prefix) under which `key` is listed: the key up to and including
+    /// the first delimiter after the prefix. Returns `None` if the key is not in a folder.
     pub fn folder_of<'key>(&self, key: &'key str) -> Option<&'key str> {
-        let at = key
-            .strip_prefix(self.prefix)
-            .filter(|_| !self.delimiter.is_empty())?
-            .find(self.delimiter)?;
-        key.get(..self.prefix.len() + at + self.delimiter.len())
+        if self.delimiter.is_empty() {
+            return None;
+        }
+        let after_prefix = key.strip_prefix(self.prefix)?;
+        let name_length = after_prefix.find(self.delimiter)?;
+        key.get(..self.prefix.len() + name_length + self.delimiter.len())
     }
 }
 
 impl Store {
-    /// A page of a bucket, without its settings.
+    /// Returns a page of the objects and folders in a bucket. The bucket's settings are not listed.
     pub fn objects(
         &self,
         owner: OwnerId,
@@ -121,8 +123,8 @@ impl Store {
         reading(|| page(&self.shared.view()?, &index_key(owner, bucket, ""), query))
     }
 
-    /// The names of an owner's buckets that begin with `prefix` and come after `after`, in order. A
-    /// bucket is there if it has settings or an object.
+    /// Returns the names of an owner's buckets that begin with `prefix` and come after `after`, in
+    /// order. A bucket exists if it has settings or an object.
     pub fn buckets(
         &self,
         owner: OwnerId,
@@ -130,6 +132,8 @@ impl Store {
         after: &str,
         limit: usize,
     ) -> Result<Vec<String>, StoreError> {
+        // In the index, a zero byte ends the name of the bucket. With that byte as the delimiter,
+        // each bucket is listed as a folder.
         let query = KeyQuery {
             prefix,
             delimiter: "\0",
@@ -145,6 +149,8 @@ impl Store {
     }
 }
 
+/// Returns the key of an object in the index. An empty `key` stands for the bucket's settings, and
+/// is also the prefix of all rows of the bucket.
 pub(super) fn index_key(owner: OwnerId, bucket: &str, key: &str) -> Vec<u8> {
     [
         &owner.0.to_be_bytes(),
@@ -155,76 +161,81 @@ pub(super) fn index_key(owner: OwnerId, bucket: &str, key: &str) -> Vec<u8> {
     .concat()
 }
 
+/// Encodes the value of a version's row in the index. The module's documentation has the layout.
 pub(super) fn index_value(version: &Version) -> Vec<u8> {
     let content = &version.content;
-    let hash = content.payload().map_or([0; 32], |payload| payload.hash.0);
+    let (hash, size) = match content.payload() {
+        Some(payload) => (payload.hash.0, payload.size),
+        None => ([0; 32], 0),
+    };
+    let etag = content.object().and_then(|object| object.etag.as_deref());
     let mut bytes = [&version.written().0.to_be_bytes()[..], &hash].concat();
-    write_number(
-        &mut bytes,
-        content.payload().map_or(0, |payload| payload.size),
-    );
-    write_text(
-        &mut bytes,
-        content
-            .object()
-            .and_then(|object| object.etag.as_deref())
-            .unwrap_or_default(),
-    );
-    let date = version.date();
-    let flags = flag(HAS_DATE, date.time != version.written().wall())
-        | flag(UNCONFIRMED, !date.is_confirmed)
-        | flag(
-            HAS_ID,
-            matches!(content.version_id(), Some(ObjectVersionId::Stamp(_))),
-        )
-        | flag(
-            HASH_OF_LIST,
-            content
-                .payload()
-                .is_some_and(|payload| payload.blake3().is_none()),
-        )
-        | flag(MARKER, content.is_marker())
-        | flag(
-            HAS_LIFECYCLE,
-            content
-                .bucket()
-                .is_some_and(|settings| settings.config.lifecycle_in_force().is_some()),
-        )
-        | flag(IMPORTED, content.imported().is_some());
+    write_number(&mut bytes, size);
+    write_text(&mut bytes, etag.unwrap_or_default());
+
+    let flags = index_flags(version);
     if flags != 0 {
         bytes.push(flags);
     }
     if flags & HAS_DATE != 0 {
-        write_number(&mut bytes, date.time.0);
+        write_number(&mut bytes, version.date().time.0);
     }
-    if let Some(id) = content.imported().and(content.version_id()) {
+    if flags & IMPORTED != 0
+        && let Some(id) = content.version_id()
+    {
         write_text(&mut bytes, &id.to_string());
     }
     bytes
 }
 
-fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
-    let mut rest = Rest(value);
-    let stamp = Stamp(u64::from_be_bytes(rest.array()?));
-    let hash = ContentHash(rest.array()?);
-    let size = rest.number()?;
-    let tag = Some(rest.text()?).filter(|tag| !tag.is_empty());
-    let [flags] = if rest.0.is_empty() {
+/// Returns the flags of a version's row in the index.
+fn index_flags(version: &Version) -> u8 {
+    let content = &version.content;
+    let date = version.date();
+    let has_id = matches!(content.version_id(), Some(ObjectVersionId::Stamp(_)));
+    let lacks_blake3 = content
+        .payload()
+        .is_some_and(|payload| payload.blake3().is_none());
+    let has_lifecycle = content
+        .bucket()
+        .is_some_and(|settings| settings.config.lifecycle_in_force().is_some());
+
+    flag(HAS_DATE, date.time != version.written().wall())
+        | flag(UNCONFIRMED, !date.is_confirmed)
+        | flag(HAS_ID, has_id)
+        | flag(HASH_OF_LIST, lacks_blake3)
+        | flag(MARKER, content.is_marker())
+        | flag(HAS_LIFECYCLE, has_lifecycle)
+        | flag(IMPORTED, content.imported().is_some())
+}
+
+/// Decodes the row of the object `key`, whose `value` was encoded by [`index_value`].
+fn decode_object(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
+    let mut reader = RowReader(value);
+    let stamp = Stamp(u64::from_be_bytes(reader.array()?));
+    let hash = ContentHash(reader.array()?);
+    let size = reader.number()?;
+    let tag = Some(reader.text()?).filter(|tag| !tag.is_empty());
+    // The byte of flags is omitted if no flag is set.
+    let [flags] = if reader.is_empty() {
         [0]
     } else {
-        rest.array()?
+        reader.array()?
     };
+
+    // Most rows omit their date and their id, which follow from the stamp.
     let time = if flags & HAS_DATE == 0 {
         stamp.wall()
     } else {
-        WallTime(rest.number()?)
+        WallTime(reader.number()?)
     };
     let date = Date {
         time,
         is_confirmed: flags & UNCONFIRMED == 0,
     };
     let id = if flags & IMPORTED != 0 {
-        rest.text()?
+        reader
+            .text()?
             .parse()
             .map_err(|_| Error::Corrupted("a stored version id is not valid".into()))?
     } else if flags & HAS_ID == 0 {
@@ -232,6 +243,7 @@ fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
     } else {
         ObjectVersionId::Stamp(stamp)
     };
+
     Ok(ListedObject {
         key: key.to_owned(),
         stamp,
@@ -246,45 +258,61 @@ fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
     })
 }
 
+/// Decodes only the flags from the value of a row.
 fn flags_of(value: &[u8]) -> Result<u8, Error> {
-    let mut rest = Rest(value);
-    _ = (rest.array::<40>()?, rest.number()?, rest.text()?);
-    Ok(rest.0.first().copied().unwrap_or(0))
+    let mut reader = RowReader(value);
+    let _stamp_and_hash = reader.array::<40>()?;
+    let _size = reader.number()?;
+    let _etag = reader.text()?;
+    let [flags] = if reader.is_empty() {
+        [0]
+    } else {
+        reader.array()?
+    };
+    Ok(flags)
 }
 
-fn key_in(bytes: &[u8]) -> Result<&str, Error> {
+fn decode_key(bytes: &[u8]) -> Result<&str, Error> {
     str::from_utf8(bytes)
         .map_err(|_| Error::Corrupted("a stored object key is not valid UTF-8".into()))
 }
 
-/// Lists the rows that begin with `head`.
+/// Builds a bound for a search in an index. The `suffix` places the bound relative to the rows of
+/// `key`.
+fn index_bound(head: &[u8], key: &str, suffix: &[u8]) -> Vec<u8> {
+    [head, key.as_bytes(), suffix].concat()
+}
+
+/// Reads a page from the rows of the index that begin with `head`. The remainder of a row's key is
+/// the key to which `query` applies.
 fn page(view: &View, head: &[u8], query: KeyQuery<'_>) -> Result<KeyPage, Error> {
-    let at = |key: &str, tail: &[u8]| [head, key.as_bytes(), tail].concat();
-    let end = at(query.prefix, &[BEYOND]);
-    let seek =
+    let prefix_start = index_bound(head, query.prefix, &[]);
+    let end = index_bound(head, query.prefix, &[BEYOND]);
+    let cursor = match query.folder_of(query.after) {
+        // An earlier page has listed this folder, so skip all its keys.
+        Some(folder) => index_bound(head, folder, &[BEYOND]),
+        // This is the least key after `query.after`.
+        None => index_bound(head, query.after, &[0]),
+    };
+    let rows_from =
         |start: Vec<u8>| view.range(tables::OBJECTS, start.as_slice().min(&end)..end.as_slice());
-    let after = query
-        .folder_of(query.after)
-        .map_or_else(|| at(query.after, &[0]), |folder| at(folder, &[BEYOND]));
-    let mut rows = seek(after.max(at(query.prefix, &[])))?;
+
+    let mut rows = rows_from(cursor.max(prefix_start))?;
     let mut page = KeyPage::default();
-    while let Some((key, value)) = rows.next().transpose()? {
+    while let Some((row_key, value)) = rows.next().transpose()? {
         if page.objects.len() + page.folders.len() == query.limit {
-            page.next = page
-                .objects
-                .last()
-                .map(|object| &object.key)
-                .max(page.folders.last())
-                .cloned();
+            // More rows follow. The next page begins after whatever this page listed last.
+            let last_key = page.objects.last().map(|object| &object.key);
+            page.next = last_key.max(page.folders.last()).cloned();
             break;
         }
-        let key = key_in(&key.value()[head.len()..])?;
+        let key = decode_key(&row_key.value()[head.len()..])?;
         match query.folder_of(key) {
             Some(folder) => {
-                rows = seek(at(folder, &[BEYOND]))?;
+                rows = rows_from(index_bound(head, folder, &[BEYOND]))?;
                 page.folders.push(folder.to_owned());
             }
-            None => page.objects.push(listed(key, value.value())?),
+            None => page.objects.push(decode_object(key, value.value())?),
         }
     }
     Ok(page)

@@ -133,7 +133,7 @@ fn try_open(
         damages,
         journal_backlog: bytes.into(),
         owed: reserve::growth(bytes, 0).into(),
-        claimed: 0.into(),
+        reserved_bytes: 0.into(),
         freed: 0.into(),
         is_checkpointing: false.into(),
         usage: Mutex::new(usage.unwrap_or_default()),

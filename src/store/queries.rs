@@ -22,34 +22,35 @@ use gossip_cdn_protocol::{BlobId, ContentHash, Record, Stamp, StoreError};
 use redb::Error;
 use uuid::Uuid;
 
-use crate::tables::rows::{self, Checked};
-use crate::tables::{self, encoding};
-use crate::view::Found;
-use crate::{KeyQuery, Shared, Store, journal, reading};
+use crate::tables::{self, StoreTable, encoding, rows};
+use crate::view::View;
+use crate::{KeyQuery, Store, journal, reading};
 
 impl gossip_cdn_protocol::Store for Store {
     fn pins(&self) -> Result<Vec<Pin>, StoreError> {
         reading(|| {
             let view = self.shared.view()?;
-            view.range(tables::PINS, ..)?
-                .map(|row| row.map(|(key, row)| tables::pin_of(key.value(), row.value())))
-                .collect()
+            let mut pins = Vec::new();
+            for row in view.range(tables::PINS, ..)? {
+                let (key, value) = row?;
+                let (log, period) = value.value();
+                pins.push(tables::pin_of(key.value(), log, period));
+            }
+            Ok(pins)
         })
     }
 
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
-        Ok(!self
-            .objects(
-                owner,
-                bucket,
-                KeyQuery {
-                    limit: 1,
-                    ..KeyQuery::default()
-                },
-            )?
-            .objects
-            .is_empty()
-            || !self.archived_objects(owner, bucket, None, 1)?.is_empty())
+        let first_key = KeyQuery {
+            limit: 1,
+            ..KeyQuery::default()
+        };
+        let current = self.objects(owner, bucket, first_key)?.objects;
+        if !current.is_empty() {
+            return Ok(true);
+        }
+        let archived = self.archived_objects(owner, bucket, None, 1)?;
+        Ok(!archived.is_empty())
     }
 
     fn archived(
@@ -80,58 +81,52 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
-        let end = |blob| {
-            tables::key_bytes(RecordKey {
-                hash,
-                blob: BlobId(blob),
-            })
-        };
-        let first = end(Uuid::nil());
-        let last = end(Uuid::max());
-        reading(|| {
-            let view = self.shared.view()?;
-            let rows = view.range(tables::RECORDS, &first..=&last)?;
-            rows.map(|row| Ok(tables::key_of(row?.0.value()))).collect()
-        })
+        let (first, last) = tables::record_bounds(hash, hash);
+        let keys = reading(|| {
+            self.shared
+                .view()?
+                .keys_between(tables::RECORDS, &first, &last)
+        })?;
+        Ok(keys.iter().map(tables::key_of).collect())
     }
 
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let from = tables::key_bytes(from);
         reading(|| {
             let view = self.shared.view()?;
-            let found = view.range(tables::RECORDS, &from..)?;
-            let item = |(key, row): (Found<&[u8; 24]>, Found<&[u8]>)| {
-                Ok((
-                    tables::key_of(key.value()),
-                    rows::item(key.value(), row.value())?,
-                ))
-            };
-            found.take(limit).map(|row| row.and_then(item)).collect()
+            let mut items = Vec::new();
+            for row in view.range(tables::RECORDS, &from..)?.take(limit) {
+                let (key, value) = row?;
+                let item = rows::item(key.value(), value.value())?;
+                items.push((tables::key_of(key.value()), item));
+            }
+            Ok(items)
         })
     }
 
+    /// Returns the summary of all records. Reads the records only if no summary is at hand.
     fn count(&self, hasher: &SketchHasher) -> Result<Summary, StoreError> {
-        // The opening counted all records already: do not read them twice.
-        let counted = self.shared.counted.lock().take();
-        let look = || {
+        let summary_from_opening = self.shared.counted.lock().take();
+        if let Some(summary) = summary_from_opening {
+            return Ok(summary);
+        }
+        reading(|| {
             if let Some(summary) = tables::summary::kept(&self.shared.view()?, hasher)? {
                 return Ok(summary);
             }
 
-            let Checked {
-                damaged, summary, ..
-            } = rows::check(|| self.shared.view(), &self.shared.hasher)?;
-            // The error makes the runtime reopen the store, which removes these rows and notes
-            // their loss.
-            if damaged.is_empty() {
-                Ok(summary)
-            } else {
-                Err(Error::Corrupted("a stored record is corrupt".to_owned()))
+            let checked = rows::check(|| self.shared.view(), &self.shared.hasher)?;
+            if !checked.damaged.is_empty() {
+                // This error makes the runtime reopen the store, which removes the damaged rows and
+                // notes their loss.
+                return Err(Error::Corrupted("a stored record is corrupt".to_owned()));
             }
-        };
-        counted.map_or_else(|| reading(look), Ok)
+            Ok(checked.summary)
+        })
     }
 
+    /// Returns at most `limit` records from `from` on. Stops once their rows add up to `budget`
+    /// bytes.
     fn records(
         &self,
         from: RecordKey,
@@ -162,21 +157,23 @@ impl gossip_cdn_protocol::Store for Store {
         reading(|| self.shared.view()?.meta(tables::FLOORS)).map(Option::unwrap_or_default)
     }
 
+    /// Returns at most `limit` tombstones of the floor's log that `floor` allows to be removed, the
+    /// oldest first.
     fn collectable(&self, floor: Floor, limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
-        let first = tables::collectable_bytes(
-            Floor {
-                stamp: Stamp(0),
-                ..floor
-            },
-            BlobId(Uuid::nil()),
-        );
+        let lowest_floor = Floor {
+            stamp: Stamp(0),
+            ..floor
+        };
+        let first = tables::collectable_bytes(lowest_floor, BlobId(Uuid::nil()));
         let last = tables::collectable_bytes(floor, BlobId(Uuid::max()));
         reading(|| {
             let view = self.shared.view()?;
-            view.range(tables::COLLECTABLE, &first..=&last)?
-                .take(limit)
-                .map(|row| Ok(tables::collectable_of(row?.0.value())))
-                .collect()
+            let mut tombstones = Vec::new();
+            for row in view.range(tables::COLLECTABLE, &first..=&last)?.take(limit) {
+                let (key, _) = row?;
+                tombstones.push(tables::collectable_of(key.value()));
+            }
+            Ok(tombstones)
         })
     }
 
@@ -188,6 +185,8 @@ impl gossip_cdn_protocol::Store for Store {
         self.shared.holds(hash)
     }
 
+    /// Returns at most `limit` blocks that live versions refer to and this node lacks, after
+    /// `after` in the order of their hashes.
     fn missing(
         &self,
         after: Option<ContentHash>,
@@ -215,6 +214,8 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
+    /// Returns the keys of at most `limit` records in which a live version refers to the block,
+    /// from `from` on.
     fn claimants(
         &self,
         hash: ContentHash,
@@ -232,6 +233,7 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
+    /// Returns this node's copy of a block. A copy whose damage has been reported does not count.
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         if self.shared.damages.is_noted(hash) {
             Ok(None)
@@ -240,6 +242,7 @@ impl gossip_cdn_protocol::Store for Store {
         }
     }
 
+    /// Returns this node's shards of a block, except those whose damage has been reported.
     fn shards(&self, hash: ContentHash) -> Result<Vec<LocalShard>, StoreError> {
         if self.shared.usage.lock().shards == 0 {
             return Ok(Vec::new());
@@ -270,14 +273,7 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
-        reading(|| {
-            self.shared
-                .view()?
-                .range(tables::DAMAGED, ..)?
-                .take(limit)
-                .map(|row| Ok(ContentHash(*row?.0.value())))
-                .collect()
-        })
+        reading(|| hashes_after(&self.shared.view()?, tables::DAMAGED, None, limit))
     }
 
     fn deferred(
@@ -285,22 +281,14 @@ impl gossip_cdn_protocol::Store for Store {
         after: Option<ContentHash>,
         limit: usize,
     ) -> Result<Vec<ContentHash>, StoreError> {
-        let start = after
-            .as_ref()
-            .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
-        reading(|| {
-            let view = self.shared.view()?;
-            view.range(tables::DEFERRED, (start, Bound::Unbounded))?
-                .take(limit)
-                .map(|row| Ok(ContentHash(*row?.0.value())))
-                .collect()
-        })
+        reading(|| hashes_after(&self.shared.view()?, tables::DEFERRED, after, limit))
     }
 
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.shared.arrivals.has_begun(hash) || reading(|| self.shared.view()?.awaits(hash))?)
     }
 
+    /// Returns the total size of the live versions that belong to `guest`.
     fn published(&self, guest: OwnerId) -> u64 {
         self.shared
             .usage
@@ -311,12 +299,12 @@ impl gossip_cdn_protocol::Store for Store {
             .unwrap_or(0)
     }
 
+    /// Returns the node's space for blocks. Bytes that the remote tier is about to take count as
+    /// room.
     fn space(&self) -> Space {
-        let space = self.shared.space();
-        Space {
-            room: space.room.saturating_add(self.offloading().unwrap_or(0)),
-            ..space
-        }
+        let mut space = self.shared.space();
+        space.room = space.room.saturating_add(self.offloading().unwrap_or(0));
+        space
     }
 
     fn layout(&self) -> Result<Layout, StoreError> {
@@ -335,19 +323,37 @@ impl gossip_cdn_protocol::Store for Store {
         self.shared.has_room_for_log()
     }
 
+    /// Returns whether the writer's queue or the running checkpoint lags so far that a client's
+    /// write might soon wait.
     fn is_behind(&self) -> bool {
-        let Shared {
-            queue,
-            is_checkpointing,
-            journal_backlog,
-            ..
-        } = &*self.shared;
-        queue.is_behind()
-            || is_checkpointing.load(Ordering::Relaxed)
-                && journal_backlog.load(Ordering::Relaxed) > journal::BEHIND
+        let shared = &self.shared;
+        if shared.queue.is_behind() {
+            return true;
+        }
+        shared.is_checkpointing.load(Ordering::Relaxed)
+            && shared.journal_backlog.load(Ordering::Relaxed) > journal::BEHIND
     }
 
     fn log(&self) -> &dyn gossip_cdn_protocol::log::disk::LogStore {
         self
     }
+}
+
+/// Returns at most `limit` hashes from a set of blocks, in order, beginning after `after`.
+fn hashes_after(
+    view: &View,
+    table: StoreTable<&'static [u8; 32], ()>,
+    after: Option<ContentHash>,
+    limit: usize,
+) -> Result<Vec<ContentHash>, Error> {
+    let start = match &after {
+        Some(hash) => Bound::Excluded(&hash.0),
+        None => Bound::Unbounded,
+    };
+    let mut hashes = Vec::new();
+    for row in view.range(table, (start, Bound::Unbounded))?.take(limit) {
+        let (hash, _) = row?;
+        hashes.push(ContentHash(*hash.value()));
+    }
+    Ok(hashes)
 }

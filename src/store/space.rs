@@ -13,8 +13,8 @@
 //! 5. Without a limit, the node's space is what its blocks use plus what is free for more.
 //! 6. The [`HttpCache`] counts as cache too. If both caches want more than there is, each gets
 //!    half.
-//! 7. With further disks, a large block needs room on one of them, and cache makes way on each
-//!    disk by itself.
+//! 7. With further disks, a large block needs room on one of them, and cache is evicted from each
+//!    disk separately.
 
 pub(crate) mod reserve;
 
@@ -31,26 +31,26 @@ use quick_cache::sync::Cache;
 
 use crate::disks::{DiskId, DiskUsage};
 use crate::writer::queue::Request;
-use crate::{FileSystem, INLINE_MAX, Shared, Store};
+use crate::{INLINE_MAX, Shared, Store};
 
-/// How many more bytes cache leaves free than replicas do. A guess: what the tables grow by between
-/// two commits.
+/// How many more bytes cached copies leave free on a disk than replicas do. A guess: what the
+/// tables grow by between two commits.
 const CACHE_MARGIN: u64 = 256 << 20;
-/// A space that follows the disk changes only by more than this fraction of itself, because each
-/// change moves copies between the nodes. A guess.
+/// A space that is derived from the disk ignores changes up to `1 / STEADY` of its size, because
+/// each change moves copies between the nodes. A guess.
 const STEADY: u64 = 8;
-/// How many blocks are remembered as read.
+/// How many recently read blocks are remembered.
 const REMEMBERED: usize = 65_536;
 
-/// How many bytes of cache have to go from a disk, or with `None` from any disks.
+/// How many bytes of cache must be evicted from each disk. `None` stands for any disk.
 pub(crate) type Excess = Vec<(Option<DiskId>, u64)>;
 
 /// The files of the cache in front of origins, which share the space with the blocks.
 pub trait HttpCache: Send + Sync {
-    /// Their size in bytes.
+    /// Returns the total size of the files in bytes.
     fn bytes(&self) -> u64;
 
-    /// Deletes files until at most that many bytes are left. It may block.
+    /// Deletes files until at most `bytes` are left. May block the thread.
     fn shrink_to(&self, bytes: u64);
 }
 
@@ -58,9 +58,73 @@ pub trait HttpCache: Send + Sync {
 #[derive(Default)]
 struct Booked {
     bytes: u64,
-    /// For each block that is being fetched: its transfers, its size, and whether it becomes
-    /// cache.
-    fetches: BTreeMap<ContentHash, (usize, u64, bool)>,
+    /// The blocks that are being fetched. Their sizes are included in `bytes`.
+    fetches: BTreeMap<ContentHash, Fetch>,
+}
+
+/// The reservation for a block that is being fetched.
+struct Fetch {
+    /// How many transfers share the reservation; at least 1.
+    transfers: usize,
+    size: u64,
+    /// Whether all transfers so far have fetched the block only for the cache.
+    is_cache: bool,
+}
+
+/// The bytes of blocks and of the HTTP cache on this node's disks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct LocalBytes {
+    /// Bytes that must stay.
+    kept: u64,
+    /// Bytes that may be evicted: cached copies, spare files and the HTTP cache.
+    evictable: u64,
+}
+
+/// What the disks offer to blocks, in bytes.
+struct Capacity {
+    size: u64,
+    /// Includes the bytes that may be evicted.
+    free: u64,
+}
+
+/// How many bytes the cached blocks and the HTTP cache have together, and how many they may have.
+#[derive(Clone, Copy)]
+struct CacheBudget {
+    used: u64,
+    allowed: u64,
+}
+
+impl CacheBudget {
+    fn excess(self) -> u64 {
+        self.used.saturating_sub(self.allowed)
+    }
+
+    /// Returns how much of the budget the HTTP cache may have, given its present size: what the
+    /// cached blocks leave, but at least half.
+    fn http_share(self, http_cache_bytes: u64) -> u64 {
+        let used_by_blocks = self.used.saturating_sub(http_cache_bytes);
+        self.allowed
+            .saturating_sub(used_by_blocks)
+            .max(self.allowed / 2)
+    }
+}
+
+/// Why a block is stored.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Replica,
+    Cache,
+}
+
+impl Purpose {
+    /// Returns the room that a block of `bytes` needs on a disk. Only a cached copy must leave the
+    /// disk's `cache_margin` free.
+    fn room_needed(self, bytes: u64, cache_margin: u64) -> u64 {
+        match self {
+            Self::Replica => bytes,
+            Self::Cache => bytes.saturating_add(cache_margin),
+        }
+    }
 }
 
 /// What the store remembers about its space. None of it is on disk.
@@ -68,26 +132,26 @@ pub(crate) struct SpaceState {
     booked: Mutex<Booked>,
     /// The space that was last derived from the disk, or that the node offered before its start.
     derived: AtomicU64,
-    /// Whether any copy is cache, or any file spare. If none is, readers leave no trace.
+    /// Whether there are any cached copies or spare files. If not, reads are not tracked.
     pub(crate) has_cache: AtomicBool,
-    /// Blocks that clients have read since the hand passed them.
+    /// The blocks that clients have read since the clock's hand last passed them.
     pub(crate) read: Cache<ContentHash, ()>,
-    /// The hand of the clock: the search for cache to remove continues after this hash.
+    /// The hand of the CLOCK algorithm: the search for blocks to evict continues after this hash.
     pub(crate) hand: Mutex<[u8; 32]>,
     http_cache: OnceLock<Arc<dyn HttpCache>>,
 }
 
 impl SpaceState {
-    /// `offered` is the space in the node's last offer, or 0.
+    /// Creates the state of a store that has just been opened. `offered` is the space in the node's
+    /// last offer to its network, or 0.
     pub(crate) fn new(offered: u64) -> Self {
-        let (booked, hand, http_cache) = Default::default();
         Self {
-            booked,
+            booked: Mutex::default(),
             derived: offered.into(),
             has_cache: false.into(),
             read: Cache::new(REMEMBERED),
-            hand,
-            http_cache,
+            hand: Mutex::default(),
+            http_cache: OnceLock::new(),
         }
     }
 
@@ -95,42 +159,40 @@ impl SpaceState {
         self.http_cache.get().map_or(0, |cache| cache.bytes())
     }
 
-    /// The space of a node without a limit, on a disk that could hold `possible` bytes of its
-    /// blocks.
+    /// Returns the space of a node without a limit, whose disk could hold `possible` bytes of
+    /// blocks. Keeps the previous result unless the change is large (see [`STEADY`]).
     fn derive(&self, possible: u64) -> u64 {
-        let last = self.derived.load(Ordering::Relaxed);
-        let space = if last.abs_diff(possible) > last / STEADY {
-            possible
-        } else {
-            last
-        };
+        let previous = self.derived.load(Ordering::Relaxed);
+        let is_large_change = previous.abs_diff(possible) > previous / STEADY;
+        let space = if is_large_change { possible } else { previous };
         self.derived.store(space, Ordering::Relaxed);
         space
     }
 
-    /// A client reads a block that is here.
+    /// Notes that a client has read a block, which protects its cached copy from the next eviction.
     pub(crate) fn on_read(&self, hash: ContentHash) {
         if self.has_cache.load(Ordering::Relaxed) && self.read.get(&hash).is_none() {
             self.read.insert(hash, ());
         }
     }
 
-    /// Whether a block that is being fetched becomes cache.
+    /// Returns whether a block that is being fetched will be stored as cache.
     pub(crate) fn is_for_cache(&self, hash: ContentHash) -> bool {
         self.booked
             .lock()
             .fetches
             .get(&hash)
-            .is_some_and(|(.., is_cache)| *is_cache)
+            .is_some_and(|fetch| fetch.is_cache)
     }
 }
 
-/// Space for an upload or a transfer, until this is dropped.
+/// Space within the storage limit that is reserved for an upload or a transfer, until this is
+/// dropped.
 pub struct Booking {
     shared: Arc<Shared>,
     /// The bytes of an upload.
     bytes: u64,
-    /// The block of a transfer. All its transfers book it once together.
+    /// The block of a transfer. All transfers of one block share one reservation.
     fetched: Option<ContentHash>,
 }
 
@@ -143,7 +205,7 @@ impl Booking {
         }
     }
 
-    /// Books more bytes of an upload, and waits until cache has made way.
+    /// Reserves `bytes` more for an upload, and waits until enough cache has been evicted.
     pub(crate) async fn extend(&mut self, bytes: u64) -> io::Result<()> {
         if self.shared.options.space.is_some() {
             self.shared
@@ -155,73 +217,87 @@ impl Booking {
 }
 
 impl Drop for Booking {
+    /// Releases the reserved space. A fetched block's space is released with its last transfer.
     fn drop(&mut self) {
         if self.bytes == 0 && self.fetched.is_none() {
             return;
         }
         let Booked { bytes, fetches } = &mut *self.shared.space.booked.lock();
         *bytes -= self.bytes;
-        match self.fetched.and_then(|hash| fetches.remove_entry(&hash)) {
-            Some((_, (1, size, _))) => *bytes -= size,
-            Some((hash, (transfers, size, is_cache))) => {
-                _ = fetches.insert(hash, (transfers - 1, size, is_cache))
+        if let Some(hash) = self.fetched
+            && let Some(fetch) = fetches.get_mut(&hash)
+        {
+            fetch.transfers -= 1;
+            if fetch.transfers == 0 {
+                *bytes -= fetch.size;
+                fetches.remove(&hash);
             }
-            None => {}
         }
     }
 }
 
 impl Store {
-    /// Books space for a transfer, and waits until cache has made way. Fails with
-    /// [`io::ErrorKind::StorageFull`].
+    /// Reserves space for the transfer of a block, and waits until enough cache has been evicted.
+    /// Fails with [`io::ErrorKind::StorageFull`] if the block exceeds the storage limit.
+    ///
+    /// All transfers of one block share a reservation. The block becomes cache only if all of them
+    /// pass `is_cache`.
     pub async fn book(&self, hash: ContentHash, size: u64, is_cache: bool) -> io::Result<Booking> {
         let booking = {
             let mut booked = self.shared.space.booked.lock();
-            if !booked.fetches.contains_key(&hash) {
+            if let Some(fetch) = booked.fetches.get_mut(&hash) {
+                fetch.transfers += 1;
+                fetch.is_cache &= is_cache;
+            } else {
                 self.shared.book(&mut booked, size)?;
+                booked.fetches.insert(
+                    hash,
+                    Fetch {
+                        transfers: 1,
+                        size,
+                        is_cache,
+                    },
+                );
             }
-            let (transfers, _, for_cache) = booked.fetches.entry(hash).or_insert((0, size, true));
-            (*transfers, *for_cache) = (*transfers + 1, *for_cache && is_cache);
             Booking {
                 shared: Arc::clone(&self.shared),
                 bytes: 0,
                 fetched: Some(hash),
             }
         };
-        self.shared.make_room().await.map(|()| booking)
+        self.shared.make_room().await?;
+        Ok(booking)
     }
 
-    /// Whether that many bytes can be kept within the space and on the disk, if cache makes way.
+    /// Returns whether `bytes` more fit within the storage limit and on a disk, if cache is
+    /// evicted.
     pub fn room_for(&self, bytes: u64) -> io::Result<bool> {
         self.room_for_rest(bytes, 0)
     }
 
-    /// The same for blocks that are to be fetched. Bytes that earlier transfers left need no new
-    /// room on the disk.
-    pub fn room_to_fetch(&self, wants: &[Missing]) -> io::Result<bool> {
-        let bytes = wants
-            .iter()
-            .map(|missing| missing.size)
-            .fold(0, u64::saturating_add);
-        self.room_for_rest(
-            bytes,
-            wants
-                .iter()
-                .map(|missing| self.shared.arrivals.allocated(missing.hash))
-                .sum(),
-        )
+    /// Returns whether the `wanted` blocks fit within the storage limit and on a disk, if cache is
+    /// evicted. Bytes that earlier transfers of these blocks have left need no new room on the
+    /// disk.
+    pub fn room_to_fetch(&self, wanted: &[Missing]) -> io::Result<bool> {
+        let mut bytes: u64 = 0;
+        let mut allocated = 0;
+        for block in wanted {
+            bytes = bytes.saturating_add(block.size);
+            allocated += self.shared.arrivals.allocated(block.hash);
+        }
+        self.room_for_rest(bytes, allocated)
     }
 
+    /// Returns whether `bytes` more fit within the storage limit and on a disk, if `allocated` of
+    /// them occupy the disk already.
     fn room_for_rest(&self, bytes: u64, allocated: u64) -> io::Result<bool> {
-        let fits = self
-            .shared
-            .options
-            .space
-            .is_none_or(|space| self.shared.kept_and_cached().0.saturating_add(bytes) <= space);
-        Ok(fits
-            && self
-                .shared
-                .has_room_on_a_disk(bytes.saturating_sub(allocated), |_| 0)?)
+        if let Some(limit) = self.shared.options.space
+            && self.shared.local_bytes().kept.saturating_add(bytes) > limit
+        {
+            return Ok(false);
+        }
+        self.shared
+            .has_room_on_a_disk(bytes.saturating_sub(allocated), Purpose::Replica)
     }
 
     /// Counts the HTTP cache within the space from now on, and shrinks it when blocks need the
@@ -230,8 +306,8 @@ impl Store {
         self.shared.space.http_cache.get_or_init(|| cache);
     }
 
-    /// The most bytes that the HTTP cache may have now. Call this before each write to it: if it
-    /// has grown into the room of cached blocks, these make way.
+    /// Returns the most bytes that the HTTP cache may have now. Call this before each write to that
+    /// cache: if it has grown into the room of cached blocks, this starts their eviction.
     pub fn http_cache_allowance(&self) -> u64 {
         if self.shared.space.has_cache.load(Ordering::Relaxed) && self.shared.excess() > 0 {
             self.shared.queue.wake();
@@ -239,76 +315,82 @@ impl Store {
         self.shared.http_cache_allowance()
     }
 
-    /// Whether a block of that size is worth its place in the cache: it takes at most half of it.
+    /// Returns whether a block of `size` bytes is worth caching: it must take at most half of the
+    /// room that the cache can use.
     pub fn may_cache(&self, size: u64) -> bool {
-        let twice = size.saturating_mul(2);
-        twice < self.shared.space().room
-            && self
-                .shared
-                .has_room_on_a_disk(twice, |margin| margin)
-                .unwrap_or(false)
+        let needed = size.saturating_mul(2);
+        if needed >= self.shared.space().room {
+            return false;
+        }
+        self.shared
+            .has_room_on_a_disk(needed, Purpose::Cache)
+            .unwrap_or(false)
     }
 }
 
-/// The margin for cache on a further disk. A small one has less.
-fn margin(usage: DiskUsage, room: u64) -> u64 {
+/// Returns the bytes that cached copies leave free on a further disk: [`CACHE_MARGIN`], or an
+/// eighth of a small disk.
+fn cache_margin(usage: DiskUsage, room: u64) -> u64 {
     CACHE_MARGIN.min((usage.bytes + room) / 8)
 }
 
 impl Shared {
-    /// Whether spare files may make way.
+    /// Returns whether spare files may be evicted. That requires a remote tier that this node still
+    /// owns.
     pub(crate) fn may_shed(&self) -> bool {
         self.remote.get().is_some_and(|link| !link.is_lost())
     }
 
-    /// The bytes of blocks on the disk: those that must stay, and those that can make way.
-    fn kept_and_cached(&self) -> (u64, u64) {
+    /// Returns how many bytes on this node's disks must stay, and how many may be evicted.
+    fn local_bytes(&self) -> LocalBytes {
         let usage = self.usage.lock();
         let remote = usage.remote.unwrap_or_default();
-        let spare = if self.may_shed() {
-            remote.spare_bytes
-        } else {
-            0
-        };
-        let here = (usage.block_bytes + remote.spare_bytes).saturating_sub(remote.bytes);
-        let loose = usage.cached_bytes + spare;
-        (
-            here.saturating_sub(loose),
-            loose + self.space.http_cache_bytes(),
-        )
-    }
-
-    /// The part of the bytes that can make way which is in the data folder.
-    fn cached_in_folder(&self) -> u64 {
-        let cached = self.kept_and_cached().1;
-        cached.saturating_sub(
-            self.usage
-                .lock()
-                .disks
-                .values()
-                .map(|usage| usage.cached_bytes)
-                .sum(),
-        )
-    }
-
-    /// Whether a block of so many bytes fits on a disk, if cache makes way. `spare` says how much
-    /// of the disk's margin for cache must stay free.
-    fn has_room_on_a_disk(&self, bytes: u64, spare: fn(u64) -> u64) -> io::Result<bool> {
-        let in_folder = |bytes: u64| self.room_for(bytes.saturating_sub(self.cached_in_folder()));
-        if !self.disks.has_further() || bytes <= INLINE_MAX as u64 {
-            return in_folder(bytes.saturating_add(spare(CACHE_MARGIN)));
+        // An offloaded block takes local space only while it has a spare file.
+        let local_blocks = (usage.block_bytes + remote.spare_bytes).saturating_sub(remote.bytes);
+        let mut evictable_blocks = usage.cached_bytes;
+        if self.may_shed() {
+            evictable_blocks += remote.spare_bytes;
         }
-        let fits = |(_, usage, room): &(_, DiskUsage, u64)| {
-            room + usage.cached_bytes >= bytes.saturating_add(spare(margin(*usage, *room)))
-        };
-        Ok(in_folder(0)? && self.writable_disks().iter().any(fits))
+        LocalBytes {
+            kept: local_blocks.saturating_sub(evictable_blocks),
+            evictable: evictable_blocks + self.space.http_cache_bytes(),
+        }
     }
 
+    /// Returns how many evictable bytes are in the data folder, and not on further disks.
+    fn evictable_in_folder(&self) -> u64 {
+        let evictable = self.local_bytes().evictable;
+        let usage = self.usage.lock();
+        let on_further_disks = usage.disks.values().map(|disk| disk.cached_bytes).sum();
+        evictable.saturating_sub(on_further_disks)
+    }
+
+    /// Returns whether `bytes` fit into the data folder, if its cache is evicted.
+    fn has_room_in_folder(&self, bytes: u64) -> io::Result<bool> {
+        self.room_for(bytes.saturating_sub(self.evictable_in_folder()))
+    }
+
+    /// Returns whether a block of `bytes` fits on a disk that could get it, if cache is evicted.
+    fn has_room_on_a_disk(&self, bytes: u64, purpose: Purpose) -> io::Result<bool> {
+        let goes_into_folder = !self.disks.has_further() || bytes <= INLINE_MAX as u64;
+        if goes_into_folder {
+            return self.has_room_in_folder(purpose.room_needed(bytes, CACHE_MARGIN));
+        }
+        // The block's rows are in the data folder, even if its file is not.
+        if !self.has_room_in_folder(0)? {
+            return Ok(false);
+        }
+        Ok(self.writable_disks().into_iter().any(|(_, usage, room)| {
+            let needed = purpose.room_needed(bytes, cache_margin(usage, room));
+            room + usage.cached_bytes >= needed
+        }))
+    }
+
+    /// Adds `bytes` to the reservations. Fails with [`io::ErrorKind::StorageFull`] if the kept
+    /// blocks and the reservations would exceed the storage limit.
     fn book(&self, booked: &mut Booked, bytes: u64) -> io::Result<()> {
-        if self
-            .options
-            .space
-            .is_some_and(|space| self.kept_and_cached().0 + booked.bytes + bytes > space)
+        if let Some(limit) = self.options.space
+            && self.local_bytes().kept + booked.bytes + bytes > limit
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -316,37 +398,53 @@ impl Shared {
         Ok(())
     }
 
-    pub(crate) fn space(&self) -> Space {
-        let kept = self.kept_and_cached().0;
-        let cached = self.cached_in_folder();
-        let for_blocks = |disk: FileSystem| {
-            [disk.size, disk.free + cached]
-                .map(|bytes| bytes.saturating_sub(disk.closed_to_blocks()))
+    /// Measures what the disks offer to blocks. `kept` is the size of the blocks that must stay.
+    fn capacity(&self, kept: u64) -> Capacity {
+        let evictable = self.evictable_in_folder();
+        let folder = match self.file_system() {
+            Ok(disk) => Capacity {
+                size: disk.size.saturating_sub(disk.closed_to_blocks()),
+                free: (disk.free + evictable).saturating_sub(disk.closed_to_blocks()),
+            },
+            // If the disk cannot be measured, the node keeps what it has and accepts no more.
+            Err(_) => Capacity {
+                size: kept,
+                free: 0,
+            },
         };
-        // If the disk does not tell, the node keeps what it has and takes no more.
-        let on_disks = || {
-            self.writable_disks()
-                .iter()
-                .map(|(_, usage, room)| room + usage.cached_bytes)
-                .sum()
-        };
-        let [size, free] = match self.file_system().map_or([kept, 0], for_blocks) {
-            // Without room for their records, no blocks can come.
-            [_, free] if self.disks.has_further() => {
-                [u64::MAX, if free > 0 { on_disks() } else { 0 }]
+        if !self.disks.has_further() {
+            return folder;
+        }
+
+        // Further disks can take blocks only while the data folder has room for their records.
+        let mut free = 0;
+        if folder.free > 0 {
+            for (_, usage, room) in self.writable_disks() {
+                free += room + usage.cached_bytes;
             }
-            of_folder => of_folder,
+        }
+        Capacity {
+            size: u64::MAX,
+            free,
+        }
+    }
+
+    /// Returns the space that this node gives to blocks, and how much of it is left.
+    pub(crate) fn space(&self) -> Space {
+        let kept = self.local_bytes().kept;
+        let Capacity { size, free } = self.capacity(kept);
+        let (mut given, room) = match self.options.space {
+            Some(limit) => (limit, limit.saturating_sub(kept).min(free)),
+            None => {
+                // A space of 0 would drain the node, although it is merely full.
+                let possible = (kept + free).max(1).min(size);
+                (self.space.derive(possible), free)
+            }
         };
-        let (given, room) = match self.options.space {
-            Some(given) => (given, given.saturating_sub(kept).min(free)),
-            // A space of 0 would drain the node, which is merely full.
-            None => (self.space.derive((kept + free).max(1).min(size)), free),
-        };
-        let given = if given > 0 && self.remote.get().is_some() {
-            crate::remote::ENDLESS
-        } else {
-            given
-        };
+        if given > 0 && self.remote.get().is_some() {
+            given = crate::remote::ENDLESS;
+        }
+
         let late_returns = self.damages.count(|counts| counts.late_returns);
         let usage = self.usage.lock();
         Space {
@@ -358,85 +456,97 @@ impl Shared {
         }
     }
 
-    /// How many bytes of cache have to go.
+    /// Returns how many bytes of cache must be evicted in all.
     pub(crate) fn excess(&self) -> u64 {
         self.excess_by_disk().iter().map(|(_, bytes)| bytes).sum()
     }
 
+    /// Returns how many bytes of cache must be evicted from each disk to keep its margin free, and
+    /// how many more from any disk to keep the storage limit.
     fn excess_by_disk(&self) -> Excess {
         if !self.space.has_cache.load(Ordering::Relaxed) && self.space.http_cache_bytes() == 0 {
             return Excess::new();
         }
-        let [in_all, in_folder] = self
-            .cached_and_allowed()
-            .map(|(cached, allowed)| cached.saturating_sub(allowed));
+        let (node_budget, folder_budget) = self.cache_budgets();
         let booked = self.space.booked.lock().bytes;
-        let mut excess = vec![(Some(DiskId::FOLDER), in_folder)];
+
+        let mut excess = vec![(Some(DiskId::FOLDER), folder_budget.excess())];
         for (disk, usage, _) in self.writable_disks() {
             let room = disk.room_soon(usage);
-            excess.push((
-                Some(disk.id),
-                (margin(usage, room) + booked)
-                    .saturating_sub(room)
-                    .min(usage.cached_bytes),
-            ));
+            let shortfall = (cache_margin(usage, room) + booked).saturating_sub(room);
+            excess.push((Some(disk.id), shortfall.min(usage.cached_bytes)));
         }
+        let from_specific_disks = excess.iter().map(|(_, bytes)| bytes).sum();
         excess.push((
             None,
-            in_all.saturating_sub(excess.iter().map(|(_, bytes)| bytes).sum()),
+            node_budget.excess().saturating_sub(from_specific_disks),
         ));
         excess
     }
 
-    /// The bytes of both caches, and how many they may have together: within the node's space, and
-    /// in the data folder.
-    fn cached_and_allowed(&self) -> [(u64, u64); 2] {
+    /// Returns two budgets for cache: that of the whole node, which follows from the storage limit,
+    /// and that of the data folder, which follows from its free space.
+    fn cache_budgets(&self) -> (CacheBudget, CacheBudget) {
         let booked = self.space.booked.lock().bytes;
-        let (kept, cached) = self.kept_and_cached();
-        let in_folder = self.cached_in_folder();
-        let by_space = self
-            .options
-            .space
-            .map_or(u64::MAX, |space| space.saturating_sub(kept + booked));
-        let margin = CACHE_MARGIN + if self.disks.has_further() { 0 } else { booked };
-        let by_disk = |disk: FileSystem| {
-            (in_folder + disk.free).saturating_sub(disk.closed_to_blocks().saturating_add(margin))
+        let local = self.local_bytes();
+        let in_folder = self.evictable_in_folder();
+
+        let node_budget = CacheBudget {
+            used: local.evictable,
+            allowed: match self.options.space {
+                Some(limit) => limit.saturating_sub(local.kept + booked),
+                None => u64::MAX,
+            },
         };
-        [
-            (cached, by_space),
-            (in_folder, self.file_system().map_or(in_folder, by_disk)),
-        ]
+
+        // With further disks, the reserved bytes count against those instead of the data folder.
+        let margin = if self.disks.has_further() {
+            CACHE_MARGIN
+        } else {
+            CACHE_MARGIN + booked
+        };
+        let folder_budget = CacheBudget {
+            used: in_folder,
+            allowed: match self.file_system() {
+                Ok(disk) => {
+                    let must_stay_free = disk.closed_to_blocks().saturating_add(margin);
+                    (in_folder + disk.free).saturating_sub(must_stay_free)
+                }
+                Err(_) => in_folder,
+            },
+        };
+        (node_budget, folder_budget)
     }
 
+    /// Returns the most bytes that the HTTP cache may have within both budgets for cache.
     fn http_cache_allowance(&self) -> u64 {
-        let share = |(cached, allowed): (u64, u64)| {
-            allowed
-                .saturating_sub(cached.saturating_sub(self.space.http_cache_bytes()))
-                .max(allowed / 2)
-        };
-        let [in_all, in_folder] = self.cached_and_allowed().map(share);
-        in_all.min(in_folder)
+        let (node_budget, folder_budget) = self.cache_budgets();
+        let node_share = node_budget.http_share(self.space.http_cache_bytes());
+        let folder_share = folder_budget.http_share(self.space.http_cache_bytes());
+        node_share.min(folder_share)
     }
 
-    /// Shrinks the HTTP cache to its allowance, and returns how many bytes of cached blocks still
-    /// have to go.
+    /// Shrinks the HTTP cache to its allowance, and returns how many bytes of cached blocks must
+    /// still be evicted.
     pub(crate) fn excess_of_blocks(&self) -> Excess {
-        if let Some(cache) = self
-            .space
-            .http_cache
-            .get()
-            .filter(|cache| cache.bytes() > 0)
+        if let Some(cache) = self.space.http_cache.get()
+            && cache.bytes() > 0
         {
             cache.shrink_to(self.http_cache_allowance());
         }
         self.excess_by_disk()
     }
 
-    /// Waits until the writer has removed the excess, or finds that writes guard the rest of the
-    /// cache.
+    /// Asks the writer to evict cache until there is no excess, or until an eviction frees nothing.
     pub(crate) async fn make_room(&self) -> io::Result<()> {
-        let mut before = None;
-        while self.excess() > 0 && before.replace(self.kept_and_cached()) != before {
+        let mut before_eviction = None;
+        while self.excess() > 0 {
+            let local = self.local_bytes();
+            if before_eviction == Some(local) {
+                // The remaining cache is guarded, and cannot be evicted.
+                break;
+            }
+            before_eviction = Some(local);
             self.queue
                 .ask(Request::Evict)
                 .await

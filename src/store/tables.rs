@@ -32,12 +32,12 @@ use crate::view::View;
 pub(super) type KeyBytes = [u8; 24];
 /// A stamp of 8 bytes and a GUID of 16.
 pub(super) type StampBytes = [u8; 24];
-/// A content hash and a record key.
+/// A reference from a record to a block: the block's hash and the record's key.
 pub(super) type OwnerBytes = [u8; 56];
 /// A record key, the hash waited for, the hash retained.
 pub(super) type RetainedBytes = [u8; 88];
 
-/// A table.
+/// A table of the database, with the number by which the journal refers to it.
 #[derive(Clone, Copy)]
 pub(super) struct StoreTable<K: Key + 'static, V: Value + 'static> {
     /// Its number in the journal.
@@ -49,15 +49,21 @@ pub(super) struct StoreTable<K: Key + 'static, V: Value + 'static> {
 /// A key with its value, both as the database encodes them. Without a value the row is deleted.
 pub(super) type Row = (Bytes, Option<Bytes>);
 
-/// Takes the number of a table, and the key and the value of a row as the database encodes them.
+/// A callback that gets the number of a table, and the encoded key and value of one of its rows.
 type Visitor<'a> = &'a mut dyn FnMut(u8, &[u8], &[u8]) -> std::io::Result<()>;
 
 /// Names every table once, with what the journal and the database need to know of it.
 macro_rules! tables {
-    ($($(#[$meaning:meta])* $number:literal $name:ident: $key:ty => $value:ty, $layout:literal;)*) => {
+    ($(
+        $(#[$meaning:meta])*
+        $number:literal $name:ident: $key:ty => $value:ty, $layout:literal;
+    )*) => {
         $(
             $(#[$meaning])*
-            pub(super) const $name: StoreTable<$key, $value> = StoreTable { number: $number, definition: TableDefinition::new($layout) };
+            pub(super) const $name: StoreTable<$key, $value> = StoreTable {
+                number: $number,
+                definition: TableDefinition::new($layout),
+            };
         )*
 
         /// How many tables there are. Their numbers begin at 0.
@@ -77,18 +83,28 @@ macro_rules! tables {
 
         /// Visits all rows in the order of their tables and keys, except those of the `omitted`
         /// tables.
-        pub(super) fn visit(view: &View, omitted: &[u8], visitor: Visitor<'_>) -> Result<(), Error> {
+        pub(super) fn visit(
+            view: &View,
+            omitted: &[u8],
+            visitor: Visitor<'_>,
+        ) -> Result<(), Error> {
             $(if !omitted.contains(&$name.number) {
                 visit_table(view, $name, visitor)?;
             })*
             Ok(())
         }
 
-        /// Puts rows into a table. They come in the order of their keys.
-        pub(super) fn put(number: u8, transaction: &WriteTransaction, rows: &mut dyn Iterator<Item = Row>) -> Result<(), Error> {
+        /// Writes `rows`, which are sorted by key, into the table with this number.
+        pub(super) fn put(
+            number: u8,
+            transaction: &WriteTransaction,
+            rows: &mut dyn Iterator<Item = Row>,
+        ) -> Result<(), Error> {
             match number {
                 $($number => put_into(transaction, $name.definition, rows),)*
-                _ => Err(Error::Corrupted("the journal refers to an unknown database table".to_owned())),
+                _ => Err(Error::Corrupted(
+                    "the journal refers to an unknown database table".to_owned(),
+                )),
             }
         }
     };
@@ -113,13 +129,13 @@ tables! {
     6 BLOCKS: &[u8; 32] => u64, "blocks_v1";
     /// The last bytes of each small block, after its [`SLICES`]: see [`inline`].
     7 INLINE: &[u8; 32] => &[u8], "inline_v1";
-    /// Hash and record key of every claim on a block. True if a live version names it, false if
-    /// it is only retained.
+    /// Every reference from a record to a block, by hash and record key. The value is true if a
+    /// live version names the block, and false if the record only retains it.
     8 OWNERS: &[u8; 56] => bool, "owners_v1";
     /// Blocks of covered versions, retained until other bytes are here. The key is the record
     /// key, the hash waited for, and the hash retained.
     9 RETAINED: &[u8; 88] => (), "retained_v1";
-    /// Blocks here that no record claims: uploads whose record is still on its way. Swept at
+    /// Blocks here that no record refers to: uploads whose record is still on its way. Swept at
     /// start.
     10 UNOWNED: &[u8; 32] => (), "unowned_v1";
     /// Blocks that live versions name and that are not here, with their size and a record that
@@ -140,7 +156,7 @@ tables! {
     17 KEPT: &[u8; 41] => &[u8], "kept_v2";
     /// Delivered messages, by index.
     18 PLACES: &[u8; 24] => &[u8], "places_v2";
-    /// Indexes, by the names of the messages.
+    /// The delivery index of each delivered message, by its id.
     19 INDEXES: &[u8; 41] => u64, "indexes_v2";
     /// The first index delivered from each slot.
     20 FIRSTS: &[u8; 24] => u64, "firsts_v2";
@@ -182,11 +198,11 @@ tables! {
     37 DEFERRED: &[u8; 32] => (), "deferred_v1";
     /// The live records of unfinished uploads and of their parts: see [`unfinished`].
     38 UNFINISHED: &[u8; 38] => (), "unfinished_v1";
-    /// This node's shards, by block, code and index, each with its block. A row outlasts the loss
-    /// of that block.
+    /// This node's shards, by block, code and index, each with the hash of its file. A row outlasts
+    /// the loss of that file.
     39 SHARDS: &[u8; 35] => &[u8; 32], "shards_v1";
-    /// The same by block, each with its block and the hashes of all shards of its code: see
-    /// [`super::shards`].
+    /// This node's shards by the hash of their file, each with its block and the hashes of all
+    /// shards of its code: see [`super::shards`].
     40 SHARD_FILES: &[u8; 32] => (&[u8; 32], &[u8]), "shard_files_v1";
     /// The batches of bucket events that wait for their delivery: see [`events`].
     41 EVENTS: &[u8] => (), "events_v1";
@@ -203,6 +219,7 @@ tables! {
     46 SUSPECTS: &[u8; 32] => &[u8], "suspects_v1";
 }
 
+/// Calls `visitor` for each row of `table`, in the order of the keys.
 fn visit_table<K: Key, V: Value>(
     view: &View,
     table: StoreTable<K, V>,
@@ -220,7 +237,7 @@ fn visit_table<K: Key, V: Value>(
     Ok(())
 }
 
-/// Puts rows into the table with that definition.
+/// Writes `rows` into one table. A row without a value is removed.
 fn put_into<K: Key, V: Value>(
     transaction: &WriteTransaction,
     definition: TableDefinition<'static, K, V>,
@@ -229,9 +246,9 @@ fn put_into<K: Key, V: Value>(
     let mut table = transaction.open_table(definition)?;
     for (key, value) in rows {
         match value {
-            Some(value) => drop(table.insert(K::from_bytes(&key), V::from_bytes(&value))?),
-            None => drop(table.remove(K::from_bytes(&key))?),
-        }
+            Some(value) => table.insert(K::from_bytes(&key), V::from_bytes(&value))?,
+            None => table.remove(K::from_bytes(&key))?,
+        };
     }
     Ok(())
 }
@@ -266,12 +283,12 @@ pub(super) const JOURNALED: &str = "journaled";
 /// In [`META`]: the progress of the scrub, JSON.
 pub(super) const SCRUB: &str = "scrub";
 
-/// The bytes of a record key.
+/// Encodes a record key.
 pub(super) fn key_bytes(key: RecordKey) -> KeyBytes {
     join(&key.hash.0.to_be_bytes(), key.blob.0.as_bytes())
 }
 
-/// The record key of those bytes.
+/// Decodes a record key.
 pub(super) fn key_of(bytes: &KeyBytes) -> RecordKey {
     let (hash, blob) = halves::<8, 16>(bytes);
     RecordKey {
@@ -280,80 +297,106 @@ pub(super) fn key_of(bytes: &KeyBytes) -> RecordKey {
     }
 }
 
-/// The key of a blob in an index by stamp.
+/// Returns the least and the greatest key of the records whose key hashes are from `first` to
+/// `last`.
+pub(super) fn record_bounds(first: KeyHash, last: KeyHash) -> (KeyBytes, KeyBytes) {
+    let least = RecordKey {
+        hash: first,
+        blob: BlobId(Uuid::nil()),
+    };
+    let greatest = RecordKey {
+        hash: last,
+        blob: BlobId(Uuid::max()),
+    };
+    (key_bytes(least), key_bytes(greatest))
+}
+
+/// Returns the key of a blob in an index by stamp.
 pub(super) fn stamp_bytes(stamp: Stamp, blob: BlobId) -> StampBytes {
     join(&stamp.0.to_be_bytes(), blob.0.as_bytes())
 }
 
-/// The blob in a key of an index by stamp.
+/// Returns the blob in a key of an index by stamp.
 pub(super) fn stamp_blob(bytes: &StampBytes) -> BlobId {
-    BlobId(Uuid::from_bytes(halves::<8, 16>(bytes).1))
+    let (_stamp, blob) = halves::<8, 16>(bytes);
+    BlobId(Uuid::from_bytes(blob))
 }
 
-/// The key of a tombstone that this floor is the lowest to remove.
+/// Returns the key of a tombstone in [`COLLECTABLE`]. `floor` is the lowest floor that removes the
+/// tombstone.
 pub(super) fn collectable_bytes(floor: Floor, blob: BlobId) -> [u8; 40] {
     join(floor.log.0.as_bytes(), &stamp_bytes(floor.stamp, blob))
 }
 
-/// The stamp and the blob in such a key.
+/// Returns the stamp and the blob in a key of [`COLLECTABLE`].
 pub(super) fn collectable_of(bytes: &[u8; 40]) -> (Stamp, BlobId) {
-    let (_, rest) = halves::<16, 24>(bytes);
+    let (_log, stamp_and_blob) = halves::<16, 24>(bytes);
+    let (stamp, blob) = halves::<8, 16>(&stamp_and_blob);
     (
-        Stamp(u64::from_be_bytes(halves::<8, 16>(&rest).0)),
-        stamp_blob(&rest),
+        Stamp(u64::from_be_bytes(stamp)),
+        BlobId(Uuid::from_bytes(blob)),
     )
 }
 
-/// The key of a claim on a block.
+/// Returns the key of the reference from the record `key` to the block `hash`.
 pub(super) fn owner_bytes(hash: ContentHash, key: &KeyBytes) -> OwnerBytes {
     join(&hash.0, key)
 }
 
-/// The record key in a claim.
+/// Returns the key of the record that holds a reference.
 pub(super) fn owner_key(bytes: &OwnerBytes) -> KeyBytes {
-    halves::<32, 24>(bytes).1
+    let (_hash, record) = halves::<32, 24>(bytes);
+    record
 }
 
-/// The least and the greatest key of a claim on a block.
+/// Returns the least and the greatest key that a reference to the block `hash` can have.
 pub(super) fn owners_of(hash: ContentHash) -> (OwnerBytes, OwnerBytes) {
     (join(&hash.0, &[0; 24]), join(&hash.0, &[u8::MAX; 24]))
 }
 
-/// The key of a retained block.
+/// Returns the key of the row by which the record `key` retains the block `hash` until `awaited`
+/// has arrived.
 pub(super) fn retained_bytes(
     key: &KeyBytes,
-    wait: ContentHash,
+    awaited: ContentHash,
     hash: ContentHash,
 ) -> RetainedBytes {
-    join(&waiting(key, wait), &hash.0)
+    join(&retained_prefix(key, awaited), &hash.0)
 }
 
-/// The retained block in a key.
+/// Returns the retained block in a key of [`RETAINED`].
 pub(super) fn retained_hash(bytes: &RetainedBytes) -> ContentHash {
-    ContentHash(halves::<56, 32>(bytes).1)
+    let (_prefix, hash) = halves::<56, 32>(bytes);
+    ContentHash(hash)
 }
 
-/// The hash that is waited for in such a key.
+/// Returns the hash that is waited for in a key of [`RETAINED`].
 pub(super) fn awaited_hash(bytes: &RetainedBytes) -> ContentHash {
-    ContentHash(halves::<24, 32>(&halves::<56, 32>(bytes).0).1)
+    let (prefix, _retained) = halves::<56, 32>(bytes);
+    let (_record, awaited) = halves::<24, 32>(&prefix);
+    ContentHash(awaited)
 }
 
-/// The least and the greatest key of what a record retains until the bytes of `wait` are here.
-pub(super) fn retained_until(key: &KeyBytes, wait: ContentHash) -> (RetainedBytes, RetainedBytes) {
-    let head = waiting(key, wait);
-    (join(&head, &[0; 32]), join(&head, &[u8::MAX; 32]))
+/// Returns the least and the greatest key of the blocks that the record `key` retains until
+/// `awaited` has arrived.
+pub(super) fn retained_until(
+    key: &KeyBytes,
+    awaited: ContentHash,
+) -> (RetainedBytes, RetainedBytes) {
+    let prefix = retained_prefix(key, awaited);
+    (join(&prefix, &[0; 32]), join(&prefix, &[u8::MAX; 32]))
 }
 
-/// The least and the greatest key of what a record retains.
+/// Returns the least and the greatest key that the record `key` can have in [`RETAINED`].
 pub(super) fn retained_by(key: &KeyBytes) -> (RetainedBytes, RetainedBytes) {
     (join(key, &[0; 64]), join(key, &[u8::MAX; 64]))
 }
 
-fn waiting(key: &KeyBytes, wait: ContentHash) -> [u8; 56] {
-    join(key, &wait.0)
+fn retained_prefix(key: &KeyBytes, awaited: ContentHash) -> [u8; 56] {
+    join(key, &awaited.0)
 }
 
-/// The key of a pin.
+/// Returns the key in [`PINS`] of the pin that `request` has on the block `hash`.
 pub(super) fn pin_bytes(hash: ContentHash, request: RequestId) -> [u8; 64] {
     join(
         &hash.0,
@@ -361,8 +404,8 @@ pub(super) fn pin_bytes(hash: ContentHash, request: RequestId) -> [u8; 64] {
     )
 }
 
-/// The pin in a row.
-pub(super) fn pin_of(key: &[u8; 64], (log, period): (&[u8; 16], u64)) -> Pin {
+/// Decodes a row of [`PINS`], whose value is the id of the `log` and the `period`.
+pub(super) fn pin_of(key: &[u8; 64], log: &[u8; 16], period: u64) -> Pin {
     let (hash, request) = halves::<32, 32>(key);
     let (blob, name) = halves::<16, 16>(&request);
     let request = RequestId {
@@ -377,17 +420,17 @@ pub(super) fn pin_of(key: &[u8; 64], (log, period): (&[u8; 16], u64)) -> Pin {
     }
 }
 
-/// The least and the greatest key of a pin of a block.
+/// Returns the least and the greatest key that a pin of the block `hash` can have.
 pub(super) fn pins_of(hash: ContentHash) -> ([u8; 64], [u8; 64]) {
     (join(&hash.0, &[0; 32]), join(&hash.0, &[u8::MAX; 32]))
 }
 
-/// The key of an object that waits to be deleted.
+/// Returns the key in [`UNDELETED`] of an object in the remote tier.
 pub(super) fn undeleted_key(name: ObjectName) -> [u8; 40] {
     join(&name.hash.0, &name.serial.to_be_bytes())
 }
 
-/// The object of such a key.
+/// Decodes a key of [`UNDELETED`].
 pub(super) fn undeleted_name(bytes: &[u8; 40]) -> ObjectName {
     let (hash, serial) = halves::<32, 8>(bytes);
     ObjectName {
@@ -402,7 +445,7 @@ pub(super) fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<
         .map_err(|error| Error::Corrupted(format!("a database row contains invalid JSON: {error}")))
 }
 
-/// Encodes a value as JSON, after `head`.
+/// Returns `head`, followed by `value` as JSON.
 pub(super) fn to_json(head: &[u8], value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
     let mut bytes = head.to_vec();
     serde_json::to_writer(&mut bytes, value)
@@ -410,15 +453,16 @@ pub(super) fn to_json(head: &[u8], value: &impl serde::Serialize) -> Result<Vec<
     Ok(bytes)
 }
 
-/// The sequence of the first journal record that the tables lack.
+/// Returns the sequence number of the first journal record that the tables lack.
 pub(super) fn journaled(transaction: &ReadTransaction) -> Result<u64, Error> {
-    let row = transaction
-        .open_table(META.definition)?
-        .get(JOURNALED)?
-        .map(|row| row.value().try_into().map(u64::from_be_bytes));
-    row.transpose().map(Option::unwrap_or_default).map_err(|_| {
+    let meta = transaction.open_table(META.definition)?;
+    let Some(row) = meta.get(JOURNALED)? else {
+        return Ok(0);
+    };
+    let bytes = row.value().try_into().map_err(|_| {
         Error::Corrupted("the journal's sequence number is not 8 bytes long".to_owned())
-    })
+    })?;
+    Ok(u64::from_be_bytes(bytes))
 }
 
 /// Notes that the tables have all journal records before `sequence`.
@@ -429,18 +473,17 @@ pub(super) fn note_journaled(transaction: &WriteTransaction, sequence: u64) -> R
     Ok(())
 }
 
-/// Joins two pieces of a key.
+/// Concatenates `head` and `tail` into a key of `N` bytes.
 pub(super) fn join<const N: usize>(head: &[u8], tail: &[u8]) -> [u8; N] {
     debug_assert_eq!(head.len() + tail.len(), N);
-    let mut bytes = [0; N];
-    bytes
-        .iter_mut()
-        .zip(head.iter().chain(tail))
-        .for_each(|(byte, from)| *byte = *from);
-    bytes
+    let mut key = [0; N];
+    for (target, byte) in key.iter_mut().zip(head.iter().chain(tail)) {
+        *target = *byte;
+    }
+    key
 }
 
-/// Splits a key into two pieces.
+/// Splits a key into its first `A` bytes and its remaining `B` bytes.
 pub(super) fn halves<const A: usize, const B: usize>(bytes: &[u8]) -> ([u8; A], [u8; B]) {
     debug_assert_eq!(bytes.len(), A + B);
     let mut head = [0; A];

@@ -23,14 +23,14 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::model::item::RecordKey;
-use memtable::Memtable;
+use memtable::{Direction, Memtable};
 use parking_lot::RwLock;
 use redb::{AccessGuard, Error, Key, Range, ReadOnlyTable, ReadTransaction, StorageError, Value};
 
-use super::tables::encoding::{self, Rest, write_number};
+use super::tables::encoding::{self, RowReader, write_number};
 use super::tables::{self, Row, StoreTable};
 
-/// The rows that the tables lack.
+/// The committed rows that are not yet in the tables.
 #[derive(Default)]
 pub(super) struct Memtables {
     layers: RwLock<Layers>,
@@ -43,7 +43,7 @@ struct Layers {
     frozen: Option<Frozen>,
     /// The number of the first commit that readers do not see yet.
     next: u64,
-    /// Each view holds a clone.
+    /// Counts the open views: each view holds a clone.
     readers: Arc<()>,
 }
 
@@ -55,7 +55,8 @@ struct Frozen {
 }
 
 impl Memtables {
-    /// Begins with rows that the tables lack. They are from the commits before `next`.
+    /// Creates the memtables from `rows` that the tables lack. The rows are from the commits before
+    /// `next`.
     pub(super) fn of(rows: impl Into<Arc<Memtable>>, next: u64) -> Self {
         Self {
             layers: RwLock::new(Layers {
@@ -67,27 +68,29 @@ impl Memtables {
         }
     }
 
-    /// Begins to read.
+    /// Opens a snapshot of all visible commits. `begin_read` starts a read transaction of the
+    /// database.
     pub(super) fn view(
         &self,
-        begin: impl FnOnce() -> Result<ReadTransaction, Error>,
+        begin_read: impl FnOnce() -> Result<ReadTransaction, Error>,
     ) -> Result<View, Error> {
-        // Begin under the lock, so that rows that have left memory are in the transaction.
+        // Start the transaction under the lock, so that it has all rows that have left memory.
         let layers = self.layers.read();
-        let transaction = begin()?;
+        let transaction = begin_read()?;
         let active = Arc::clone(&layers.active);
         let frozen = layers.frozen.clone();
         let before = layers.next;
         let _reader = Arc::clone(&layers.readers);
         drop(layers);
+
+        // The frozen memtable is needed only if its checkpoint is not in the transaction yet.
         let frozen = match frozen {
-            Some(Frozen { rows, until }) => {
-                (tables::journaled(&transaction)? < until).then_some(rows)
-            }
-            None => None,
+            Some(Frozen { rows, until }) if tables::journaled(&transaction)? < until => Some(rows),
+            Some(_) | None => None,
         };
         Ok(View {
-            layers: [Some(active), frozen],
+            active,
+            frozen,
             before,
             transaction,
             open: array::from_fn(|_| OnceCell::new()),
@@ -95,31 +98,31 @@ impl Memtables {
         })
     }
 
-    /// Stands for the views that were begun since the last call. It has a strong count until the
-    /// last one is dropped.
+    /// Returns a handle to the views that were opened since the last call. Its strong count is zero
+    /// once all of them are dropped.
     pub(super) fn present_readers(&self) -> Weak<()> {
         Arc::downgrade(&self.write(|layers| std::mem::take(&mut layers.readers)))
     }
 
-    /// Begins a commit with that number. Readers do not see it before it is [shown](Self::show).
+    /// Begins the commit with the number `commit`. Other views do not see its rows until it is
+    /// [published](Self::publish).
     pub(super) fn change(
         &self,
         commit: u64,
-        begin: impl FnOnce() -> Result<ReadTransaction, Error>,
+        begin_read: impl FnOnce() -> Result<ReadTransaction, Error>,
     ) -> Result<Changes, Error> {
-        let mut view = self.view(begin)?;
+        let mut view = self.view(begin_read)?;
+        // The commit sees its own rows.
         view.before = commit + 1;
-        let rows = view.layers.first().cloned().flatten().unwrap_or_default();
         Ok(Changes {
             view,
-            rows,
             commit,
             body: Vec::new(),
         })
     }
 
-    /// Shows the commits before `next` to new readers.
-    pub(super) fn show(&self, next: u64) {
+    /// Makes the commits before `next` visible to new views.
+    pub(super) fn publish(&self, next: u64) {
         self.write(|layers| layers.next = next);
     }
 
@@ -142,11 +145,12 @@ impl Memtables {
         drop(self.write(|layers| layers.frozen.take()));
     }
 
-    /// Begins anew after the tables were reopened. `other` has the rows that they lack.
+    /// Replaces all rows in memory with those of `other`, after the database was reopened.
     pub(super) fn restart(&self, other: Self) {
         drop(self.write(|layers| std::mem::replace(layers, other.layers.into_inner())));
     }
 
+    /// Calls `change` under the write lock. Its result is dropped outside the lock.
     fn write<T>(&self, change: impl FnOnce(&mut Layers) -> T) -> T {
         change(&mut self.layers.write())
     }
@@ -154,8 +158,10 @@ impl Memtables {
 
 /// Everything that is committed, as of one moment.
 pub(super) struct View {
-    /// The active memtable, then the frozen one.
-    layers: [Option<Arc<Memtable>>; 2],
+    active: Arc<Memtable>,
+    /// The memtable of a checkpoint that `transaction` does not have yet.
+    frozen: Option<Arc<Memtable>>,
+    /// The view sees the commits whose numbers are below this.
     before: u64,
     transaction: ReadTransaction,
     /// The tables opened so far, by their numbers.
@@ -179,7 +185,7 @@ impl<V: Value + 'static> Found<V> {
 }
 
 impl Found<&'static [u8]> {
-    /// The bytes themselves, without a copy if they are in memory.
+    /// Returns the bytes. They are copied only if they come from the tables.
     pub(super) fn into_bytes(self) -> Bytes {
         match self {
             Self::Stored(row) => Bytes::copy_from_slice(row.value()),
@@ -189,62 +195,76 @@ impl Found<&'static [u8]> {
 }
 
 impl View {
-    fn layers(&self) -> impl Iterator<Item = &Memtable> {
-        self.layers.iter().flatten().map(|layer| &**layer)
-    }
-
-    /// A table without the rows in memory.
+    /// Returns a table of the database, without the rows that are only in memory. The view opens
+    /// each table once.
     pub(super) fn stored<K: Key, V: Value>(
         &self,
         table: StoreTable<K, V>,
     ) -> Result<&ReadOnlyTable<K, V>, Error> {
         let unknown = || Error::Corrupted("a read refers to an unknown database table".to_owned());
-        let place = self
+        let cell = self
             .open
             .get(usize::from(table.number))
             .ok_or_else(unknown)?;
-        if place.get().is_none() {
-            // The cell was empty, so this succeeds.
-            drop(place.set(Box::new(self.transaction.open_table(table.definition)?)));
-        }
-        place
-            .get()
-            .and_then(|open| open.downcast_ref())
-            .ok_or_else(unknown)
+        let open_table = match cell.get() {
+            Some(open_table) => open_table,
+            None => {
+                let opened = self.transaction.open_table(table.definition)?;
+                cell.get_or_init(|| Box::new(opened))
+            }
+        };
+        open_table.downcast_ref().ok_or_else(unknown)
     }
 
-    /// The rows of a table that are only in memory.
+    /// Returns the rows of a table that are only in memory. A value of `None` stands for a deleted
+    /// row.
     pub(super) fn recent_rows(&self, table: u8) -> BTreeMap<Bytes, Option<Bytes>> {
         let mut rows = BTreeMap::new();
-        for layer in self.layers.iter().rev().flatten() {
-            rows.extend(layer.range(
+        // The active memtable comes last, so that its newer rows replace the frozen ones.
+        for memtable in self.frozen.iter().chain([&self.active]) {
+            rows.extend(memtable.range(
                 table,
-                (Bound::Unbounded, Bound::Unbounded),
+                Bound::Unbounded,
+                Bound::Unbounded,
                 self.before,
-                false,
+                Direction::Ascending,
             ));
         }
         rows
     }
 
-    /// The value of a key.
+    /// Searches the memtables for the newest row of `key`. Returns `None` if they have no such row,
+    /// and `Some(None)` if the row was deleted.
+    fn recent_value(&self, table: u8, key: &[u8]) -> Option<Option<Bytes>> {
+        if let Some(value) = self.active.get(table, key, self.before) {
+            return Some(value);
+        }
+        self.frozen.as_ref()?.get(table, key, self.before)
+    }
+
+    /// Returns the newest value of `key`, from a memtable or else from the tables.
     pub(super) fn get<K: Key, V: Value>(
         &self,
         table: StoreTable<K, V>,
         key: K::SelfType<'_>,
     ) -> Result<Option<Found<V>>, Error> {
-        let recent = {
-            let bytes = K::as_bytes(&key);
-            self.layers()
-                .find_map(|layer| layer.get(table.number, bytes.as_ref(), self.before))
-        };
+        let recent = self.recent_value(table.number, K::as_bytes(&key).as_ref());
         match recent {
             Some(value) => Ok(value.map(Found::Recent)),
             None => Ok(self.stored(table)?.get(key)?.map(Found::Stored)),
         }
     }
 
-    /// Whether a key has a row.
+    /// Returns the value of `key` in a table of numbers.
+    pub(super) fn number<K: Key>(
+        &self,
+        table: StoreTable<K, u64>,
+        key: K::SelfType<'_>,
+    ) -> Result<Option<u64>, Error> {
+        Ok(self.get(table, key)?.map(|row| row.value()))
+    }
+
+    /// Returns whether `key` has a row.
     pub(super) fn has<K: Key, V: Value>(
         &self,
         table: StoreTable<K, V>,
@@ -253,191 +273,204 @@ impl View {
         Ok(self.get(table, key)?.is_some())
     }
 
-    /// The rows between two keys, in the order of the keys.
+    /// Returns the rows whose keys are in `keys`, in ascending order.
     pub(super) fn range<'key, K: Key, V: Value>(
         &self,
         table: StoreTable<K, V>,
         keys: impl RangeBounds<K::SelfType<'key>>,
     ) -> Result<Rows<'_, K, V>, Error> {
-        self.rows(table, keys, false)
+        self.rows(table, keys, Direction::Ascending)
     }
 
-    /// The same, in reverse order.
+    /// Returns the rows whose keys are in `keys`, in descending order.
     pub(super) fn range_back<'key, K: Key, V: Value>(
         &self,
         table: StoreTable<K, V>,
         keys: impl RangeBounds<K::SelfType<'key>>,
     ) -> Result<Rows<'_, K, V>, Error> {
-        self.rows(table, keys, true)
+        self.rows(table, keys, Direction::Descending)
     }
 
+    /// Returns the keys of a table from `first` to `last`, both included.
+    pub(super) fn keys_between<const N: usize, V: Value>(
+        &self,
+        table: StoreTable<&'static [u8; N], V>,
+        first: &[u8; N],
+        last: &[u8; N],
+    ) -> Result<Vec<[u8; N]>, Error> {
+        let mut keys = Vec::new();
+        for row in self.range(table, first..=last)? {
+            let (key, _) = row?;
+            keys.push(*key.value());
+        }
+        Ok(keys)
+    }
+
+    /// Opens the range `keys` in both memtables and in the database, and returns the iterator that
+    /// merges the three.
     fn rows<'key, K: Key, V: Value>(
         &self,
         table: StoreTable<K, V>,
         keys: impl RangeBounds<K::SelfType<'key>>,
-        is_backwards: bool,
+        direction: Direction,
     ) -> Result<Rows<'_, K, V>, Error> {
-        let bytes =
-            |bound: Bound<&K::SelfType<'key>>| bound.map(|key| K::as_bytes(key).as_ref().to_vec());
-        let bounds = (bytes(keys.start_bound()), bytes(keys.end_bound()));
-        let [active, frozen] = &self.layers;
-        let mut recent = [active, frozen]
-            .map(|layer| self.recent(layer.as_deref(), table.number, &bounds, is_backwards));
-        let is_merged = recent.iter_mut().any(|rows| rows.peek().is_some());
+        // The memtables hold keys in their encoded form.
+        let start = keys
+            .start_bound()
+            .map(|key| K::as_bytes(key).as_ref().to_vec());
+        let end = keys
+            .end_bound()
+            .map(|key| K::as_bytes(key).as_ref().to_vec());
+        let start = start.as_ref().map(Vec::as_slice);
+        let end = end.as_ref().map(Vec::as_slice);
+
+        let mut active = self
+            .active
+            .range(table.number, start, end, self.before, direction)
+            .peekable();
+        let mut frozen = match &self.frozen {
+            Some(memtable) => memtable.range(table.number, start, end, self.before, direction),
+            None => Box::new(std::iter::empty()),
+        }
+        .peekable();
+        let has_recent = active.peek().is_some() || frozen.peek().is_some();
         let stored = self.stored(table)?.range::<K::SelfType<'key>>(keys)?;
         Ok(Rows {
-            recent,
-            is_merged,
+            active,
+            frozen,
+            has_recent,
             stored,
             peeked: None,
-            is_backwards,
+            direction,
         })
     }
 
-    fn recent<'view>(
-        &self,
-        layer: Option<&'view Memtable>,
-        table: u8,
-        (from, to): &(Bound<Vec<u8>>, Bound<Vec<u8>>),
-        is_backwards: bool,
-    ) -> Recents<'view> {
-        let bounds = (
-            from.as_ref().map(Vec::as_slice),
-            to.as_ref().map(Vec::as_slice),
-        );
-        let rows = layer.map(|layer| layer.range(table, bounds, self.before, is_backwards));
-        rows.unwrap_or_else(|| Box::new(std::iter::empty()))
-            .peekable()
-    }
-
-    /// The record of that key.
+    /// Returns the record with this key.
     pub(super) fn record(&self, key: RecordKey) -> Result<Option<Record>, Error> {
-        self.get(tables::RECORDS, &tables::key_bytes(key))?
-            .map(|row| encoding::record_of(row.value()))
-            .transpose()
+        match self.get(tables::RECORDS, &tables::key_bytes(key))? {
+            Some(row) => Ok(Some(encoding::record_of(row.value())?)),
+            None => Ok(None),
+        }
     }
 
-    /// A single value of [`tables::META`] kept as JSON.
+    /// Returns the value that [`tables::META`] stores as JSON under `name`.
     pub(super) fn meta<T: serde::de::DeserializeOwned>(
         &self,
         name: &str,
     ) -> Result<Option<T>, Error> {
-        self.get(tables::META, name)?
-            .map(|row| tables::from_json(row.value()))
-            .transpose()
+        match self.get(tables::META, name)? {
+            Some(row) => Ok(Some(tables::from_json(row.value())?)),
+            None => Ok(None),
+        }
     }
 }
 
-type StoredRows<K, V> = Result<(AccessGuard<'static, K>, AccessGuard<'static, V>), StorageError>;
-type Recents<'view> = Peekable<Box<dyn Iterator<Item = Row> + 'view>>;
+/// The result of reading one row from the tables.
+type StoredRow<K, V> = Result<(AccessGuard<'static, K>, AccessGuard<'static, V>), StorageError>;
+type MemtableRows<'view> = Peekable<Box<dyn Iterator<Item = Row> + 'view>>;
 
-/// The rows of a table in the order of their keys, each once, merged from the tables and from
-/// memory.
+/// The rows of a table in the order of their keys, merged from the two memtables and the database.
+/// Of several rows with the same key, only the newest counts.
 pub(super) struct Rows<'view, K: Key + 'static, V: Value + 'static> {
-    /// The rows of the active memtable first.
-    recent: [Recents<'view>; 2],
-    /// Whether there are any recent rows.
-    is_merged: bool,
+    active: MemtableRows<'view>,
+    frozen: MemtableRows<'view>,
+    /// Whether the memtables have any rows in the range.
+    has_recent: bool,
     stored: Range<'static, K, V>,
     /// A row that was read from the tables and not returned yet.
-    peeked: Option<StoredRows<K, V>>,
-    is_backwards: bool,
+    peeked: Option<StoredRow<K, V>>,
+    direction: Direction,
 }
 
 impl<K: Key + 'static, V: Value + 'static> Rows<'_, K, V> {
-    fn comes_before(&self, one: &[u8], other: &[u8]) -> bool {
-        let order = K::compare(one, other);
-        if self.is_backwards {
-            order.is_gt()
-        } else {
-            order.is_lt()
+    /// Returns whether the iteration reaches `key` before `other`.
+    fn comes_before(&self, key: &[u8], other: &[u8]) -> bool {
+        let order = K::compare(key, other);
+        match self.direction {
+            Direction::Ascending => order.is_lt(),
+            Direction::Descending => order.is_gt(),
         }
     }
 
-    /// The next key in memory.
-    fn first_recent(&mut self) -> Option<Bytes> {
-        let [active, frozen] = self
-            .recent
-            .each_mut()
-            .map(|rows| rows.peek().map(|(key, _)| key.clone()));
+    /// Returns the next key of either memtable, without advancing.
+    fn peek_recent_key(&mut self) -> Option<Bytes> {
+        if !self.has_recent {
+            return None;
+        }
+        let active = self.active.peek().map(|(key, _)| key.clone());
+        let frozen = self.frozen.peek().map(|(key, _)| key.clone());
         match (active, frozen) {
-            (Some(one), Some(other)) => Some(if self.comes_before(&other, &one) {
-                other
-            } else {
-                one
-            }),
-            (one, other) => one.or(other),
+            (Some(active), Some(frozen)) if self.comes_before(&frozen, &active) => Some(frozen),
+            (Some(active), _) => Some(active),
+            (None, frozen) => frozen,
         }
     }
 
-    /// Whether the next row of the tables comes before that key, or cannot be read. Skips a row
-    /// with the same key.
-    fn is_stored_first(&mut self, recent: &Bytes) -> bool {
+    /// Returns whether the next row of the tables comes before `recent_key`, the next key in
+    /// memory. An error from the tables also comes first. A stored row with the same key is
+    /// outdated, and is discarded.
+    fn is_stored_first(&mut self, recent_key: &Bytes) -> bool {
         self.peeked = self.next_stored();
-        let key = match &self.peeked {
+        let stored_key = match &self.peeked {
             Some(Ok((key, _))) => Bytes::copy_from_slice(K::as_bytes(&key.value()).as_ref()),
             Some(Err(_)) => return true,
             None => return false,
         };
-        if key == *recent {
-            // A newer row of this key is in memory.
+        if stored_key == *recent_key {
             self.peeked = None;
             return false;
         }
-        self.comes_before(&key, recent)
+        self.comes_before(&stored_key, recent_key)
     }
 
-    fn next_stored(&mut self) -> Option<StoredRows<K, V>> {
-        self.peeked.take().or_else(|| {
-            if self.is_backwards {
-                self.stored.next_back()
-            } else {
-                self.stored.next()
-            }
-        })
+    /// Takes the next row of the tables.
+    fn next_stored(&mut self) -> Option<StoredRow<K, V>> {
+        if let Some(row) = self.peeked.take() {
+            return Some(row);
+        }
+        match self.direction {
+            Direction::Ascending => self.stored.next(),
+            Direction::Descending => self.stored.next_back(),
+        }
     }
 
-    /// Takes the newest row of that key from memory; `None` if it is deleted.
-    fn take(&mut self, key: &Bytes) -> Option<Bytes> {
-        let [active, frozen] = self
-            .recent
-            .each_mut()
-            .map(|rows| rows.next_if(|(next, _)| next == key));
-        active.or(frozen).and_then(|(_, value)| value)
+    /// Advances both memtables past `key`, and returns its newest value. Returns `None` if the row
+    /// was deleted.
+    fn take_recent(&mut self, key: &Bytes) -> Option<Bytes> {
+        let active = self.active.next_if(|(next_key, _)| next_key == key);
+        let frozen = self.frozen.next_if(|(next_key, _)| next_key == key);
+        let (_, value) = active.or(frozen)?;
+        value
     }
 }
 
 impl<K: Key + 'static, V: Value + 'static> Iterator for Rows<'_, K, V> {
     type Item = Result<(Found<K>, Found<V>), Error>;
 
+    /// Returns the next row from the memtables or from the tables, whichever has the earlier key.
+    /// Skips deleted rows.
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let recent = if self.is_merged {
-                self.first_recent()
-            } else {
-                None
-            };
-            let Some(key) = recent.filter(|key| !self.is_stored_first(key)) else {
-                let stored = self.next_stored()?;
-                return Some(
-                    stored
-                        .map(|(key, value)| (Found::Stored(key), Found::Stored(value)))
-                        .map_err(Error::from),
-                );
-            };
-            if let Some(value) = self.take(&key) {
+        while let Some(key) = self.peek_recent_key() {
+            if self.is_stored_first(&key) {
+                break;
+            }
+            if let Some(value) = self.take_recent(&key) {
                 return Some(Ok((Found::Recent(key), Found::Recent(value))));
             }
+        }
+        match self.next_stored()? {
+            Ok((key, value)) => Some(Ok((Found::Stored(key), Found::Stored(value)))),
+            Err(error) => Some(Err(error.into())),
         }
     }
 }
 
-/// A commit in the making. It reads its own changes at once, and collects them as bytes for the
-/// journal.
+/// A commit that is being prepared. Reads through it see its own changes at once. The changes are
+/// also encoded for the journal.
 pub(super) struct Changes {
     view: View,
-    rows: Arc<Memtable>,
     commit: u64,
+    /// The changes so far, encoded for the journal.
     body: Vec<u8>,
 }
 
@@ -461,7 +494,8 @@ impl Changes {
         self.set(table.number, K::as_bytes(&key).as_ref(), Some(value));
     }
 
-    /// The same with bytes that are in memory already.
+    /// Inserts or replaces a row like [`Self::insert`], without copying the value into the
+    /// memtable.
     pub(super) fn insert_bytes<K: Key>(
         &mut self,
         table: StoreTable<K, &'static [u8]>,
@@ -480,43 +514,56 @@ impl Changes {
         self.set(table.number, K::as_bytes(&key).as_ref(), None);
     }
 
+    /// Writes a row both to the body for the journal and to the memtable. A value of `None` deletes
+    /// the row.
     fn set(&mut self, table: u8, key: &[u8], value: Option<Bytes>) {
         write_row(&mut self.body, table, key, value.as_deref());
-        self.rows
-            .set(table, Bytes::copy_from_slice(key), self.commit, value);
+        let key = Bytes::copy_from_slice(key);
+        self.view.active.set(table, key, self.commit, value);
     }
 
-    /// All changes as bytes, for [`read_rows`].
+    /// Returns the encoded changes for the journal. [`read_rows`] decodes them.
     pub(super) fn into_body(self) -> Vec<u8> {
         self.body
     }
 }
 
-/// Writes a row: table (1), length of the key, key, length of the value plus 1 or 0 if the row is
-/// deleted, value.
+/// Appends one row to the body of a journal record: the number of the table, the key and the value,
+/// each of the last two preceded by its length. The value's length is stored plus 1, so that 0 can
+/// mean a deleted row.
 fn write_row(body: &mut Vec<u8>, table: u8, key: &[u8], value: Option<&[u8]>) {
     body.push(table);
     write_number(body, key.len() as u64);
     body.extend_from_slice(key);
-    write_number(body, value.map_or(0, |value| value.len() as u64 + 1));
-    body.extend_from_slice(value.unwrap_or_default());
+    match value {
+        Some(value) => {
+            write_number(body, value.len() as u64 + 1);
+            body.extend_from_slice(value);
+        }
+        None => write_number(body, 0),
+    }
 }
 
-/// Reads the changes of a commit back into memory.
+/// Decodes the rows in the `body` of a journal record (see [`write_row`]), and puts them into a
+/// memtable under the number `commit`.
 pub(super) fn read_rows(body: &[u8], rows: &Memtable, commit: u64) -> Result<(), Error> {
-    let mut rest = Rest(body);
-    let length = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-    while !rest.0.is_empty() {
-        let [table] = rest.array()?;
-        let count = length(rest.number()?);
-        let key = Bytes::copy_from_slice(rest.take(count)?);
-        let value = match rest.number()? {
+    let mut reader = RowReader(body);
+    while !reader.is_empty() {
+        let [table] = reader.array()?;
+        let key_length = reader.number()?;
+        let key = read_bytes(&mut reader, key_length)?;
+        let value = match reader.number()? {
             0 => None,
-            count => Some(Bytes::copy_from_slice(rest.take(length(count - 1))?)),
+            length_plus_one => Some(read_bytes(&mut reader, length_plus_one - 1)?),
         };
         rows.set(table, key, commit, value);
     }
     Ok(())
+}
+
+fn read_bytes(reader: &mut RowReader<'_>, length: u64) -> Result<Bytes, Error> {
+    let length = usize::try_from(length).unwrap_or(usize::MAX);
+    Ok(Bytes::copy_from_slice(reader.take(length)?))
 }
 
 #[cfg(test)]
@@ -638,7 +685,7 @@ mod tests {
                     }
                     Deed::Commit => {
                         commit += 1;
-                        recent.show(commit);
+                        recent.publish(commit);
                         model = changed.clone();
                         changes = recent.change(commit, begin).unwrap();
                     }

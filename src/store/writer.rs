@@ -19,7 +19,7 @@ use gossip_cdn_protocol::StoreError;
 use queue::{Request, answer};
 use tokio::sync::mpsc;
 
-use super::{Shared, store_error, unless_damaged};
+use super::{Shared, Usage, store_error, unless_damaged};
 
 /// Most requests in a batch. A guess: about what arrives during an fsync of a slow disk.
 const MAX_REQUESTS: usize = 1024;
@@ -32,7 +32,7 @@ pub struct Writer {
     shared: Arc<Shared>,
     committer: Committer,
     requests: mpsc::Receiver<Request>,
-    /// A request that was taken from the queue, and has to wait for the batch before it.
+    /// A request that was taken from the queue but cannot be part of a batch. It is handled next.
     held: Option<Request>,
 }
 
@@ -50,84 +50,98 @@ impl Writer {
         }
     }
 
-    /// Writes until [`super::Store::close`] is called and the queue is empty. Blocks: give it a
-    /// thread of its own.
+    /// Handles requests until [`super::Store::close`] is called and the queue is empty, and then
+    /// checkpoints the journal. This blocks, so give it a thread of its own.
     pub fn run(mut self) -> Result<(), StoreError> {
-        while let Some(first) = self.held.take().or_else(|| self.requests.blocking_recv()) {
-            let failed = self.committer.error.clone();
-            if let Request::Reopen(_) = first {
-                let reopened = self.committer.reopen();
-                answer(first, reopened);
-            } else if let Some(error) = failed {
-                let weight = first.weight();
-                answer(first, Err(error));
-                self.shared.queue.on_answered(weight);
-            } else if let Request::Checkpoint(_) = first {
-                let done = unless_damaged(|| self.committer.checkpoint_all())
-                    .inspect_err(|error| self.committer.fail(error));
-                answer(first, done.map_err(store_error));
-            } else {
-                let batch = self.gather(first);
-                self.write(batch);
-            }
+        while let Some(request) = self.held.take().or_else(|| self.requests.blocking_recv()) {
+            self.handle(request);
         }
-        // After an error the rows stay in the journal, where the next opening finds them.
         if self.committer.error.is_some() {
-            Ok(())
-        } else {
-            unless_damaged(|| self.committer.checkpoint()).map_err(store_error)
+            // After an error the rows stay in the journal, where the next opening finds them.
+            return Ok(());
         }
+        unless_damaged(|| self.committer.checkpoint()).map_err(store_error)
     }
 
-    /// Collects queued requests, as many as fit into one batch.
+    /// Handles and answers one request. An ordinary change is committed in a batch with those
+    /// queued behind it.
+    fn handle(&mut self, request: Request) {
+        if let Request::Reopen(_) = request {
+            let result = self.committer.reopen();
+            answer(request, result);
+            return;
+        }
+        // After an error, everything but a reopening is refused.
+        if let Some(error) = self.committer.error.clone() {
+            let weight = request.weight();
+            answer(request, Err(error));
+            self.shared.queue.on_answered(weight);
+            return;
+        }
+        if let Request::Checkpoint(_) = request {
+            let result = unless_damaged(|| self.committer.checkpoint_all());
+            if let Err(error) = &result {
+                self.committer.fail(error);
+            }
+            answer(request, result.map_err(store_error));
+            return;
+        }
+        let batch = self.gather(request);
+        self.write(batch);
+    }
+
+    /// Forms a batch from `first` and the requests that are already queued behind it, as many as
+    /// fit. The batch ends before a reopening or a checkpoint, which must run alone.
     fn gather(&mut self, first: Request) -> Vec<Request> {
-        let mut weight = 0;
-        let mut batch = Vec::new();
-        let mut next = Some(first);
-        while let Some(request) = next {
+        let mut weight = first.weight();
+        let mut batch = vec![first];
+        while batch.len() < MAX_REQUESTS && weight < MAX_BYTES {
+            let Ok(request) = self.requests.try_recv() else {
+                break;
+            };
             if matches!(request, Request::Reopen(_) | Request::Checkpoint(_)) {
                 self.held = Some(request);
                 break;
             }
             weight += request.weight();
             batch.push(request);
-            next = if batch.len() >= MAX_REQUESTS || weight >= MAX_BYTES {
-                None
-            } else {
-                self.requests.try_recv().ok()
-            };
         }
         batch
     }
 
+    /// Commits and answers a batch, and then unlinks the block files that the commit has removed.
     fn write(&mut self, batch: Vec<Request>) {
         let released = self.shared.guards.take_released();
         let noted = self.shared.damages.noted();
         let weight = batch.iter().map(Request::weight).sum();
-        let cache =
-            |usage: &super::Usage| (usage.cached, usage.remote.map(|remote| remote.spare_bytes));
-        let cached = cache(&self.shared.usage.lock());
+        let evictable_before = evictable_counters(&self.shared.usage.lock());
         let outcome = self.committer.write(batch, released, &noted);
+
         // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between:
         // an error would spare the condemned blocks, and they could be stored again before they
         // are unlinked.
         self.shared.queue.on_answered(weight);
-        outcome
-            .iter()
-            .for_each(|outcome| unlink(&self.shared, outcome));
-        // Copies that were let go or offloaded may lie beyond the space.
-        if outcome.is_some_and(|outcome| cache(&outcome.usage) != cached)
-            && self.shared.excess() > 0
-        {
+        let Some(outcome) = outcome else {
+            return;
+        };
+        unlink(&self.shared, &outcome);
+
+        // Copies that have just become evictable may exceed the space. The next commit evicts them.
+        if evictable_counters(&outcome.usage) != evictable_before && self.shared.excess() > 0 {
             self.shared.queue.wake();
         }
     }
 }
 
+/// Returns the number of cached copies, and the bytes of spare files if there is a remote tier.
+fn evictable_counters(usage: &Usage) -> (u64, Option<u64>) {
+    (usage.cached, usage.remote.map(|remote| remote.spare_bytes))
+}
+
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Nothing is collected any more. Spare what was condemned, so that nothing waits for its
-        // collection.
+        // Garbage collection has ended. Spare the condemned blocks, so that no upload waits for
+        // their removal forever.
         self.shared.guards.end_all_deletions();
     }
 }

@@ -12,7 +12,7 @@ use gossip_cdn_protocol::placement::transfer::MEDIUM;
 use super::arrivals::Arrival;
 use crate::Shared;
 use crate::disks::file::DiskFile;
-use crate::space::reserve::Claim;
+use crate::space::reserve::Reservation;
 
 /// Most bytes that are buffered. The free space of the disk is checked at the same interval.
 const STEP: u64 = 1 << 20;
@@ -28,7 +28,7 @@ pub(super) struct Sink<'a> {
     start: u64,
     buffered: Vec<u8>,
     /// The disk space that is reserved for the next bytes, and the offset at which it ends.
-    room: Option<(Claim<'a>, u64)>,
+    room: Option<(Reservation<'a>, u64)>,
 }
 
 impl<'a> Sink<'a> {

@@ -20,49 +20,57 @@ use gossip_cdn_protocol::log::ordered::{Accepted, Batch, Entry};
 use redb::{Error, ReadableTable, Value, WriteTransaction};
 use uuid::Uuid;
 
-use super::rows::{self, LogState, Standing, damaged};
+use super::rows::{self, LogState, MessageLocation, damaged};
 use crate::tables::{self, StoreTable};
 use crate::view::Changes;
 
-/// Weight of a change in a batch besides its messages, in bytes: about its rows.
+/// The approximate size of the rows of a change, without its messages, in bytes.
 const CHANGE_BYTES: usize = 512;
 
-/// About how many bytes a commit with these changes writes.
+/// Estimates how many bytes a commit with these changes writes.
 pub(crate) fn weight(changes: &[LogChange]) -> usize {
-    let weight = |change: &LogChange| match change {
-        LogChange::Keep(message) | LogChange::Deliver(_, message) => message.length(),
-        LogChange::Accept(_, Accepted { batch, .. }) | LogChange::Decide(_, batch, _) => {
-            batch.length()
-        }
-        LogChange::Join(_) | LogChange::Withhold(_) | LogChange::Release | LogChange::Forget(_) => {
-            0
-        }
-        LogChange::Own(_) | LogChange::Promise(_) | LogChange::Reach(_) => 0,
-        LogChange::Skip(_) | LogChange::Cut(_) | LogChange::Lack(_) | LogChange::CaughtUp(_) => 0,
-    };
-    changes
-        .iter()
-        .map(|change| weight(change) + CHANGE_BYTES)
-        .sum()
+    let mut bytes = changes.len() * CHANGE_BYTES;
+    for change in changes {
+        bytes += match change {
+            LogChange::Keep(message) | LogChange::Deliver(_, message) => message.length(),
+            LogChange::Accept(_, Accepted { batch, .. }) | LogChange::Decide(_, batch, _) => {
+                batch.length()
+            }
+            LogChange::Join(_)
+            | LogChange::Withhold(_)
+            | LogChange::Release
+            | LogChange::Forget(_)
+            | LogChange::Own(_)
+            | LogChange::Promise(_)
+            | LogChange::Reach(_)
+            | LogChange::Skip(_)
+            | LogChange::Cut(_)
+            | LogChange::Lack(_)
+            | LogChange::CaughtUp(_) => 0,
+        };
+    }
+    bytes
 }
 
-/// Notes that the records may lack versions of all slots that are decided here, because some were
-/// removed. The transaction must have all rows of the journal.
+/// Notes in the current log that the records may lack versions from any decided slot. Call this
+/// after removing damaged records.
+///
+/// The transaction must contain all rows of the journal.
 pub(crate) fn mark_incomplete(transaction: &WriteTransaction) -> Result<(), Error> {
-    let current = transaction
+    let id: Uuid = match transaction
         .open_table(tables::META.definition)?
         .get(tables::LOG)?
-        .map(|row| tables::from_json::<Uuid>(row.value()));
-    // A node without a log has applied no slot.
-    let Some(id) = current.transpose()? else {
-        return Ok(());
+    {
+        Some(row) => tables::from_json(row.value())?,
+        // A node without a log has applied no slot.
+        None => return Ok(()),
     };
+
     let mut logs = transaction.open_table(tables::LOGS.definition)?;
-    let state = logs
-        .get(id.as_bytes())?
-        .map(|row| tables::from_json::<LogState>(row.value()));
-    let mut state =
-        state.ok_or_else(|| damaged("the state of the current history is missing"))??;
+    let mut state: LogState = match logs.get(id.as_bytes())? {
+        Some(row) => tables::from_json(row.value())?,
+        None => return Err(damaged("the state of the current history is missing")),
+    };
     state.lacks = state.lacks.max(Some(state.decided));
     logs.insert(id.as_bytes(), tables::to_json(&[], &state)?.as_slice())?;
     Ok(())
@@ -86,48 +94,47 @@ pub(crate) fn remove_all(transaction: &WriteTransaction) -> Result<(), Error> {
     tables::make(transaction)
 }
 
-/// The log that a commit changes, cached in front of its rows.
-pub(crate) struct Changing {
+/// Applies the changes of one commit to the current log. The log's counters stay in memory until
+/// [`Self::close`] writes them.
+pub(crate) struct LogUpdate {
     id: Uuid,
     state: LogState,
-    /// The sequence delivered last of each sender and channel, if this commit changed it.
-    last: BTreeMap<(NodeId, Channel), u64>,
-    /// The slot decided or delivered last.
-    at: Option<Slot>,
+    /// The sequence number of the last delivered message for each sender and channel that this
+    /// commit has changed.
+    last_sequences: BTreeMap<(NodeId, Channel), u64>,
+    /// The slot that this commit decided or delivered from last.
+    current_slot: Option<Slot>,
 }
 
+/// A decided slot whose messages are being delivered.
 struct Slot {
     number: u64,
     batch: Batch,
-    /// The number of entries up to the one delivered last.
-    passed: usize,
+    /// The index of the entry after the last delivered message.
+    next_entry: usize,
 }
 
-impl Changing {
-    /// The log that the node belongs to.
+impl LogUpdate {
+    /// Opens the log that the node belongs to, or the nil log if the node has not joined any.
     pub(crate) fn current(rows: &Changes) -> Result<Self, Error> {
         Self::open(rows, rows.meta(tables::LOG)?.unwrap_or_else(Uuid::nil))
     }
 
     fn open(rows: &Changes, id: Uuid) -> Result<Self, Error> {
-        let state = rows
-            .get(tables::LOGS, id.as_bytes())?
-            .map(|row| tables::from_json(row.value()))
-            .transpose()?;
         Ok(Self {
             id,
-            state: state.unwrap_or_default(),
-            last: BTreeMap::new(),
-            at: None,
+            state: LogState::read(rows, id)?.unwrap_or_default(),
+            last_sequences: BTreeMap::new(),
+            current_slot: None,
         })
     }
 
-    /// Writes the remaining rows, after the last change.
+    /// Writes the counters that were kept in memory. Call this after the last change.
     pub(crate) fn close(&mut self, rows: &mut Changes) -> Result<(), Error> {
-        for ((sender, channel), sequence) in std::mem::take(&mut self.last) {
+        for ((sender, channel), sequence) in std::mem::take(&mut self.last_sequences) {
             rows.insert(
                 tables::LAST,
-                &rows::line(self.id, sender, channel),
+                &rows::channel_key(self.id, sender, channel),
                 sequence,
             );
         }
@@ -146,14 +153,16 @@ impl Changing {
             LogChange::Keep(message) => {
                 rows.insert_bytes(
                     tables::KEPT,
-                    &rows::name(self.id, message.id),
-                    rows::message_row(message).into(),
+                    &rows::message_key(self.id, message.id),
+                    rows::encode_message(message).into(),
                 );
             }
-            LogChange::Withhold(id) => _ = self.state.withheld.insert(*id),
+            LogChange::Withhold(id) => {
+                self.state.withheld.insert(*id);
+            }
             LogChange::Release => self.release(rows)?,
             LogChange::Forget(id) => {
-                self.keep_no_more(rows, *id)?;
+                self.remove_undelivered(rows, *id)?;
                 self.state.withheld.remove(id);
             }
             LogChange::Own(owner) => self.state.owner = Some(owner.clone()),
@@ -166,7 +175,9 @@ impl Changing {
             LogChange::Cut(slot) => self.cut(rows, *slot)?,
             LogChange::Lack(slot) => self.state.lacks = self.state.lacks.max(Some(*slot)),
             LogChange::CaughtUp(slot) => {
-                self.state.lacks = self.state.lacks.filter(|lacks| lacks > slot)
+                if self.state.lacks.is_some_and(|lacks| lacks <= *slot) {
+                    self.state.lacks = None;
+                }
             }
             LogChange::Deliver(place, message) => self.deliver(rows, place, message)?,
             LogChange::Reach(slot) => self.state.slot = *slot,
@@ -174,56 +185,59 @@ impl Changing {
         Ok(())
     }
 
+    /// Leaves the current log, and makes the log of `founding` the current log.
     fn join(&mut self, rows: &mut Changes, founding: &Founding) -> Result<(), Error> {
         if self.id.is_nil() {
-            // Before its first log the node has only kept messages.
-            let (first, last) = rows::all_of::<41>(self.id);
-            let kept = rows.range(tables::KEPT, &first..=&last)?;
-            let kept: Vec<_> = kept
-                .map(|row| Ok(*row?.0.value()))
-                .collect::<Result<_, Error>>()?;
-            kept.iter().for_each(|name| rows.remove(tables::KEPT, name));
+            // The nil log has only undelivered messages, which later changes store again under the
+            // real id.
+            let (first, last) = rows::key_bounds::<41>(self.id);
+            for key in rows.keys_between(tables::KEPT, &first, &last)? {
+                rows.remove(tables::KEPT, &key);
+            }
             rows.remove(tables::LOGS, self.id.as_bytes());
         } else {
+            // The old log keeps its messages, and loses its slots of outcomes.
             self.cut(rows, u64::MAX)?;
             self.close(rows)?;
         }
-        rows.insert(
-            tables::META,
-            tables::LOG,
-            tables::to_json(&[], &founding.id)?.as_slice(),
-        );
+
+        let id = tables::to_json(&[], &founding.id)?;
+        rows.insert(tables::META, tables::LOG, id.as_slice());
         *self = Self::open(rows, founding.id)?;
         self.state.founding = Some(*founding);
         Ok(())
     }
 
-    /// Withholds nothing any more. If another message was delivered under the name of a withheld
-    /// one, the delivered message has the name, and the withheld one is dropped.
+    /// Ends the withholding of all messages. If a message was delivered under the id of a withheld
+    /// message, the withheld message is deleted.
     fn release(&mut self, rows: &mut Changes) -> Result<(), Error> {
         for id in std::mem::take(&mut self.state.withheld) {
-            if rows.has(tables::INDEXES, &rows::name(self.id, id))? {
-                self.keep_no_more(rows, id)?;
+            if rows.has(tables::INDEXES, &rows::message_key(self.id, id))? {
+                self.remove_undelivered(rows, id)?;
             }
         }
         Ok(())
     }
 
-    fn keep_no_more(&mut self, rows: &mut Changes, id: MessageId) -> Result<(), Error> {
-        let name = rows::name(self.id, id);
-        if rows.has(tables::KEPT, &name)? {
-            rows.remove(tables::KEPT, &name);
+    /// Deletes a message from the undelivered messages, if it is among them.
+    fn remove_undelivered(&mut self, rows: &mut Changes, id: MessageId) -> Result<(), Error> {
+        let key = rows::message_key(self.id, id);
+        if rows.has(tables::KEPT, &key)? {
+            rows.remove(tables::KEPT, &key);
         }
         Ok(())
     }
 
-    fn accept(&mut self, rows: &mut Changes, slot: u64, Accepted { ballot, batch }: &Accepted) {
+    /// Stores an accepted proposal, unless its slot is decided. Accepting also promises the
+    /// proposal's ballot.
+    fn accept(&mut self, rows: &mut Changes, slot: u64, accepted: &Accepted) {
+        let Accepted { ballot, batch } = accepted;
         self.state.promised = self.state.promised.max(Some(*ballot));
         if slot > self.state.decided {
             rows.insert_bytes(
                 tables::SLOTS,
-                &rows::at(self.id, slot),
-                rows::slot_row(batch, Some(*ballot)).into(),
+                &rows::position_key(self.id, slot),
+                rows::encode_slot(batch, Some(*ballot)).into(),
             );
         }
     }
@@ -239,43 +253,51 @@ impl Changing {
         if slot != self.state.decided + 1 {
             return Err(damaged("a log slot was decided out of order"));
         }
-        (self.state.decided, self.state.epoch) = (slot, Some(epoch.clone()));
-        let key = rows::at(self.id, slot);
-        let row = rows::slot_row(batch, None);
-        // The row of an accepted batch begins with the same bytes, and only its ballot follows. Do
-        // not write it again.
-        if !rows
+        self.state.decided = slot;
+        self.state.epoch = Some(epoch.clone());
+
+        // If this node has accepted the same batch, the slot's row has these bytes already,
+        // followed by the ballot. It need not be written again.
+        let key = rows::position_key(self.id, slot);
+        let row = rows::encode_slot(batch, None);
+        let is_stored = rows
             .get(tables::SLOTS, &key)?
-            .is_some_and(|accepted| accepted.value().starts_with(&row))
-        {
+            .is_some_and(|accepted| accepted.value().starts_with(&row));
+        if !is_stored {
             rows.insert_bytes(tables::SLOTS, &key, row.into());
         }
         if batch.outcomes().is_some() {
             rows.insert(tables::TAIL, &key, ());
         }
-        let link = super::link(rows, self.id, slot - 1)?
-            .unwrap_or(Link::START)
-            .followed_by(batch);
+
+        let previous_link = super::link(rows, self.id, slot - 1)?.unwrap_or(Link::START);
+        let link = previous_link.followed_by(batch);
         rows.insert(tables::CHAIN, &key, &link.hash.0);
-        self.at = Some(Slot {
+        self.current_slot = Some(Slot {
             number: slot,
             batch: batch.clone(),
-            passed: 0,
+            next_entry: 0,
         });
         Ok(())
     }
 
-    /// Passes over the undecided slots up to `last`.
+    /// Marks the slots up to `last` as decided without storing their batches, which other nodes
+    /// have deleted. Deletes what was accepted for these slots, and carries the hash chain over to
+    /// `last`.
     fn skip(&mut self, rows: &mut Changes, last: u64) -> Result<(), Error> {
         let decided = self.state.decided;
         if last <= decided {
             return Err(damaged("a decided log slot was skipped"));
         }
-        self.keys(rows, tables::SLOTS, decided, last)?
-            .iter()
-            .for_each(|accepted| rows.remove(tables::SLOTS, accepted));
+        for key in self.slot_keys(rows, tables::SLOTS, decided, last)? {
+            rows.remove(tables::SLOTS, &key);
+        }
         let link = super::link(rows, self.id, decided)?.unwrap_or(Link::START);
-        rows.insert(tables::CHAIN, &rows::at(self.id, last), &link.hash.0);
+        rows.insert(
+            tables::CHAIN,
+            &rows::position_key(self.id, last),
+            &link.hash.0,
+        );
         self.state.decided = last;
         Ok(())
     }
@@ -286,10 +308,11 @@ impl Changing {
         if last <= self.state.cut {
             return Ok(());
         }
-        for key in self.keys(rows, tables::TAIL, self.state.cut, last)? {
+        for key in self.slot_keys(rows, tables::TAIL, self.state.cut, last)? {
             rows.remove(tables::TAIL, &key);
             rows.remove(tables::SLOTS, &key);
-            if rows::number_of(&key) != self.state.decided {
+            // The next slot continues the hash chain from the last decided slot.
+            if rows::position_of(&key) != self.state.decided {
                 rows.remove(tables::CHAIN, &key);
             }
         }
@@ -297,20 +320,17 @@ impl Changing {
         Ok(())
     }
 
-    /// The keys that a table has for the slots after `after`, up to `last`.
-    fn keys<V: Value>(
+    /// Returns the keys that `table` has for the slots after `after`, up to and including `last`.
+    fn slot_keys<V: Value>(
         &self,
         rows: &Changes,
         table: StoreTable<&'static [u8; 24], V>,
         after: u64,
         last: u64,
     ) -> Result<Vec<[u8; 24]>, Error> {
-        rows.range(
-            table,
-            &rows::at(self.id, after + 1)..=&rows::at(self.id, last),
-        )?
-        .map(|row| Ok(*row?.0.value()))
-        .collect()
+        let first_key = rows::position_key(self.id, after + 1);
+        let last_key = rows::position_key(self.id, last);
+        rows.keys_between(table, &first_key, &last_key)
     }
 
     /// Delivers a message, which must be the next one of its sender and channel.
@@ -325,82 +345,89 @@ impl Changing {
             channel,
             sequence,
         } = message.id;
-        let last = match self.last.insert((sender, channel), sequence) {
-            Some(last) => last,
-            None => rows
-                .get(tables::LAST, &rows::line(self.id, sender, channel))?
-                .map_or(0, |row| row.value()),
+        let previous_sequence = match self.last_sequences.insert((sender, channel), sequence) {
+            Some(previous) => previous,
+            None => {
+                let key = rows::channel_key(self.id, sender, channel);
+                rows.number(tables::LAST, &key)?.unwrap_or(0)
+            }
         };
-        if place.index != self.state.index + 1 || place.id != message.id || !message.follows(last) {
+        let is_next = place.index == self.state.index + 1 && message.follows(previous_sequence);
+        if !is_next || place.id != message.id {
             return Err(damaged("a message was delivered out of order"));
         }
-        let standing = match place.order {
+
+        let location = match place.order {
             Some(order) => {
-                Standing::InSlot(self.entry(rows, place.index, order.slot, message)? as u64)
+                let entry = self.advance_in_slot(rows, place.index, order.slot, message)?;
+                MessageLocation::InSlot(entry as u64)
             }
-            None => Standing::Here(message),
+            None => MessageLocation::Inline(message),
         };
         rows.insert_bytes(
             tables::PLACES,
-            &rows::at(self.id, place.index),
-            rows::place_row(place, standing).into(),
+            &rows::position_key(self.id, place.index),
+            rows::encode_place(place, location).into(),
         );
         rows.insert(
             tables::INDEXES,
-            &rows::name(self.id, message.id),
+            &rows::message_key(self.id, message.id),
             place.index,
         );
-        // A message withheld under that name may be a different one. It stays until the core has
-        // compared the two.
+        // A withheld message with the same id may be a different message. It stays until the core
+        // has compared the two.
         if !self.state.withheld.contains(&message.id) {
-            self.keep_no_more(rows, message.id)?;
+            self.remove_undelivered(rows, message.id)?;
         }
+
         self.state.index = place.index;
-        self.state.number = place.order.map_or(self.state.number, |order| order.number);
+        if let Some(order) = place.order {
+            self.state.number = order.number;
+        }
         self.state.bytes += message.body.bytes().len() as u64;
         Ok(())
     }
 
-    /// Finds which entry of its slot a message is, after the entries delivered before. If it is the
-    /// first of the slot, notes its index.
-    fn entry(
+    /// Finds `message` among the undelivered entries of `slot`, and returns its index in the slot's
+    /// batch. If it is the first message of the slot, stores its `delivery_index` in
+    /// [`tables::FIRSTS`].
+    fn advance_in_slot(
         &mut self,
         rows: &mut Changes,
-        index: u64,
+        delivery_index: u64,
         slot: u64,
         message: &Message,
     ) -> Result<usize, Error> {
-        let key = rows::at(self.id, slot);
-        let mut at = match self.at.take().filter(|at| at.number == slot) {
-            Some(at) => at,
-            None => {
-                let row = rows
-                    .get(tables::SLOTS, &key)?
-                    .filter(|_| slot <= self.state.decided);
-                let row = row
-                    .ok_or_else(|| damaged("a message was delivered from an undecided log slot"))?;
-                Slot {
-                    number: slot,
-                    batch: rows::batch_of(row.value())?,
-                    passed: 0,
-                }
-            }
+        let mut current = match self.current_slot.take() {
+            Some(current) if current.number == slot => current,
+            Some(_) | None => self.read_decided_slot(rows, slot)?,
         };
-        if at.passed == 0 && !rows.has(tables::FIRSTS, &key)? {
-            rows.insert(tables::FIRSTS, &key, index);
+        let key = rows::position_key(self.id, slot);
+        if current.next_entry == 0 && !rows.has(tables::FIRSTS, &key)? {
+            rows.insert(tables::FIRSTS, &key, delivery_index);
         }
-        let is_it = |entry: &Entry| matches!(entry, Entry::Message(said) if said == message);
-        let entry = at
-            .batch
-            .entries
-            .iter()
-            .skip(at.passed)
-            .position(is_it)
-            .map(|entry| at.passed + entry);
-        let entry =
-            entry.ok_or_else(|| damaged("a delivered message is missing from its log slot"))?;
-        at.passed = entry + 1;
-        self.at = Some(at);
+
+        let mut undelivered = current.batch.entries.iter().skip(current.next_entry);
+        let skipped = undelivered
+            .position(|entry| matches!(entry, Entry::Message(stored) if stored == message))
+            .ok_or_else(|| damaged("a delivered message is missing from its log slot"))?;
+        let entry = current.next_entry + skipped;
+        current.next_entry = entry + 1;
+        self.current_slot = Some(current);
         Ok(entry)
+    }
+
+    /// Reads a slot in order to deliver its messages. Fails unless the slot is decided.
+    fn read_decided_slot(&self, rows: &Changes, slot: u64) -> Result<Slot, Error> {
+        match rows.get(tables::SLOTS, &rows::position_key(self.id, slot))? {
+            Some(row) if slot <= self.state.decided => Ok(Slot {
+                number: slot,
+                batch: rows::decode_batch(row.value())?,
+                next_entry: 0,
+            }),
+            Some(_) | None => Err(damaged(
+                "a message was delivered from an undecided log slot",
+            )),
+        }
     }
 }

@@ -10,25 +10,27 @@
 //! - A message's *sender* is the node that accepted it from a client. Its *frontier* lists its
 //!   causal dependencies.
 //!
-//! | table | rest of the key | value |
-//! |---|---|---|
-//! | [`tables::LOGS`] | | [`LogState`], as JSON |
-//! | [`tables::SLOTS`] | slot | its batch, followed by the ballot if this node accepted it before the decision |
-//! | [`tables::CHAIN`] | decided slot | the hash chain up to that slot |
-//! | [`tables::TAIL`] | decided slot of outcomes | |
-//! | [`tables::KEPT`] | id of an undelivered message | the message |
-//! | [`tables::PLACES`] | delivery index | delivery time, slot, number, and the message or a reference to it |
-//! | [`tables::INDEXES`] | message id | delivery index |
-//! | [`tables::FIRSTS`] | slot | delivery index of its first message |
-//! | [`tables::LAST`] | sender and channel | sequence number of the last delivered message |
+//! After the id of the log, each table maps these keys to these values:
+//!
+//! - [`tables::LOGS`]: no further key, to the [`LogState`] as JSON.
+//! - [`tables::SLOTS`]: a slot to its batch, followed by the ballot if this node accepted the batch
+//!   before the decision.
+//! - [`tables::CHAIN`]: a decided slot to the hash chain up to that slot.
+//! - [`tables::TAIL`]: a decided slot of outcomes, with no value.
+//! - [`tables::KEPT`]: the id of an undelivered message to the message.
+//! - [`tables::PLACES`]: a delivery index to the delivery time, the slot, the number, and the
+//!   message or a reference to it.
+//! - [`tables::INDEXES`]: a message id to its delivery index.
+//! - [`tables::FIRSTS`]: a slot to the delivery index of its first message.
+//! - [`tables::LAST`]: a sender and a channel to the sequence number of the last delivered message.
 //!
 //! A causal message is stored in its row of `PLACES`, with slot and number 0. An ordered message is
 //! stored in its row of `SLOTS`. Its row of `PLACES` has only the message's id and its position
 //! within the slot's batch. A message is encoded as follows, with sizes in bytes:
 //!
 //! ```text
-//! message  sender (16), channel (1), sequence, slot of the frontier, ids in the frontier, media type,
-//!          kind of body (1), body, time
+//! message  sender (16), channel (1), sequence, slot of the frontier, ids in the frontier,
+//!          media type, kind of body (1), body, time
 //! ```
 //!
 //! Numbers and lengths in values are LEB128 varints. Until the node joins a log, the log id is nil.
@@ -55,7 +57,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::tables;
-use crate::tables::encoding::{Rest, write_number, write_text};
+use crate::tables::encoding::{RowReader, write_number, write_text};
 
 const CAUSAL: u8 = 0;
 const ORDERED: u8 = 1;
@@ -67,7 +69,7 @@ const OUTCOMES: u8 = 2;
 const TEXT: u8 = 0;
 const BYTES: u8 = 1;
 
-/// The single values of a log.
+/// The counters and other single values of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct LogState {
     /// How the log began; `None` under the nil id.
@@ -75,11 +77,11 @@ pub(crate) struct LogState {
     pub(super) promised: Option<Ballot>,
     /// The last slot decided.
     pub(crate) decided: u64,
-    /// Set while the records may lack versions of the slots up to that one.
+    /// Set while the records may lack versions that were decided in this slot or an earlier slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lacks: Option<u64>,
-    /// No slot of outcomes up to this one is left. The next cut begins here, and need not pass over
-    /// deleted rows.
+    /// All slots of outcomes up to this slot are deleted. The next cut begins here, so it need not
+    /// pass over deleted rows.
     pub(super) cut: u64,
     /// The epoch in force after the last decided slot.
     pub(super) epoch: Option<Epoch>,
@@ -91,8 +93,8 @@ pub(crate) struct LogState {
     pub(super) number: u64,
     /// Bytes of the bodies of the messages delivered.
     pub(super) bytes: u64,
-    /// Kept messages of this node that it has not told to any other node. There are some only for
-    /// moments after a start, or while no majority can be reached.
+    /// This node's stored messages that it has not sent to any other node yet. There are some only
+    /// for moments after a start, or while no majority can be reached.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) withheld: BTreeSet<MessageId>,
     /// The node ids whose messages are this node's own.
@@ -100,62 +102,63 @@ pub(crate) struct LogState {
     pub(super) owner: Option<Owner>,
 }
 
-/// The error for bytes that are not a log, or that contradict it.
-pub(crate) fn damaged(how: &str) -> Error {
-    Error::Corrupted(format!("the message history is corrupt: {how}"))
+/// Returns the error for rows of the log that cannot be decoded, or that contradict each other.
+pub(crate) fn damaged(reason: &str) -> Error {
+    Error::Corrupted(format!("the message history is corrupt: {reason}"))
 }
 
-/// The key of a slot or an index.
-pub(crate) fn at(log: Uuid, number: u64) -> [u8; 24] {
+/// Returns the key for a position in a log: a slot or a delivery index.
+pub(crate) fn position_key(log: Uuid, number: u64) -> [u8; 24] {
     tables::join(log.as_bytes(), &number.to_be_bytes())
 }
 
-/// The slot or index of a key.
-pub(super) fn number_of(key: &[u8; 24]) -> u64 {
-    u64::from_be_bytes(tables::halves::<16, 8>(key).1)
+/// Returns the slot or the delivery index in a key from [`position_key`].
+pub(super) fn position_of(key: &[u8; 24]) -> u64 {
+    let (_log, position) = tables::halves::<16, 8>(key);
+    u64::from_be_bytes(position)
 }
 
-/// The key of a sender's channel.
-pub(crate) fn line(log: Uuid, sender: NodeId, channel: Channel) -> [u8; 33] {
-    let channel = if channel == Channel::Causal {
-        CAUSAL
-    } else {
-        ORDERED
-    };
+/// Returns the key of a sender's channel in a log.
+pub(crate) fn channel_key(log: Uuid, sender: NodeId, channel: Channel) -> [u8; 33] {
+    let log_and_sender = tables::join::<32>(log.as_bytes(), sender.0.as_bytes());
+    tables::join(&log_and_sender, &[channel_byte(channel)])
+}
+
+fn channel_byte(channel: Channel) -> u8 {
+    match channel {
+        Channel::Causal => CAUSAL,
+        Channel::Ordered => ORDERED,
+    }
+}
+
+/// Returns the sender and the channel in a key from [`channel_key`].
+pub(super) fn channel_of(key: &[u8; 33]) -> Result<(NodeId, Channel), Error> {
+    let mut reader = RowReader(key);
+    let _log = reader.array::<16>()?;
+    read_sender_and_channel(&mut reader)
+}
+
+/// Returns the key of a message in a log.
+pub(crate) fn message_key(log: Uuid, id: MessageId) -> [u8; 41] {
     tables::join(
-        &tables::join::<32>(log.as_bytes(), sender.0.as_bytes()),
-        &[channel],
-    )
-}
-
-/// The sender and channel of a key.
-pub(super) fn line_of(key: &[u8; 33]) -> Result<(NodeId, Channel), Error> {
-    let mut rest = Rest(key);
-    rest.array::<16>()?;
-    read_line(&mut rest)
-}
-
-/// The key of a message's name.
-pub(crate) fn name(log: Uuid, id: MessageId) -> [u8; 41] {
-    tables::join(
-        &line(log, id.sender, id.channel),
+        &channel_key(log, id.sender, id.channel),
         &id.sequence.to_be_bytes(),
     )
 }
 
-/// The least and the greatest key that a log can have in a table.
-pub(super) fn all_of<const N: usize>(log: Uuid) -> ([u8; N], [u8; N]) {
-    let mut ends = ([0; N], [u8::MAX; N]);
-    for end in [&mut ends.0, &mut ends.1] {
-        end.iter_mut()
-            .zip(log.as_bytes())
-            .for_each(|(byte, from)| *byte = *from);
-    }
-    ends
+/// Returns the least and the greatest key of `N` bytes that begin with the id of `log`.
+pub(super) fn key_bounds<const N: usize>(log: Uuid) -> ([u8; N], [u8; N]) {
+    let id = log.as_bytes();
+    let mut first = [0; N];
+    let mut last = [u8::MAX; N];
+    first[..id.len()].copy_from_slice(id);
+    last[..id.len()].copy_from_slice(id);
+    (first, last)
 }
 
-/// The row of a slot.
-pub(crate) fn slot_row(batch: &Batch, accepted: Option<Ballot>) -> Vec<u8> {
+/// Encodes the row of a slot: its batch, and the ballot in which this node `accepted` the batch, if
+/// any.
+pub(crate) fn encode_slot(batch: &Batch, accepted: Option<Ballot>) -> Vec<u8> {
     let mut row = Vec::new();
     write_number(&mut row, batch.entries.len() as u64);
     for entry in batch.entries.iter() {
@@ -168,10 +171,9 @@ pub(crate) fn slot_row(batch: &Batch, accepted: Option<Ballot>) -> Vec<u8> {
                 row.push(EPOCH);
                 write_number(&mut row, epoch.number);
                 write_number(&mut row, epoch.voters.len() as u64);
-                epoch
-                    .voters
-                    .iter()
-                    .for_each(|voter| row.extend_from_slice(voter.0.as_bytes()));
+                for voter in &epoch.voters {
+                    row.extend_from_slice(voter.0.as_bytes());
+                }
             }
             Entry::Outcomes(outcomes) => {
                 row.push(OUTCOMES);
@@ -186,158 +188,162 @@ pub(crate) fn slot_row(batch: &Batch, accepted: Option<Ballot>) -> Vec<u8> {
     row
 }
 
-/// The batch in the row of a slot.
-pub(crate) fn batch_of(row: &[u8]) -> Result<Batch, Error> {
-    read_batch(&mut Rest(row))
+/// Decodes the batch in the row of a slot.
+pub(crate) fn decode_batch(row: &[u8]) -> Result<Batch, Error> {
+    read_batch(&mut RowReader(row))
 }
 
-/// The batch and its ballot, in the row of a slot that is not decided.
-pub(super) fn accepted_of(row: &[u8]) -> Result<Accepted, Error> {
-    let mut rest = Rest(row);
-    let batch = read_batch(&mut rest)?;
+/// Decodes the batch and its ballot from the row of an undecided slot.
+pub(super) fn decode_accepted(row: &[u8]) -> Result<Accepted, Error> {
+    let mut reader = RowReader(row);
+    let batch = read_batch(&mut reader)?;
     Ok(Accepted {
         batch,
-        ballot: read_ballot(&mut rest)?,
+        ballot: read_ballot(&mut reader)?,
     })
 }
 
-/// The ballot in the row of a slot, if it has one.
-pub(super) fn ballot_of(row: &[u8]) -> Result<Option<Ballot>, Error> {
-    let mut rest = Rest(row);
-    read_batch(&mut rest)?;
-    (!rest.0.is_empty())
-        .then(|| read_ballot(&mut rest))
-        .transpose()
+/// Decodes the ballot in the row of a slot. Returns `None` if the row ends after its batch.
+pub(super) fn decode_ballot(row: &[u8]) -> Result<Option<Ballot>, Error> {
+    let mut reader = RowReader(row);
+    read_batch(&mut reader)?;
+    if reader.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(read_ballot(&mut reader)?))
 }
 
-fn read_ballot(rest: &mut Rest<'_>) -> Result<Ballot, Error> {
+fn read_ballot(reader: &mut RowReader<'_>) -> Result<Ballot, Error> {
     Ok(Ballot {
-        round: rest.number()?,
-        node: rest.node()?,
+        round: reader.number()?,
+        node: reader.node()?,
     })
 }
 
-fn read_epoch(rest: &mut Rest<'_>) -> Result<Epoch, Error> {
-    let number = rest.number()?;
-    let count = rest.number()?;
+fn read_epoch(reader: &mut RowReader<'_>) -> Result<Epoch, Error> {
+    let number = reader.number()?;
+    let count = reader.number()?;
     let voters: BTreeSet<NodeId> = (0..count)
-        .map(|_| rest.node())
+        .map(|_| reader.node())
         .collect::<Result<_, Error>>()?;
     Ok(Epoch { number, voters })
 }
 
-fn read_batch(rest: &mut Rest<'_>) -> Result<Batch, Error> {
-    let entries = (0..rest.number()?).map(|_| match rest.array()? {
-        [MESSAGE] => Ok(Entry::Message(read_message(rest)?)),
-        [EPOCH] => Ok(Entry::Epoch(read_epoch(rest)?)),
-        [OUTCOMES] => Ok(Entry::Outcomes(outcomes::read(rest)?)),
-        [_] => Err(damaged("a log slot contains an entry of an unknown type")),
-    });
-    Ok(Batch::of(entries.collect::<Result<_, Error>>()?))
+fn read_batch(reader: &mut RowReader<'_>) -> Result<Batch, Error> {
+    let count = reader.number()?;
+    let mut entries = Vec::new();
+    for _ in 0..count {
+        let [kind] = reader.array()?;
+        entries.push(match kind {
+            MESSAGE => Entry::Message(read_message(reader)?),
+            EPOCH => Entry::Epoch(read_epoch(reader)?),
+            OUTCOMES => Entry::Outcomes(outcomes::read(reader)?),
+            _ => return Err(damaged("a log slot contains an entry of an unknown type")),
+        });
+    }
+    Ok(Batch::of(entries))
 }
 
-/// Where the message of a place is stored.
+/// Where a delivered message is stored.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Standing<M> {
-    /// In the row of the place: a causal message.
-    Here(M),
-    /// In its slot, as that entry: an ordered message.
+pub(crate) enum MessageLocation<M> {
+    /// In its row of [`tables::PLACES`]: a causal message.
+    Inline(M),
+    /// In the batch of its slot, as the entry with this index: an ordered message.
     InSlot(u64),
 }
 
-/// The row of a place.
-pub(crate) fn place_row(place: &Place, standing: Standing<&Message>) -> Vec<u8> {
+/// Encodes the row of a delivered message in [`tables::PLACES`].
+pub(crate) fn encode_place(place: &Place, location: MessageLocation<&Message>) -> Vec<u8> {
     let mut row = Vec::new();
+    // A causal message has no place in the total order, which is written as slot 0.
     let order = place.order.unwrap_or(Order { slot: 0, number: 0 });
-    [place.delivered.0, order.slot, order.number]
-        .into_iter()
-        .for_each(|number| write_number(&mut row, number));
-    match standing {
-        Standing::Here(message) => write_message(&mut row, message),
-        Standing::InSlot(entry) => {
-            write_name(&mut row, place.id);
+    write_number(&mut row, place.delivered.0);
+    write_number(&mut row, order.slot);
+    write_number(&mut row, order.number);
+    match location {
+        MessageLocation::Inline(message) => write_message(&mut row, message),
+        MessageLocation::InSlot(entry) => {
+            write_message_id(&mut row, place.id);
             write_number(&mut row, entry);
         }
     }
     row
 }
 
-/// The place in a row, and where its message is stored.
-pub(super) fn place_of(index: u64, row: &[u8]) -> Result<(Place, Standing<Message>), Error> {
-    let mut rest = Rest(row);
-    let delivered = WallTime(rest.number()?);
-    let slot = rest.number()?;
-    let number = rest.number()?;
-    if slot == 0 {
-        let message = read_message(&mut rest)?;
-        return Ok((
-            Place {
-                id: message.id,
-                index,
-                order: None,
-                delivered,
-            },
-            Standing::Here(message),
-        ));
+/// Decodes the row of [`tables::PLACES`] that has the delivery index `index`.
+pub(super) fn decode_place(
+    index: u64,
+    row: &[u8],
+) -> Result<(Place, MessageLocation<Message>), Error> {
+    let mut reader = RowReader(row);
+    let delivered = WallTime(reader.number()?);
+    let slot = reader.number()?;
+    let number = reader.number()?;
+
+    let is_causal = slot == 0;
+    if is_causal {
+        let message = read_message(&mut reader)?;
+        let place = Place {
+            id: message.id,
+            index,
+            order: None,
+            delivered,
+        };
+        return Ok((place, MessageLocation::Inline(message)));
     }
     let place = Place {
-        id: read_name(&mut rest)?,
+        id: read_message_id(&mut reader)?,
         index,
         order: Some(Order { slot, number }),
         delivered,
     };
-    Ok((place, Standing::InSlot(rest.number()?)))
+    Ok((place, MessageLocation::InSlot(reader.number()?)))
 }
 
-fn write_name(bytes: &mut Vec<u8>, id: MessageId) {
+fn write_message_id(bytes: &mut Vec<u8>, id: MessageId) {
     bytes.extend_from_slice(id.sender.0.as_bytes());
-    bytes.push(if id.channel == Channel::Causal {
-        CAUSAL
-    } else {
-        ORDERED
-    });
+    bytes.push(channel_byte(id.channel));
     write_number(bytes, id.sequence);
 }
 
-fn read_line(rest: &mut Rest<'_>) -> Result<(NodeId, Channel), Error> {
-    let sender = rest.node()?;
-    match rest.array()? {
+fn read_sender_and_channel(reader: &mut RowReader<'_>) -> Result<(NodeId, Channel), Error> {
+    let sender = reader.node()?;
+    match reader.array()? {
         [CAUSAL] => Ok((sender, Channel::Causal)),
         [ORDERED] => Ok((sender, Channel::Ordered)),
         [_] => Err(damaged("a stored message has an unknown channel")),
     }
 }
 
-fn read_name(rest: &mut Rest<'_>) -> Result<MessageId, Error> {
-    let (sender, channel) = read_line(rest)?;
+fn read_message_id(reader: &mut RowReader<'_>) -> Result<MessageId, Error> {
+    let (sender, channel) = read_sender_and_channel(reader)?;
     Ok(MessageId {
         sender,
         channel,
-        sequence: rest.number()?,
+        sequence: reader.number()?,
     })
 }
 
-/// The row of a message that is kept.
-pub(crate) fn message_row(message: &Message) -> Vec<u8> {
+/// Encodes the row of an undelivered message.
+pub(crate) fn encode_message(message: &Message) -> Vec<u8> {
     let mut row = Vec::with_capacity(128 + message.body.bytes().len());
     write_message(&mut row, message);
     row
 }
 
-/// The message in the row of a kept message.
-pub(super) fn message_of(row: &[u8]) -> Result<Message, Error> {
-    read_message(&mut Rest(row))
+/// Decodes the row of an undelivered message.
+pub(super) fn decode_message(row: &[u8]) -> Result<Message, Error> {
+    read_message(&mut RowReader(row))
 }
 
 fn write_message(bytes: &mut Vec<u8>, message: &Message) {
-    write_name(bytes, message.id);
+    write_message_id(bytes, message.id);
     write_number(bytes, message.frontier.slot);
     write_number(bytes, message.frontier.newest.len() as u64);
-    message
-        .frontier
-        .newest
-        .iter()
-        .for_each(|name| write_name(bytes, *name));
+    for id in &message.frontier.newest {
+        write_message_id(bytes, *id);
+    }
     write_text(bytes, &message.media_type);
     bytes.push(match &message.body {
         Body::Text(_) => TEXT,
@@ -348,20 +354,20 @@ fn write_message(bytes: &mut Vec<u8>, message: &Message) {
     write_number(bytes, message.sent.0);
 }
 
-fn read_message(rest: &mut Rest<'_>) -> Result<Message, Error> {
-    let id = read_name(rest)?;
-    let slot = rest.number()?;
-    let count = rest.number()?;
+fn read_message(reader: &mut RowReader<'_>) -> Result<Message, Error> {
+    let id = read_message_id(reader)?;
+    let slot = reader.number()?;
+    let count = reader.number()?;
     let newest = (0..count)
-        .map(|_| read_name(rest))
+        .map(|_| read_message_id(reader))
         .collect::<Result<_, Error>>()?;
-    let media_type = rest.text()?;
-    let body = match rest.array()? {
-        [TEXT] => Body::Text(rest.text()?),
+    let media_type = reader.text()?;
+    let body = match reader.array()? {
+        [TEXT] => Body::Text(reader.text()?),
         [BYTES] => {
-            let length = usize::try_from(rest.number()?)
+            let length = usize::try_from(reader.number()?)
                 .map_err(|_| damaged("a message body is truncated"))?;
-            Body::Base64(rest.take(length)?.to_vec())
+            Body::Base64(reader.take(length)?.to_vec())
         }
         [_] => return Err(damaged("a stored message has an unknown body type")),
     };
@@ -370,6 +376,6 @@ fn read_message(rest: &mut Rest<'_>) -> Result<Message, Error> {
         frontier: Frontier { slot, newest },
         media_type,
         body,
-        sent: WallTime(rest.number()?),
+        sent: WallTime(reader.number()?),
     })
 }

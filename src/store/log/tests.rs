@@ -500,10 +500,10 @@ proptest! {
             let changes: Vec<LogChange> = commit.iter().flat_map(|step| changes(&mut model, step)).collect();
             if !changes.is_empty() {
                 let mut rows = recent.change(number as u64, begin).unwrap();
-                let mut log = Changing::current(&rows).unwrap();
+                let mut log = LogUpdate::current(&rows).unwrap();
                 changes.iter().for_each(|change| log.apply(&mut rows, change).unwrap());
                 log.close(&mut rows).unwrap();
-                recent.show(number as u64 + 1);
+                recent.publish(number as u64 + 1);
             }
             if number % settles == 0 {
                 let rows = recent.freeze(number as u64 + 1);
@@ -561,7 +561,7 @@ proptest! {
         let voters = Epoch { number: 2, voters: BTreeSet::from([node(1), node(2)]) };
         let mut entries = vec![Entry::Message(ordered(1, 1)), Entry::Epoch(voters), Entry::Message(message(ordered(2, 1).id, 0))];
         entries.extend(tail::verdicts(5).entries.iter().cloned());
-        let mut row = rows::slot_row(&Batch::of(entries), Some(Ballot { round: 300, node: node(1) }));
+        let mut row = rows::encode_slot(&Batch::of(entries), Some(Ballot { round: 300, node: node(1) }));
         for (at, byte, how) in &damage {
             let at = at.index(row.len());
             match how {
@@ -571,17 +571,17 @@ proptest! {
             }
         }
         for row in [row, noise] {
-            if let Ok(accepted) = rows::accepted_of(&row) {
-                let again = rows::slot_row(&accepted.batch, Some(accepted.ballot));
+            if let Ok(accepted) = rows::decode_accepted(&row) {
+                let again = rows::encode_slot(&accepted.batch, Some(accepted.ballot));
                 prop_assert!(again.len() <= row.len(), "nothing was made up");
-                prop_assert_eq!(rows::accepted_of(&again).unwrap(), accepted);
+                prop_assert_eq!(rows::decode_accepted(&again).unwrap(), accepted);
             }
         }
     }
 }
 
 /// How many rows a table has in the database, without those in memory.
-fn stored<K: redb::Key, V: redb::Value>(fixture: &Fixture, table: tables::StoreTable<K, V>) -> u64 {
+fn stored<K: redb::Key, V: Value>(fixture: &Fixture, table: StoreTable<K, V>) -> u64 {
     fixture
         .store
         .shared

@@ -14,28 +14,33 @@
 
 use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Record, Stamp, StoreError, WallTime};
+use gossip_cdn_protocol::{BlobId, Content, Record, Stamp, StoreError, WallTime};
 use redb::Error;
 use serde::{Deserialize, Serialize};
 
 use super::{HAS_LIFECYCLE, flags_of, index_key};
-use crate::view::Changes;
+use crate::view::{Changes, View};
 use crate::writer::queue::Request;
-use crate::{Store, reading, tables};
+use crate::{Store, reading, store_error, tables};
+
+/// The due time of a task that is to be examined at once.
+const AT_ONCE: WallTime = WallTime(0);
+/// The bytes before the subject in the key of a row: the due time and the stamp.
+const SUBJECT_OFFSET: usize = 16;
 
 /// What may expire, or need other work.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Subject {
     /// A blob outside buckets.
     Blob(BlobId),
-    /// The same, if it has versions with unconfirmed dates.
+    /// A blob outside buckets that has versions with unconfirmed dates.
     UndatedBlob(BlobId, Sighting),
     /// A record that has a losing version to archive.
     Conflict(BlobId),
     /// The versions of a key, by owner, bucket and key.
     Key(OwnerId, String, String),
-    /// The keys of a bucket that its rules cover and that come after this one, by owner, bucket and
-    /// key.
+    /// The keys of a bucket that its rules cover and that sort after a given key. The fields are
+    /// the owner, the bucket and that key.
     KeysAfter(OwnerId, String, String),
     /// Like [`Self::Key`], for a key that has versions with unconfirmed dates.
     UndatedKey(OwnerId, String, String, Sighting),
@@ -57,61 +62,68 @@ pub struct Sighting {
 pub struct ScheduledTask {
     /// What to examine; `None` if the row is damaged.
     pub subject: Option<Subject>,
+    /// The key of the row.
     row: Vec<u8>,
 }
 
+/// The keys of the rows that one commit removes from the schedule, and then adds to it.
+pub(crate) struct ScheduleChange {
+    pub(crate) removed: Vec<Vec<u8>>,
+    pub(crate) added: Vec<Vec<u8>>,
+}
+
 impl Store {
-    /// At most `limit` tasks that are due at `now`, the earliest first. Reads no other row.
+    /// Returns at most `limit` tasks that are due at `now`, the earliest first. Reads no other row.
     pub fn due_tasks(&self, now: WallTime, limit: usize) -> Result<Vec<ScheduledTask>, StoreError> {
         let end = now.0.saturating_add(1).to_be_bytes();
-        let task = |row: &[u8]| ScheduledTask {
-            subject: row.get(16..).and_then(|json| tables::from_json(json).ok()),
-            row: row.to_vec(),
-        };
         reading(|| {
-            self.shared
-                .view()?
-                .range(tables::SCHEDULE, ..&end[..])?
-                .take(limit)
-                .map(|row| Ok(task(row?.0.value())))
-                .collect()
+            let view = self.shared.view()?;
+            let mut tasks = Vec::new();
+            for row in view.range(tables::SCHEDULE, ..&end[..])?.take(limit) {
+                let (key, _) = row?;
+                let json = key.value().get(SUBJECT_OFFSET..);
+                tasks.push(ScheduledTask {
+                    subject: json.and_then(|json| tables::from_json(json).ok()),
+                    row: key.value().to_vec(),
+                });
+            }
+            Ok(tasks)
         })
     }
 
-    /// Removes tasks and makes new ones, in one commit.
+    /// Removes the tasks that are `done`, and schedules each of the `next` subjects for its due
+    /// time, all in one commit.
     pub async fn reschedule(
         &self,
         done: Vec<ScheduledTask>,
         next: Vec<(WallTime, Subject)>,
     ) -> Result<(), StoreError> {
-        let added = reading(|| {
-            next.iter()
-                .map(|(due, subject)| Ok((row(*due, Stamp(0), subject)?, true)))
-                .collect::<Result<Vec<_>, Error>>()
-        })?;
-        let rows = done
-            .into_iter()
-            .map(|task| (task.row, false))
-            .chain(added)
-            .collect();
+        let removed = done.into_iter().map(|task| task.row).collect();
+        let added = next
+            .iter()
+            .map(|(due, subject)| task_key(*due, Stamp(0), subject))
+            .collect::<Result<_, Error>>()
+            .map_err(store_error)?;
+        let change = ScheduleChange { removed, added };
         self.shared
             .queue
-            .ask(|reply| Request::Schedule(rows, reply))
+            .ask(|reply| Request::Schedule(change, reply))
             .await
     }
 }
 
-fn row(due: WallTime, change: Stamp, subject: &Subject) -> Result<Vec<u8>, Error> {
-    tables::to_json(
-        &[due.0.to_be_bytes(), change.0.to_be_bytes()].concat(),
-        subject,
-    )
+/// Returns the key of the row that schedules `subject` for the time `due`. `change` is the stamp of
+/// the write that caused the task, or zero.
+fn task_key(due: WallTime, change: Stamp, subject: &Subject) -> Result<Vec<u8>, Error> {
+    let head = [due.0.to_be_bytes(), change.0.to_be_bytes()].concat();
+    tables::to_json(&head, subject)
 }
 
-/// Schedules what may expire because the record of a blob has changed from `old` to `new`. The row
-/// has the stamp of the change, so that the end of an examination that began earlier does not
-/// remove it.
-pub(crate) fn note(
+/// Schedules the tasks that arise when the record of `blob` changes from `old` to `new`.
+///
+/// Each row has the stamp of the change in its key. So an examination of the same subject that
+/// began earlier does not remove the new row when it ends.
+pub(crate) fn on_record_changed(
     rows: &mut Changes,
     blob: BlobId,
     old: Option<&Record>,
@@ -121,61 +133,63 @@ pub(crate) fn note(
         return Ok(());
     };
     if archive::needs_resolution(new) {
-        rows.insert(
-            tables::SCHEDULE,
-            row(WallTime(0), new.join().greatest(), &Subject::Conflict(blob))?.as_slice(),
-            (),
-        );
+        let key = task_key(AT_ONCE, new.join().greatest(), &Subject::Conflict(blob))?;
+        rows.insert(tables::SCHEDULE, key.as_slice(), ());
     }
-    let before = old.and_then(Record::winner).map(|before| &before.content);
-    let place = winner.content.place().or_else(|| before?.place());
-    let (due, subject) = match (winner.expires(), place.zip(blob.owner())) {
-        (Some(due), _) => (
-            if winner.date().is_confirmed {
-                due
-            } else {
-                WallTime(0)
-            },
-            Subject::Blob(blob),
-        ),
-        (None, Some(((bucket, ""), owner))) => {
-            let Some(rules) = winner
-                .content
-                .bucket()
-                .and_then(|settings| settings.config.lifecycle_in_force())
-            else {
-                return Ok(());
-            };
-            if before
-                .and_then(|before| before.bucket())
-                .is_some_and(|before| before.config.lifecycle_in_force() == Some(rules))
-            {
-                return Ok(());
-            }
-            (
-                WallTime(0),
-                Subject::KeysAfter(owner, bucket.to_owned(), String::new()),
-            )
-        }
-        (None, Some(((bucket, key), owner))) => {
-            let settings = rows
-                .get(tables::OBJECTS, &index_key(owner, bucket, ""))?
-                .map(|row| flags_of(row.value()))
-                .transpose()?;
-            if settings.is_none_or(|flags| flags & HAS_LIFECYCLE == 0) {
-                return Ok(());
-            }
-            (
-                WallTime(0),
-                Subject::Key(owner, bucket.to_owned(), key.to_owned()),
-            )
-        }
-        (None, None) => return Ok(()),
-    };
-    rows.insert(
-        tables::SCHEDULE,
-        row(due, winner.stamp, &subject)?.as_slice(),
-        (),
-    );
+
+    let old_content = old.and_then(Record::winner).map(|old| &old.content);
+    if let Some(expires) = winner.expires() {
+        // If the date is not confirmed, the period counts from the first examination.
+        let due = if winner.date().is_confirmed {
+            expires
+        } else {
+            AT_ONCE
+        };
+        let key = task_key(due, winner.stamp, &Subject::Blob(blob))?;
+        rows.insert(tables::SCHEDULE, key.as_slice(), ());
+    } else if let Some(subject) = lifecycle_subject(rows, blob, old_content, &winner.content)? {
+        let key = task_key(AT_ONCE, winner.stamp, &subject)?;
+        rows.insert(tables::SCHEDULE, key.as_slice(), ());
+    }
     Ok(())
+}
+
+/// Returns what must be checked against a bucket's lifecycle rules after the content of `blob` has
+/// changed from `old` to `new`: the object's key, or all keys if the rules themselves have changed.
+///
+/// Returns `None` if the blob is in no bucket, or the bucket has no rules.
+fn lifecycle_subject(
+    view: &View,
+    blob: BlobId,
+    old: Option<&Content>,
+    new: &Content,
+) -> Result<Option<Subject>, Error> {
+    // A tombstone does not name its bucket and key, but the content that it replaces does.
+    let place = new.place().or_else(|| old?.place());
+    let (Some((bucket, key)), Some(owner)) = (place, blob.owner()) else {
+        return Ok(None);
+    };
+
+    let is_settings = key.is_empty();
+    if is_settings {
+        let new_rules = new
+            .bucket()
+            .and_then(|settings| settings.config.lifecycle_in_force());
+        let old_settings = old.and_then(|old| old.bucket());
+        let old_rules = old_settings.and_then(|settings| settings.config.lifecycle_in_force());
+        if new_rules.is_none() || new_rules == old_rules {
+            return Ok(None);
+        }
+        return Ok(Some(Subject::KeysAfter(
+            owner,
+            bucket.to_owned(),
+            String::new(),
+        )));
+    }
+
+    let Some(settings) = view.get(tables::OBJECTS, &index_key(owner, bucket, ""))? else {
+        return Ok(None);
+    };
+    let has_rules = flags_of(settings.value())? & HAS_LIFECYCLE != 0;
+    Ok(has_rules.then(|| Subject::Key(owner, bucket.to_owned(), key.to_owned())))
 }

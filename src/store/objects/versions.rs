@@ -12,7 +12,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Stamp, StoreError};
 use redb::Error;
 
-use super::{BEYOND, KeyQuery, ListedObject, index_key, key_in, listed};
+use super::{BEYOND, KeyQuery, ListedObject, decode_key, decode_object, index_bound, index_key};
 use crate::view::View;
 use crate::{Store, reading, tables};
 
@@ -24,23 +24,32 @@ pub struct VersionPage {
     pub versions: Vec<(ListedObject, bool)>,
     /// The folders, in order, each with the prefix and the delimiter.
     pub folders: Vec<String>,
-    /// The last key or folder if more follow, with the id of the last version unless it is a
-    /// folder.
+    /// Where the next page begins, if more follow: the last key or folder of this page, and for a
+    /// key the id of its last listed version.
     pub next: Option<(String, Option<ObjectVersionId>)>,
 }
 
+/// After an object's key, this byte sorts before all archived versions of the key, and after its
+/// row in the index of current objects.
+const BEFORE_VERSIONS: &[u8] = &[0];
+/// After an object's key, this byte sorts after all archived versions of the key.
+const AFTER_VERSIONS: &[u8] = &[1];
+/// The length of what follows the object's key in the key of a row: a zero byte and the stamp.
+const STAMP_SUFFIX: usize = 9;
+
+/// Returns the key of an archived version in the index.
 pub(crate) fn archive_key(owner: OwnerId, bucket: &str, key: &str, written: Stamp) -> Vec<u8> {
-    [
-        &index_key(owner, bucket, key)[..],
-        &[0],
-        &(!written.0).to_be_bytes(),
-    ]
-    .concat()
+    [&index_key(owner, bucket, key)[..], &[0], &inverted(written)].concat()
+}
+
+/// Encodes a stamp so that newer stamps sort first.
+fn inverted(stamp: Stamp) -> [u8; 8] {
+    (!stamp.0).to_be_bytes()
 }
 
 impl Store {
-    /// A page of the versions in a bucket. With `before`, it begins with the older versions of the
-    /// key `query.after`.
+    /// Returns a page of the versions in a bucket. With `before`, the page begins with those
+    /// versions of the key `query.after` that are older than this stamp.
     pub fn versions(
         &self,
         owner: OwnerId,
@@ -58,8 +67,8 @@ impl Store {
         })
     }
 
-    /// At most `limit` archived versions of a key that were written before that stamp, the newest
-    /// first.
+    /// Returns at most `limit` archived versions of `key` that were written before the stamp
+    /// `before`, the newest first.
     pub(crate) fn archived_before(
         &self,
         owner: OwnerId,
@@ -69,8 +78,9 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<ListedObject>, StoreError> {
         let head = index_key(owner, bucket, "");
+        // Older versions sort later. The zero byte excludes the version with the stamp `before`.
         let start = [&archive_key(owner, bucket, key, before)[..], &[0]].concat();
-        let end = [&head, key.as_bytes(), &[1]].concat();
+        let end = index_bound(&head, key, AFTER_VERSIONS);
         reading(|| {
             archived(&self.shared.view()?, head.len(), &start, &end)?
                 .take(limit)
@@ -78,8 +88,8 @@ impl Store {
         })
     }
 
-    /// At most `limit` archived versions, the newest of each key first: those of one key, or of the
-    /// whole bucket.
+    /// Returns at most `limit` archived versions of `key`, or of the whole bucket if `key` is
+    /// `None`. The newest version of each key comes first.
     pub fn archived_objects(
         &self,
         owner: OwnerId,
@@ -88,10 +98,13 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<ListedObject>, StoreError> {
         let head = index_key(owner, bucket, "");
-        let start = key.map_or(head.clone(), |key| [&head, key.as_bytes(), &[0]].concat());
-        let end = key.map_or([&head[..], &[BEYOND]].concat(), |key| {
-            [&head, key.as_bytes(), &[1]].concat()
-        });
+        let (start, end) = match key {
+            Some(key) => (
+                index_bound(&head, key, BEFORE_VERSIONS),
+                index_bound(&head, key, AFTER_VERSIONS),
+            ),
+            None => (head.clone(), index_bound(&head, "", &[BEYOND])),
+        };
         reading(|| {
             archived(&self.shared.view()?, head.len(), &start, &end)?
                 .take(limit)
@@ -100,95 +113,137 @@ impl Store {
     }
 }
 
-/// The archived versions between two keys of the index, whose first `head` bytes name the bucket.
+/// Returns the archived versions from the index key `start` up to `end`. The first `head_length`
+/// bytes of each index key name the owner and the bucket.
 fn archived<'view>(
     view: &'view View,
-    head: usize,
+    head_length: usize,
     start: &[u8],
     end: &[u8],
 ) -> Result<impl Iterator<Item = Result<ListedObject, Error>> + use<'view>, Error> {
-    Ok(view
-        .range(tables::ARCHIVE, start.min(end)..end)?
-        .map(move |row| {
-            let (key, value) = row?;
-            listed(
-                key_in(
-                    key.value()
-                        .get(head..key.value().len().saturating_sub(9))
-                        .unwrap_or_default(),
-                )?,
-                value.value(),
-            )
-        }))
+    let rows = view.range(tables::ARCHIVE, start.min(end)..end)?;
+    Ok(rows.map(move |row| {
+        let (row_key, value) = row?;
+        let key_end = row_key.value().len().saturating_sub(STAMP_SUFFIX);
+        let key = row_key
+            .value()
+            .get(head_length..key_end)
+            .unwrap_or_default();
+        decode_object(decode_key(key)?, value.value())
+    }))
 }
 
+/// Where a listing of versions begins in each of the two indexes.
+struct Start {
+    current: Vec<u8>,
+    archived: Vec<u8>,
+}
+
+impl Start {
+    /// Begins at the same bound in both indexes.
+    fn at(bound: Vec<u8>) -> Self {
+        Self {
+            current: bound.clone(),
+            archived: bound,
+        }
+    }
+
+    /// Returns where the page for `query` begins. See [`Store::versions`] for `before`.
+    fn of_page(head: &[u8], query: KeyQuery<'_>, before: Option<Stamp>) -> Self {
+        let cursor = match (query.folder_of(query.after), before) {
+            // An earlier page has listed this folder, so skip all its keys.
+            (Some(folder), _) => Self::at(index_bound(head, folder, &[BEYOND])),
+            // Skip the key's current version, and its archived versions down to `before`.
+            (None, Some(before)) => {
+                let current = index_bound(head, query.after, BEFORE_VERSIONS);
+                let archived = [&current[..], &inverted(before), &[0]].concat();
+                Self { current, archived }
+            }
+            (None, None) => Self::at(index_bound(head, query.after, AFTER_VERSIONS)),
+        };
+        let prefix_start = index_bound(head, query.prefix, &[]);
+        if cursor.current < prefix_start {
+            Self::at(prefix_start)
+        } else {
+            cursor
+        }
+    }
+}
+
+/// Merges the current and the archived versions from `start` up to `end`, in the order of their
+/// keys. The current version of a key comes before its archived versions.
+fn all_versions<'view>(
+    view: &'view View,
+    head_length: usize,
+    start: &Start,
+    end: &[u8],
+) -> Result<impl Iterator<Item = Result<ListedObject, Error>> + use<'view>, Error> {
+    let current_rows = view.range(tables::OBJECTS, start.current.as_slice().min(end)..end)?;
+    let mut current = current_rows
+        .map(move |row| {
+            let (row_key, value) = row?;
+            decode_object(decode_key(&row_key.value()[head_length..])?, value.value())
+        })
+        .peekable();
+    let mut archived = archived(view, head_length, &start.archived, end)?.peekable();
+
+    Ok(std::iter::from_fn(move || {
+        let is_archived_next = match (current.peek(), archived.peek()) {
+            (Some(Ok(current)), Some(Ok(archived))) => archived.key < current.key,
+            // An error is returned at once.
+            (Some(Err(_)), _) | (_, None) => false,
+            (Some(Ok(_)), Some(Err(_))) | (None, Some(_)) => true,
+        };
+        if is_archived_next {
+            archived.next()
+        } else {
+            current.next()
+        }
+    }))
+}
+
+/// Reads a page of the versions in the bucket whose index keys begin with `head`.
 fn page(
     view: &View,
     head: &[u8],
     query: KeyQuery<'_>,
     before: Option<Stamp>,
 ) -> Result<VersionPage, Error> {
-    let at = |key: &str, tail: &[u8]| [head, key.as_bytes(), tail].concat();
-    let end = at(query.prefix, &[BEYOND]);
-    let seek = |start: Vec<u8>, older: &[u8]| {
-        let current = view.range(tables::OBJECTS, start.as_slice().min(&end)..end.as_slice())?;
-        let current = current.map(|row| {
-            row.and_then(|(key, value)| listed(key_in(&key.value()[head.len()..])?, value.value()))
-        });
-        Ok::<_, Error>((
-            current.peekable(),
-            archived(view, head.len(), &[&start, older].concat(), &end)?.peekable(),
-        ))
-    };
-    let (start, older) = match (query.folder_of(query.after), before) {
-        (Some(folder), _) => (at(folder, &[BEYOND]), vec![]),
-        (None, Some(before)) => (
-            at(query.after, &[0]),
-            [&(!before.0).to_be_bytes()[..], &[0]].concat(),
-        ),
-        (None, None) => (at(query.after, &[1]), vec![]),
-    };
-    let first = at(query.prefix, &[]);
-    let (mut current, mut earlier) = if start < first {
-        seek(first, &[])?
-    } else {
-        seek(start, &older)?
-    };
+    let end = index_bound(head, query.prefix, &[BEYOND]);
+    let start = Start::of_page(head, query, before);
+    let mut versions = all_versions(view, head.len(), &start, &end)?;
+
     let mut page = VersionPage::default();
-    let mut last = (query.after.to_owned(), None, None);
-    loop {
-        let is_archived = match (current.peek(), earlier.peek()) {
-            (Some(Ok(one)), Some(Ok(other))) => other.key < one.key,
-            (Some(Err(_)), _) | (_, None) => false,
-            (_, Some(_)) => true,
-        };
-        let Some(version) = if is_archived {
-            earlier.next()
-        } else {
-            current.next()
-        }
-        .transpose()?
-        else {
-            return Ok(page);
-        };
+    // The key or folder that was listed last, and for a key the stamp and the id of its version.
+    let mut last_key = query.after.to_owned();
+    let mut last_stamp = None;
+    let mut last_id = None;
+    while let Some(version) = versions.next().transpose()? {
         // A version that has become current again is in both indexes.
-        if (&version.key, Some(version.stamp)) == (&last.0, last.1) {
+        if version.key == last_key && Some(version.stamp) == last_stamp {
             continue;
         }
         if page.versions.len() + page.folders.len() == query.limit {
-            return Ok(VersionPage {
-                next: (query.limit > 0).then_some((last.0, last.2)),
-                ..page
-            });
+            if query.limit > 0 {
+                page.next = Some((last_key, last_id));
+            }
+            break;
         }
+
         if let Some(folder) = query.folder_of(&version.key) {
-            (current, earlier) = seek(at(folder, &[BEYOND]), &[])?;
+            let after_folder = Start::at(index_bound(head, folder, &[BEYOND]));
+            versions = all_versions(view, head.len(), &after_folder, &end)?;
             page.folders.push(folder.to_owned());
-            last = (folder.to_owned(), None, None);
+            last_key = folder.to_owned();
+            last_stamp = None;
+            last_id = None;
         } else {
-            let is_latest = version.key != last.0;
-            last = (version.key.clone(), Some(version.stamp), Some(version.id));
+            let is_latest = version.key != last_key;
+            last_key.clone_from(&version.key);
+            last_stamp = Some(version.stamp);
+            last_id = Some(version.id);
             page.versions.push((version, is_latest));
         }
     }
+    Ok(page)
 }

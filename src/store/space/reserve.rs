@@ -21,38 +21,40 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::disks::file::TempFile;
 use crate::{FileSystem, Reserve, Shared};
 
-/// With fewer bytes than this free beyond the reserve, the node takes nothing more that other nodes
-/// send. About what one message brings.
-const LEAST: u64 = 1 << 20;
+/// With fewer bytes than this free beyond the reserve, the node accepts nothing more from other
+/// nodes. It is about the size of one message.
+const MIN_FREE: u64 = 1 << 20;
 
-/// About how many bytes a record takes in the tables at most: one with the longest names, and the
-/// pages that the commit before still needs.
-const RECORD: u64 = 16 << 10;
+/// An estimate of the most bytes that a record takes in the tables: a record with the longest
+/// names, plus the pages that the previous commit still needs.
+const RECORD_BYTES: u64 = 16 << 10;
 
-/// With fewer bytes than this free for blocks, the tables take the journal's rows at once, so
-/// that the free space of the disk counts them.
-const NEAR: u64 = 64 << 20;
+/// With fewer bytes than this free for blocks, the journal is checkpointed at once, so that the
+/// disk's free space accounts for its rows.
+const NEARLY_FULL: u64 = 64 << 20;
 
-/// Most bytes that the tables take for one byte of the journal. A row changes a page of 4 KiB, and
-/// the old page stays until a later commit.
+/// The most bytes by which the tables grow for one byte of the journal. A row changes a page of 4
+/// KiB, and the old page stays until a later commit.
 const GROWTH: u64 = 10;
 
-/// The same for one byte of a small block. Short ones share pages, which may be half empty.
+/// The most bytes by which the tables grow for one byte of a small block. Short blocks share pages,
+/// which may be half empty.
 const BLOCK_GROWTH: u64 = 2;
 
-/// The headroom on a disk of that size: 5 %, but at least twice what the tail of the log takes, and
-/// at most what about a million records take. A tiny disk gives a quarter.
+/// Returns the headroom for a disk of `size` bytes: 5 %, but at least twice what the tail of the
+/// log takes, and at most what about a million records take. A tiny disk gives a quarter.
 fn headroom(size: u64) -> u64 {
     (size / 20).clamp(128 << 20, 1 << 30).min(size / 4)
 }
 
-/// Most bytes that the tables take for `bytes` of the journal, of which `blocks` are the content
-/// of small blocks.
+/// Returns the most bytes by which the tables grow for `bytes` of the journal, of which `blocks`
+/// bytes are the content of small blocks.
 pub(crate) fn growth(bytes: u64, blocks: u64) -> u64 {
     bytes.saturating_sub(blocks) * GROWTH + blocks * BLOCK_GROWTH
 }
 
 impl FileSystem {
+    /// Measures the file system that contains `path`.
     pub(crate) fn of(path: &Path, reserve: Reserve) -> io::Result<Self> {
         let disk = rustix::fs::statvfs(path)?;
         let size = disk.f_blocks.saturating_mul(disk.f_frsize);
@@ -75,22 +77,22 @@ impl FileSystem {
         })
     }
 
-    /// The bytes that blocks leave free.
+    /// Returns the bytes that blocks must leave free: the reserve and the headroom.
     pub(crate) fn closed_to_blocks(self) -> u64 {
         self.reserve.saturating_add(self.headroom)
     }
 }
 
-/// Room on the disk for bytes of a block file. Drop it when they are written.
+/// Disk space that is reserved for a write to a block file. Drop it when the bytes are written.
 #[must_use]
-pub(crate) struct Claim<'shared> {
-    claimed: &'shared AtomicU64,
+pub(crate) struct Reservation<'shared> {
+    reserved_bytes: &'shared AtomicU64,
     bytes: u64,
 }
 
-impl Drop for Claim<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        self.claimed.fetch_sub(self.bytes, Ordering::SeqCst);
+        self.reserved_bytes.fetch_sub(self.bytes, Ordering::SeqCst);
     }
 }
 
@@ -100,20 +102,23 @@ impl Shared {
         FileSystem::of(&self.folder.dir, self.options.reserve)
     }
 
-    /// Whether that many bytes of blocks would leave the reserve and the headroom free.
+    /// Returns whether `bytes` more of blocks would leave the reserve and the headroom free. Bytes
+    /// on their way to the disk count as written. Without a reserve, only the free space counts.
     pub(crate) fn room_for(&self, bytes: u64) -> io::Result<bool> {
-        // Read these first: a byte that reaches the disk meanwhile then counts twice, instead of
-        // not at all.
+        // Read these before the free space: a byte that reaches the disk meanwhile then counts
+        // twice, instead of not at all.
         let queued = self.queue.weight() as u64 * BLOCK_GROWTH;
-        let coming =
-            self.claimed.load(Ordering::SeqCst) + queued + self.owed.load(Ordering::Relaxed);
+        let reserved = self.reserved_bytes.load(Ordering::SeqCst);
+        let table_growth = self.owed.load(Ordering::Relaxed);
+
         let disk = self.file_system()?;
-        let kept_free = if disk.reserve > 0 {
-            disk.closed_to_blocks().saturating_add(coming)
-        } else {
-            0
-        };
-        Ok(disk.free >= bytes.saturating_add(kept_free))
+        if disk.reserve == 0 {
+            return Ok(disk.free >= bytes);
+        }
+        let unavailable = disk
+            .closed_to_blocks()
+            .saturating_add(reserved + queued + table_growth);
+        Ok(disk.free >= bytes.saturating_add(unavailable))
     }
 
     /// Fails with [`io::ErrorKind::StorageFull`] if there is no room for that many bytes of
@@ -126,66 +131,75 @@ impl Shared {
         }
     }
 
-    /// The same for a block that is about to be written to a file. No other writer counts on the
-    /// same room.
-    pub(crate) fn claim_room(&self, bytes: u64) -> io::Result<Claim<'_>> {
-        self.claimed.fetch_add(bytes, Ordering::SeqCst);
-        let claim = Claim {
-            claimed: &self.claimed,
+    /// Reserves `bytes` in the data folder for a write to a block file, so that no other writer
+    /// counts on the same room. Fails with [`io::ErrorKind::StorageFull`] if there is no room.
+    pub(crate) fn claim_room(&self, bytes: u64) -> io::Result<Reservation<'_>> {
+        // Reserve first and check afterwards, so that concurrent callers see each other's bytes.
+        self.reserved_bytes.fetch_add(bytes, Ordering::SeqCst);
+        let reservation = Reservation {
+            reserved_bytes: &self.reserved_bytes,
             bytes,
         };
-        self.require_room(0).map(|()| claim)
+        self.require_room(0)?;
+        Ok(reservation)
     }
 
-    /// The same for a file on any disk, which is to have `length` bytes, and gets `written` of them
-    /// now.
+    /// Reserves room for writing `written` more bytes to `file`, on whichever disk it is. The file
+    /// is to have `length` bytes in all.
     pub(crate) fn claim_room_in(
         &self,
         file: &TempFile,
         length: u64,
         written: u64,
-    ) -> io::Result<Claim<'_>> {
+    ) -> io::Result<Reservation<'_>> {
         if !file.disk().is_further() {
             return self.claim_room(written);
         }
-        file.grow(self.usage_of(file.disk()), length, written)
-            .map(|()| Claim {
-                claimed: &self.claimed,
-                bytes: 0,
-            })
+        // A further disk keeps its own account, so nothing is reserved in the data folder.
+        file.grow(self.usage_of(file.disk()), length, written)?;
+        Ok(Reservation {
+            reserved_bytes: &self.reserved_bytes,
+            bytes: 0,
+        })
     }
 
-    /// Whether a message and that many records would leave the reserve free.
+    /// Returns whether a message and this many `records` would leave the reserve free. If not,
+    /// wakes the writer to evict any excess of cache.
     pub(crate) fn has_room(&self, records: usize) -> bool {
-        let has_room = self.spare_beyond(|disk| disk.reserve)
-            >= LEAST.saturating_add((records as u64).saturating_mul(RECORD));
-        // Other programs may have filled the disk. The next commit removes cache.
+        let record_bytes = (records as u64).saturating_mul(RECORD_BYTES);
+        let has_room =
+            self.free_beyond(|disk| disk.reserve) >= MIN_FREE.saturating_add(record_bytes);
+        // Other programs may have filled the disk. The next commit evicts cache.
         if !has_room && self.excess() > 0 {
             self.queue.wake();
         }
         has_room
     }
 
-    /// Whether half of the reserve is still free.
+    /// Returns whether more than half of the reserve is still free.
     pub(crate) fn has_room_for_log(&self) -> bool {
-        self.spare_beyond(|disk| disk.reserve / 2) > 0
+        self.free_beyond(|disk| disk.reserve / 2) > 0
     }
 
-    /// Whether the disk has little or no room for blocks.
+    /// Returns whether the disk has little or no room for blocks.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.spare_beyond(FileSystem::closed_to_blocks) < NEAR
+        self.free_beyond(FileSystem::closed_to_blocks) < NEARLY_FULL
     }
 
-    /// Bytes free beyond a part of the disk, without those that the tables are about to take.
-    /// Unlimited if there is no reserve or the disk cannot be asked: then a write fails when the
-    /// disk is full.
-    fn spare_beyond(&self, part: fn(FileSystem) -> u64) -> u64 {
-        let Some(disk) = self.file_system().ok().filter(|disk| disk.reserve > 0) else {
-            return u64::MAX;
+    /// Returns how many bytes are free beyond the disk's `threshold`, minus those by which the
+    /// tables are about to grow.
+    ///
+    /// The result is unlimited if there is no reserve or the disk cannot be measured. Writes then
+    /// go on until the disk is full.
+    fn free_beyond(&self, threshold: fn(FileSystem) -> u64) -> u64 {
+        let disk = match self.file_system() {
+            Ok(disk) if disk.reserve > 0 => disk,
+            Ok(_) | Err(_) => return u64::MAX,
         };
+        let table_growth = self.owed.load(Ordering::Relaxed);
         disk.free
-            .saturating_sub(part(disk))
-            .saturating_sub(self.owed.load(Ordering::Relaxed))
+            .saturating_sub(threshold(disk))
+            .saturating_sub(table_growth)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Checks the indexes against the records, without sorting or storing either.
 //!
 //! The rows that the records imply and the rows that are stored are each summed into a [`Digest`].
-//! The sums cover the indexes of lists, the claims of live versions, the missing blocks, and the
-//! counters of blobs and buckets.
+//! The sums cover the indexes of lists, the references of live versions, the missing blocks, and
+//! the counters of blobs and buckets.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -10,9 +10,9 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use gossip_cdn_protocol::Record;
 use redb::{Error, Key, Value};
 
-use super::indexes::{self, IndexRows};
-use super::{KeyBytes, StoreTable};
-use crate::bucket_usage::UsageChanges;
+use super::indexes::{self, Action, IndexRows};
+use super::{KeyBytes, OwnerBytes, StoreTable};
+use crate::bucket_usage::{Counters, UsageChanges};
 use crate::view::View;
 use crate::{Usage, tables};
 
@@ -21,38 +21,40 @@ use crate::{Usage, tables};
 pub(crate) struct Digest(i128);
 
 impl IndexRows for Digest {
-    fn set<K: Key, V: Value>(
+    /// Adds the hash of a row to the sum, or subtracts it.
+    fn apply<K: Key, V: Value>(
         &mut self,
+        action: Action,
         table: StoreTable<K, V>,
         key: K::SelfType<'_>,
         value: V::SelfType<'_>,
-        is_there: bool,
     ) {
-        self.count(
-            (
-                table.number,
-                K::as_bytes(&key).as_ref(),
-                V::as_bytes(&value).as_ref(),
-            ),
-            if is_there { 1 } else { -1 },
-        );
+        let times = match action {
+            Action::Add => 1,
+            Action::Remove => -1,
+        };
+        let key = K::as_bytes(&key);
+        let value = V::as_bytes(&value);
+        self.add((table.number, key.as_ref(), value.as_ref()), times);
     }
 }
 
 impl Digest {
-    /// Adds what a record implies.
+    /// Adds the index rows, the counters and the references that should exist for a record.
     pub(crate) fn add_record(&mut self, key: &KeyBytes, record: &Record) {
         let blob = tables::key_of(key).blob;
         let mut usage = Usage::default();
-        let mut buckets = UsageChanges::default();
         indexes::update(self, blob, None, record, &mut usage);
         self.add_usage(&usage);
-        buckets.note(blob, None, record);
-        buckets
-            .counters()
-            .for_each(|(bucket, counters)| self.add_bucket(bucket, counters));
+
+        let mut buckets = UsageChanges::default();
+        buckets.on_record_changed(blob, None, record);
+        for (bucket, counters) in buckets.counters() {
+            self.add_bucket(bucket, counters);
+        }
+
         for hash in BTreeSet::from_iter(record.blocks().map(|block| block.hash)) {
-            self.set(tables::OWNERS, &tables::owner_bytes(hash, key), true, true);
+            self.add_live_reference(&tables::owner_bytes(hash, key));
         }
     }
 
@@ -60,7 +62,8 @@ impl Digest {
         self.0 = self.0.wrapping_add(other.0);
     }
 
-    /// The digest of what is stored. It equals that of all records if the indexes are right.
+    /// Computes the digest of the stored indexes, counters and references. If they are right, it
+    /// equals the digest of all records.
     pub(crate) fn of_indexes(view: &View) -> Result<Self, Error> {
         let mut digest = Self::default();
         for table in [tables::NEWEST, tables::TOMBSTONES, tables::CONFLICTS] {
@@ -74,67 +77,82 @@ impl Digest {
         digest.add_table(view, tables::EVENTS)?;
         digest.add_table(view, tables::LINKS)?;
         digest.add_table(view, tables::COLLECTABLE)?;
+
         digest.add_usage(&view.meta(tables::USAGE)?.unwrap_or_default());
         for row in view.range(tables::BUCKET_USAGE, ..)? {
-            row.map(|(bucket, counters)| digest.add_bucket(bucket.value(), counters.value()))?;
+            let (bucket, value) = row?;
+            let (objects, bytes) = value.value();
+            digest.add_bucket(bucket.value(), Counters { objects, bytes });
         }
-        digest.add_claims(view)?;
+        digest.add_references(view)?;
         Ok(digest)
     }
 
+    /// Adds all rows of a table.
     fn add_table<K: Key + Copy, V: Value + Copy>(
         &mut self,
         view: &View,
         table: StoreTable<K, V>,
     ) -> Result<(), Error> {
-        view.range(table, ..)?.try_for_each(|row| {
-            row.map(|(key, value)| self.set(table, key.value(), value.value(), true))
-        })
+        for row in view.range(table, ..)? {
+            let (key, value) = row?;
+            self.apply(Action::Add, table, key.value(), value.value());
+        }
+        Ok(())
     }
 
-    /// Adds the claims of live versions. The blocks that they lack and the rows of missing
-    /// blocks cancel out.
-    fn add_claims(&mut self, view: &View) -> Result<(), Error> {
-        let mut last = None;
+    /// Adds the stored references of live versions, and checks [`tables::MISSING`] on the way.
+    ///
+    /// Each referenced block that is not here is added once, and each row of that table is
+    /// subtracted. So the two cancel out if the table is right.
+    fn add_references(&mut self, view: &View) -> Result<(), Error> {
+        let mut previous_hash = None;
         for row in view.range(tables::OWNERS, ..)? {
-            let (claim, is_live) = row.map(|(claim, is_live)| (*claim.value(), is_live.value()))?;
-            if !is_live {
+            let (reference, is_live) = row?;
+            if !is_live.value() {
                 continue;
             }
-            self.set(tables::OWNERS, &claim, true, true);
-            let (hash, _) = tables::halves::<32, 24>(&claim);
-            if last.replace(hash) != Some(hash) && !view.has(tables::BLOCKS, &hash)? {
-                self.count(hash, 1);
+            self.add_live_reference(reference.value());
+
+            // The references to one block are adjacent.
+            let (hash, _record) = tables::halves::<32, 24>(reference.value());
+            if previous_hash != Some(hash) && !view.has(tables::BLOCKS, &hash)? {
+                self.add(hash, 1);
             }
+            previous_hash = Some(hash);
         }
-        view.range(tables::MISSING, ..)?
-            .try_for_each(|row| row.map(|(hash, _)| self.count(hash.value(), -1)))
+        for row in view.range(tables::MISSING, ..)? {
+            let (hash, _) = row?;
+            self.add(hash.value(), -1);
+        }
+        Ok(())
     }
 
+    fn add_live_reference(&mut self, reference: &OwnerBytes) {
+        self.apply(Action::Add, tables::OWNERS, reference, true);
+    }
+
+    /// Adds the counters that follow from the records.
     fn add_usage(&mut self, usage: &Usage) {
-        for (name, count) in [
-            ("live", usage.live_blobs),
-            ("tombstones", usage.tombstones),
-            ("conflicts", usage.conflicts),
-        ] {
-            self.count(name, count.into());
-        }
+        self.add("live", usage.live_blobs.into());
+        self.add("tombstones", usage.tombstones.into());
+        self.add("conflicts", usage.conflicts.into());
     }
 
-    fn add_bucket(&mut self, bucket: &[u8], (objects, bytes): (i128, i128)) {
-        self.count(("objects", bucket), objects);
-        self.count(("bytes", bucket), bytes);
+    fn add_bucket(&mut self, bucket: &[u8], counters: Counters) {
+        self.add(("objects", bucket), counters.objects);
+        self.add(("bytes", bucket), counters.bytes);
     }
 
-    /// Adds something so many times.
-    fn count(&mut self, what: impl Hash, times: i128) {
-        if times != 0 {
-            let mut hasher = DefaultHasher::new();
-            what.hash(&mut hasher);
-            self.0 = self
-                .0
-                .wrapping_add(times.wrapping_mul(hasher.finish().into()));
+    /// Adds the hash of `item`, multiplied by `times`, to the sum.
+    fn add(&mut self, item: impl Hash, times: i128) {
+        if times == 0 {
+            return;
         }
+        let mut hasher = DefaultHasher::new();
+        item.hash(&mut hasher);
+        let hash = i128::from(hasher.finish());
+        self.0 = self.0.wrapping_add(hash.wrapping_mul(times));
     }
 }
 

@@ -13,54 +13,52 @@ use crate::{Store, reading};
 
 /// For how many milliseconds a dropped object stays, unless the node needs the room.
 const KEPT_FOR: u64 = 24 * 3_600_000;
-/// How often to look for objects whose time is over.
-const INTERVAL: Duration = Duration::from_mins(10);
-/// How often to look whether the node needs the room.
-const LOOK: Duration = Duration::from_secs(1);
-/// Most objects that one commit gives up.
+/// How often to search for expired objects.
+const EXPIRY_INTERVAL: Duration = Duration::from_mins(10);
+/// How often to check whether the node needs the room.
+const ROOM_INTERVAL: Duration = Duration::from_secs(1);
+/// The most objects that one commit deletes.
 const AT_ONCE: usize = 1024;
 
 impl Store {
-    /// The dropped object with that GUID.
+    /// Returns the version of the dropped object with this GUID, if it is still here.
     pub fn dropped(&self, blob: BlobId) -> Result<Option<Version>, StoreError> {
         let key = tables::key_bytes(self.key(blob));
         reading(|| {
-            Ok(self
-                .shared
-                .view()?
-                .get(tables::DROPPED, &key)?
-                .and_then(|row| retained::version_of(row.value().1)))
+            let view = self.shared.view()?;
+            let Some(row) = view.get(tables::DROPPED, &key)? else {
+                return Ok(None);
+            };
+            let (_dropped_at, version) = row.value();
+            Ok(retained::version_of(version))
         })
     }
 
-    /// At most `limit` GUIDs of dropped objects, each with its time. The next page begins `after`
-    /// the last one.
+    /// Returns the GUIDs of at most `limit` dropped objects, each with the time when it was
+    /// dropped. For the next page, pass the last GUID as `after`.
     pub fn dropped_page(
         &self,
         after: Option<BlobId>,
         limit: usize,
     ) -> Result<Vec<(BlobId, WallTime)>, StoreError> {
         let after = after.map(|blob| tables::key_bytes(self.key(blob)));
+        let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         reading(|| {
             let view = self.shared.view()?;
-            let rows = view.range(
-                tables::DROPPED,
-                (
-                    after.as_ref().map_or(Bound::Unbounded, Bound::Excluded),
-                    Bound::Unbounded,
-                ),
-            )?;
-            rows.take(limit)
-                .map(|row| {
-                    row.map(|(key, row)| {
-                        (tables::key_of(key.value()).blob, WallTime(row.value().0))
-                    })
-                })
-                .collect()
+            let mut page = Vec::new();
+            for row in view
+                .range(tables::DROPPED, (start, Bound::Unbounded))?
+                .take(limit)
+            {
+                let (key, value) = row?;
+                let (dropped_at, _version) = value.value();
+                page.push((tables::key_of(key.value()).blob, WallTime(dropped_at)));
+            }
+            Ok(page)
         })
     }
 
-    /// Gives up these dropped objects.
+    /// Deletes these dropped objects for good.
     pub async fn forget_dropped(&self, blobs: Vec<BlobId>) -> Result<(), StoreError> {
         let keys: Vec<KeyBytes> = blobs
             .into_iter()
@@ -72,35 +70,40 @@ impl Store {
             .await
     }
 
-    /// Gives up the dropped objects whose time is over. `reached` gives the time, if it can be
-    /// relied on. Runs until its runtime ends.
-    pub async fn watch_dropped(self, reached: impl Fn() -> Option<WallTime>) {
-        for looks in (0..INTERVAL.as_secs() / LOOK.as_secs()).cycle() {
-            let is_due = self.shared.usage.lock().dropped > 0;
-            if is_due
-                && (looks == 0 || self.needs_room())
-                && let Err(error) = self.expire_dropped(reached()).await
-            {
+    /// Deletes dropped objects when they expire, or sooner if the node needs the room.
+    /// `trusted_time` returns the current time, or `None` if the time is in doubt. Never returns.
+    pub async fn watch_dropped(self, trusted_time: impl Fn() -> Option<WallTime>) {
+        let ticks_per_search = EXPIRY_INTERVAL.as_secs() / ROOM_INTERVAL.as_secs();
+        for tick in (0..ticks_per_search).cycle() {
+            let has_dropped = self.shared.usage.lock().dropped > 0;
+            let is_due = has_dropped && (tick == 0 || self.needs_room());
+            if is_due && let Err(error) = self.expire_dropped(trusted_time()).await {
                 tracing::debug!(%error, "cannot remove dropped objects; trying again later");
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(ROOM_INTERVAL).await;
         }
     }
 
+    /// Returns whether the disk is nearly full, or less than a tenth of the node's space is left.
     fn needs_room(&self) -> bool {
         let space = gossip_cdn_protocol::Store::space(self);
         self.shared.is_nearly_full() || space.room < space.given / 10
     }
 
+    /// Deletes the dropped objects that have expired at `now`. While the node needs room, it
+    /// deletes the others too.
     async fn expire_dropped(&self, now: Option<WallTime>) -> Result<(), StoreError> {
         let mut page = self.dropped_page(None, AT_ONCE)?;
         while let Some(&(last, _)) = page.last() {
             let needs_room = self.needs_room();
-            page.retain(|(_, at)| {
-                needs_room || now.is_some_and(|now| now.0.abs_diff(at.0) >= KEPT_FOR)
-            });
-            self.forget_dropped(page.into_iter().map(|(blob, _)| blob).collect())
-                .await?;
+            let mut blobs = Vec::new();
+            for (blob, dropped_at) in page {
+                let is_expired = now.is_some_and(|now| now.0.abs_diff(dropped_at.0) >= KEPT_FOR);
+                if is_expired || needs_room {
+                    blobs.push(blob);
+                }
+            }
+            self.forget_dropped(blobs).await?;
             page = self.dropped_page(Some(last), AT_ONCE)?;
         }
         Ok(())

@@ -12,7 +12,8 @@
 //! version  stamp (8), writer (16), flags (1), clock, content;
 //!          if it has optional fields, a byte that says which, and then those
 //! clock    count of entries, then node (16) and stamp (8) of each;
-//!          the writer's own entry is omitted if it equals the stamp, as in every version that a node writes
+//!          the writer's own entry is omitted if it equals the stamp,
+//!          as in every version that a node writes
 //! content  nothing for a tombstone;
 //!          for a blob: payload, flags (1), optional file name, optional time of expiry;
 //!          for an object or a part: payload, then its fields as JSON;
@@ -54,7 +55,7 @@ const BUCKET: u8 = 4;
 const PART: u8 = 5;
 const UPLOAD: u8 = 6;
 const SYSTEM: u8 = 7;
-/// The clock's entry of the writer is not the stamp, or there is none.
+/// The flag of a version whose clock does not have the writer's entry with the version's stamp.
 const ODD_CLOCK: u8 = 8;
 const SHARES_SECOND: u8 = 16;
 const HAS_OPTIONAL_FIELDS: u8 = 32;
@@ -75,9 +76,9 @@ const FILE_NAME: u8 = 1;
 const PUBLIC: u8 = 2;
 const EXPIRES: u8 = 4;
 
-/// A row of more bytes is remembered with its record.
+/// Rows longer than this many bytes are cached together with their decoded records.
 const LONG_ROW: usize = 16 << 10;
-/// Most rows that are remembered.
+/// The most rows that are cached.
 const REMEMBERED: usize = 8;
 
 /// The long rows that were decoded last, with their records. The record of a large file is read for
@@ -89,7 +90,7 @@ struct Decoded {
     record: Record,
 }
 
-/// The row of a record.
+/// Encodes a record, whose state hash is `state`.
 pub(crate) fn row(state: u64, record: &Record) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(192);
     bytes.extend_from_slice(&state.to_be_bytes());
@@ -99,40 +100,44 @@ pub(crate) fn row(state: u64, record: &Record) -> Vec<u8> {
     bytes
 }
 
-/// The record of a row.
+/// Decodes the row of a record. Long rows are decoded through a small cache.
 pub(crate) fn record_of(row: &[u8]) -> Result<Record, Error> {
     if row.len() <= LONG_ROW {
         return decode(row);
     }
-    let remembered = DECODED.lock().clone();
-    if let Some(decoded) = remembered.iter().find(|decoded| decoded.row == row) {
+    // Clone the pointers, so that the long comparisons do not hold the lock.
+    let cached = DECODED.lock().clone();
+    if let Some(decoded) = cached.iter().find(|decoded| decoded.row == row) {
         return Ok(decoded.record.clone());
     }
+
     let decoded = Arc::new(Decoded {
         row: row.to_vec(),
         record: decode(row)?,
     });
-    let mut remembered = DECODED.lock();
-    remembered.truncate(REMEMBERED - 1);
-    remembered.push_front(Arc::clone(&decoded));
+    let mut cache = DECODED.lock();
+    cache.truncate(REMEMBERED - 1);
+    cache.push_front(Arc::clone(&decoded));
     Ok(decoded.record.clone())
 }
 
+/// Decodes the row of a record, without the cache.
 fn decode(row: &[u8]) -> Result<Record, Error> {
-    let mut rest = Rest(row);
-    rest.array::<8>()?;
+    let mut reader = RowReader(row);
+    let _state_hash = reader.array::<8>()?;
     let mut record = Record::default();
-    while !rest.0.is_empty() {
-        record.insert(rest.version()?);
+    while !reader.is_empty() {
+        record.insert(reader.version()?);
     }
     Ok(record)
 }
 
-/// The state hash of a row.
+/// Returns the state hash in the row of a record.
 pub(crate) fn state_of(row: &[u8]) -> Result<u64, Error> {
-    Ok(u64::from_be_bytes(Rest(row).array()?))
+    Ok(u64::from_be_bytes(RowReader(row).array()?))
 }
 
+/// Appends the encoding of a version. The module's documentation has the layout.
 pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
     let Version {
         stamp,
@@ -146,25 +151,22 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
         signature,
         more,
     } = version;
-    let usual = clock.iter().any(|entry| entry == (*writer, *stamp));
+    let has_usual_clock = clock.iter().any(|entry| entry == (*writer, *stamp));
     let optional = flag(ARCHIVE, archive.is_some())
         | flag(LEADER, leader.is_some())
         | flag(SIGNATURE, signature.is_some())
         | flag(MORE, !more.is_empty())
         | flag(HEIR, heir.is_some());
+    let flags = kind_of(content)
+        | flag(ODD_CLOCK, !has_usual_clock)
+        | flag(SHARES_SECOND, *shares_second)
+        | flag(HAS_OPTIONAL_FIELDS, optional != 0);
+
     bytes.extend_from_slice(&stamp.0.to_be_bytes());
     bytes.extend_from_slice(writer.0.as_bytes());
-    bytes.push(
-        kind_of(content)
-            | flag(ODD_CLOCK, !usual)
-            | flag(SHARES_SECOND, *shares_second)
-            | flag(HAS_OPTIONAL_FIELDS, optional != 0),
-    );
-    write_number(bytes, clock.iter().len() as u64 - u64::from(usual));
-    for (node, stamp) in clock.iter().filter(|(node, _)| !usual || node != writer) {
-        bytes.extend_from_slice(node.0.as_bytes());
-        bytes.extend_from_slice(&stamp.0.to_be_bytes());
-    }
+    bytes.push(flags);
+    // In a usual clock, the writer's entry is the stamp, which is already written.
+    write_clock(bytes, clock, has_usual_clock.then_some(*writer));
     match content {
         Content::Tombstone => {}
         Content::Payload(payload) => write_payload(bytes, payload),
@@ -173,6 +175,7 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
         Content::Upload(upload) => write_json(bytes, upload),
         Content::System(record) => write_json(bytes, record),
     }
+
     if optional != 0 {
         bytes.push(optional);
     }
@@ -193,6 +196,18 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
     }
 }
 
+/// Appends the entries of a vector clock, preceded by their count. Leaves out the entry of the node
+/// `omitted`.
+fn write_clock(bytes: &mut Vec<u8>, clock: &VectorClock, omitted: Option<NodeId>) {
+    let entries = || clock.iter().filter(|(node, _)| Some(*node) != omitted);
+    write_number(bytes, entries().count() as u64);
+    for (node, stamp) in entries() {
+        bytes.extend_from_slice(node.0.as_bytes());
+        bytes.extend_from_slice(&stamp.0.to_be_bytes());
+    }
+}
+
+/// Returns the number by which the flags of a version name the kind of its content.
 fn kind_of(content: &Content) -> u8 {
     match content {
         Content::Tombstone => TOMBSTONE,
@@ -215,11 +230,12 @@ fn kind_of(content: &Content) -> u8 {
     }
 }
 
-/// The bit if it is set, or else zero.
+/// Returns `bit` if `is_set`, and otherwise zero.
 pub(crate) fn flag(bit: u8, is_set: bool) -> u8 {
     if is_set { bit } else { 0 }
 }
 
+/// Appends the encoding of a payload, followed by the fields of its kind.
 fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
     let Payload {
         hash,
@@ -231,12 +247,15 @@ fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
     } = payload;
     bytes.push(flag(SHA256, sha256.is_some()) | flag(LIST, !list.is_empty()));
     if !list.is_empty() {
-        write_counted(bytes, &list.pack());
+        write_with_length(bytes, &list.pack());
     }
     bytes.extend_from_slice(&hash.0);
-    bytes.extend(sha256.iter().flat_map(|sha256| sha256.0));
+    if let Some(sha256) = sha256 {
+        bytes.extend_from_slice(&sha256.0);
+    }
     write_number(bytes, *size);
     write_text(bytes, media_type);
+
     match kind {
         PayloadKind::Blob(Blob {
             file_name,
@@ -261,33 +280,43 @@ fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
 }
 
 fn write_json(bytes: &mut Vec<u8>, value: &impl Encode) {
-    write_counted(bytes, &value.encode());
+    write_with_length(bytes, &value.encode());
 }
 
-fn write_counted(bytes: &mut Vec<u8>, field: &[u8]) {
+/// Appends a field, preceded by its length.
+fn write_with_length(bytes: &mut Vec<u8>, field: &[u8]) {
     write_number(bytes, field.len() as u64);
     bytes.extend_from_slice(field);
 }
 
+/// Appends a number as a LEB128 varint: seven bits in each byte, the lowest first. The top bit of a
+/// byte says that more bytes follow.
 pub(crate) fn write_number(bytes: &mut Vec<u8>, mut number: u64) {
     loop {
-        let low = number.to_le_bytes()[0] & 0x7f;
+        let low_bits = number.to_le_bytes()[0] & 0x7f;
         number >>= 7;
         if number == 0 {
-            return bytes.push(low);
+            bytes.push(low_bits);
+            return;
         }
-        bytes.push(low | 0x80);
+        bytes.push(low_bits | 0x80);
     }
 }
 
 pub(crate) fn write_text(bytes: &mut Vec<u8>, text: &str) {
-    write_counted(bytes, text.as_bytes());
+    write_with_length(bytes, text.as_bytes());
 }
 
-/// The part of a row that is still to be read.
-pub(crate) struct Rest<'row>(pub(crate) &'row [u8]);
+/// Decodes a row field by field. It holds the bytes that have not been read yet.
+pub(crate) struct RowReader<'row>(pub(crate) &'row [u8]);
 
-impl<'row> Rest<'row> {
+impl<'row> RowReader<'row> {
+    /// Returns whether the whole row has been read.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Reads the next `count` bytes.
     pub(crate) fn take(&mut self, count: usize) -> Result<&'row [u8], Error> {
         let (head, rest) = self
             .0
@@ -297,6 +326,7 @@ impl<'row> Rest<'row> {
         Ok(head)
     }
 
+    /// Reads the next `N` bytes.
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
         let (head, rest) = self
             .0
@@ -306,35 +336,44 @@ impl<'row> Rest<'row> {
         Ok(*head)
     }
 
+    /// Reads a byte that is zero for false.
+    pub(crate) fn boolean(&mut self) -> Result<bool, Error> {
+        let [byte] = self.array()?;
+        Ok(byte != 0)
+    }
+
+    /// Reads a LEB128 varint: seven bits from each byte, up to the first byte whose top bit is
+    /// clear.
     pub(crate) fn number(&mut self) -> Result<u64, Error> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let [byte] = self.array()?;
             let bits = u64::from(byte & 0x7f);
+            let overflows = bits > u64::MAX >> shift;
             number |= bits << shift;
-            if byte & 0x80 == 0 {
-                return if bits << shift >> shift == bits {
-                    Ok(number)
-                } else {
-                    Err(damaged("has a number that overflows 64 bits"))
-                };
+            let is_last = byte & 0x80 == 0;
+            if is_last {
+                if overflows {
+                    break;
+                }
+                return Ok(number);
             }
         }
         Err(damaged("has a number that overflows 64 bits"))
     }
 
-    /// The bytes that follow their length.
-    fn counted(&mut self) -> Result<&'row [u8], Error> {
+    /// Reads a field that is preceded by its length.
+    fn with_length(&mut self) -> Result<&'row [u8], Error> {
         let length = usize::try_from(self.number()?).map_err(|_| damaged("is truncated"))?;
         self.take(length)
     }
 
     fn json<T: Decode>(&mut self) -> Result<T, Error> {
-        T::decode(self.counted()?)
+        T::decode(self.with_length()?)
             .map_err(|error| damaged(&format!("has a field that cannot be read: {error}")))
     }
 
-    /// A byte of flags, of which only the `known` ones may be set.
+    /// Reads a byte of flags. Fails if any flag other than the `known` flags is set.
     fn flags(&mut self, known: u8) -> Result<u8, Error> {
         let [flags] = self.array()?;
         if flags & !known == 0 {
@@ -344,8 +383,9 @@ impl<'row> Rest<'row> {
         }
     }
 
+    /// Reads a UTF-8 string that is preceded by its length.
     pub(crate) fn text(&mut self) -> Result<String, Error> {
-        std::str::from_utf8(self.counted()?)
+        std::str::from_utf8(self.with_length()?)
             .map(str::to_owned)
             .map_err(|_| damaged("has a string that is not valid UTF-8"))
     }
@@ -358,111 +398,118 @@ impl<'row> Rest<'row> {
         Ok(Stamp(u64::from_be_bytes(self.array()?)))
     }
 
+    /// Reads an optional field with `read` if it `is_present`.
+    fn read_if<T>(
+        &mut self,
+        is_present: bool,
+        read: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        if is_present {
+            Ok(Some(read(self)?))
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Reads a version that [`write_version`] has encoded.
     pub(crate) fn version(&mut self) -> Result<Version, Error> {
         let stamp = self.stamp()?;
         let writer = self.node()?;
         let flags = self.flags(KIND | ODD_CLOCK | SHARES_SECOND | HAS_OPTIONAL_FIELDS)?;
+
         let mut clock = VectorClock::default();
         if flags & ODD_CLOCK == 0 {
+            // The writer's entry was omitted, because it equals the stamp.
             clock.include(writer, stamp);
         }
         for _ in 0..self.number()? {
             clock.include(self.node()?, self.stamp()?);
         }
-        let content = match flags & KIND {
-            TOMBSTONE => Content::Tombstone,
-            BLOB => Content::Payload(self.payload(|rest| rest.blob().map(PayloadKind::Blob))?),
-            OBJECT => Content::Payload(self.payload(|rest| rest.json().map(PayloadKind::Object))?),
-            MARKER => Content::DeleteMarker(self.json()?),
-            BUCKET => Content::Bucket(self.json()?),
-            PART => Content::Payload(self.payload(|rest| rest.json().map(PayloadKind::Part))?),
-            UPLOAD => Content::Upload(self.json()?),
-            SYSTEM => Content::System(self.json()?),
-            _ => return Err(damaged("has an unknown kind of content")),
-        };
+        let content = self.content(flags & KIND)?;
+
         let optional = if flags & HAS_OPTIONAL_FIELDS == 0 {
             0
         } else {
             self.flags(ARCHIVE | LEADER | SIGNATURE | MORE | HEIR)?
         };
+        let archive = self.read_if(optional & ARCHIVE != 0, Self::json)?;
+        let leader = self.read_if(optional & LEADER != 0, Self::node)?;
+        let signature = self.read_if(optional & SIGNATURE != 0, Self::array)?;
+        let more = self.read_if(optional & MORE != 0, Self::json)?;
+        let heir = self.read_if(optional & HEIR != 0, Self::json)?;
         Ok(Version {
             stamp,
             writer,
             content,
             clock,
             shares_second: flags & SHARES_SECOND != 0,
-            archive: if optional & ARCHIVE == 0 {
-                None
-            } else {
-                Some(self.json()?)
-            },
-            leader: if optional & LEADER == 0 {
-                None
-            } else {
-                Some(self.node()?)
-            },
-            signature: if optional & SIGNATURE == 0 {
-                None
-            } else {
-                Some(Box::new(Signature(self.array()?)))
-            },
-            more: if optional & MORE == 0 {
-                Default::default()
-            } else {
-                self.json()?
-            },
-            heir: if optional & HEIR == 0 {
-                None
-            } else {
-                Some(self.json()?)
-            },
+            archive,
+            leader,
+            signature: signature.map(|bytes| Box::new(Signature(bytes))),
+            more: more.unwrap_or_default(),
+            heir,
         })
     }
 
+    /// Reads the content of a version, whose `kind` is known from the version's flags.
+    fn content(&mut self, kind: u8) -> Result<Content, Error> {
+        Ok(match kind {
+            TOMBSTONE => Content::Tombstone,
+            BLOB => Content::Payload(self.payload(|reader| reader.blob().map(PayloadKind::Blob))?),
+            OBJECT => {
+                Content::Payload(self.payload(|reader| reader.json().map(PayloadKind::Object))?)
+            }
+            MARKER => Content::DeleteMarker(self.json()?),
+            BUCKET => Content::Bucket(self.json()?),
+            PART => Content::Payload(self.payload(|reader| reader.json().map(PayloadKind::Part))?),
+            UPLOAD => Content::Upload(self.json()?),
+            SYSTEM => Content::System(self.json()?),
+            _ => return Err(damaged("has an unknown kind of content")),
+        })
+    }
+
+    /// Reads the fields that all payloads have, and then calls `read_kind` for the fields of a
+    /// blob, an object or a part.
     fn payload(
         &mut self,
-        kind: impl FnOnce(&mut Self) -> Result<PayloadKind, Error>,
+        read_kind: impl FnOnce(&mut Self) -> Result<PayloadKind, Error>,
     ) -> Result<Payload, Error> {
         let flags = self.flags(SHA256 | LIST)?;
-        let invalid = || damaged("has an invalid list of blocks");
+        let list = self.read_if(flags & LIST != 0, Self::block_list)?;
+        let hash = ContentHash(self.array()?);
+        let sha256 = self.read_if(flags & SHA256 != 0, Self::array)?;
+        let size = self.number()?;
+        let media_type = self.text()?;
         Ok(Payload {
-            list: if flags & LIST == 0 {
-                BlockList::default()
-            } else {
-                BlockList::unpack(self.counted()?).ok_or_else(invalid)?
-            },
-            hash: ContentHash(self.array()?),
-            sha256: if flags & SHA256 == 0 {
-                None
-            } else {
-                Some(Sha256Digest(self.array()?))
-            },
-            size: self.number()?,
-            media_type: self.text()?,
-            kind: kind(self)?,
+            list: list.unwrap_or_default(),
+            hash,
+            sha256: sha256.map(Sha256Digest),
+            size,
+            media_type,
+            kind: read_kind(self)?,
         })
     }
 
+    fn block_list(&mut self) -> Result<BlockList, Error> {
+        BlockList::unpack(self.with_length()?)
+            .ok_or_else(|| damaged("has an invalid list of blocks"))
+    }
+
+    /// Reads the fields that only a blob outside buckets has.
     fn blob(&mut self) -> Result<Blob, Error> {
         let flags = self.flags(FILE_NAME | PUBLIC | EXPIRES)?;
+        let file_name = self.read_if(flags & FILE_NAME != 0, Self::text)?;
+        let expires = self.read_if(flags & EXPIRES != 0, Self::number)?;
         Ok(Blob {
-            file_name: if flags & FILE_NAME == 0 {
-                None
-            } else {
-                Some(self.text()?)
-            },
+            file_name,
             is_public: flags & PUBLIC != 0,
-            expires: if flags & EXPIRES == 0 {
-                None
-            } else {
-                Some(WallTime(self.number()?))
-            },
+            expires: expires.map(WallTime),
         })
     }
 }
 
-fn damaged(how: &str) -> Error {
-    Error::Corrupted(format!("a stored record {how}"))
+fn damaged(problem: &str) -> Error {
+    Error::Corrupted(format!("a stored record {problem}"))
 }
 
 #[cfg(test)]
@@ -673,11 +720,17 @@ mod tests {
     #[test]
     fn a_number_beyond_64_bits_is_an_error() {
         assert_eq!(
-            Rest(&[&[0xff; 9][..], &[1]].concat()).number().unwrap(),
+            RowReader(&[&[0xff; 9][..], &[1]].concat())
+                .number()
+                .unwrap(),
             u64::MAX
         );
-        assert!(Rest(&[&[0xff; 9][..], &[2]].concat()).number().is_err());
-        assert!(Rest(&[0xff; 11]).number().is_err());
+        assert!(
+            RowReader(&[&[0xff; 9][..], &[2]].concat())
+                .number()
+                .is_err()
+        );
+        assert!(RowReader(&[0xff; 11]).number().is_err());
     }
 
     #[test]

@@ -11,76 +11,88 @@ use uuid::Uuid;
 
 use crate::{Store, reading, tables};
 
-/// The row of a record; `None` unless it is a batch that waits.
+/// The length of the owner at the start of a key, in bytes.
+const OWNER_LENGTH: usize = 4;
+
+/// Returns the key of a record in the index, or `None` unless the record is a batch of events that
+/// waits for delivery.
 pub(crate) fn index_key(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
-    let EventBatch {
-        webhook,
-        position: (timeline, slot),
-        ..
-    } = EventBatch::of(record)?;
-    Some(
-        [
-            &bound(blob.owner()?, webhook, 0)[..],
-            &timeline.to_be_bytes(),
-            &slot.to_be_bytes(),
-            blob.0.as_bytes(),
-        ]
-        .concat(),
-    )
+    let batch = EventBatch::of(record)?;
+    let (timeline, slot) = batch.position;
+    let mut key = queue_start(blob.owner()?, &batch.webhook);
+    key.extend_from_slice(&timeline.to_be_bytes());
+    key.extend_from_slice(&slot.to_be_bytes());
+    key.extend_from_slice(blob.0.as_bytes());
+    Some(key)
 }
 
-fn bound(owner: OwnerId, webhook: &str, last: u8) -> Vec<u8> {
-    [&owner.0.to_be_bytes(), webhook.as_bytes(), &[last]].concat()
+/// Returns the prefix of all keys of a webhook.
+fn queue_start(owner: OwnerId, webhook: &str) -> Vec<u8> {
+    [&owner.0.to_be_bytes(), webhook.as_bytes(), &[0]].concat()
+}
+
+/// Returns a bound that sorts after all keys of a webhook, and before those of the next webhook.
+fn queue_end(owner: OwnerId, webhook: &str) -> Vec<u8> {
+    [&owner.0.to_be_bytes(), webhook.as_bytes(), &[1]].concat()
+}
+
+/// Returns the name of the webhook in a key of the index.
+fn webhook_of(key: &[u8]) -> String {
+    key.iter()
+        .skip(OWNER_LENGTH)
+        .take_while(|byte| **byte != 0)
+        .map(|byte| char::from(*byte))
+        .collect()
+}
+
+/// Returns the GUID at the end of a key of the index.
+fn blob_of(key: &[u8]) -> BlobId {
+    BlobId(Uuid::from_bytes(
+        key.last_chunk().copied().unwrap_or_default(),
+    ))
 }
 
 impl Store {
-    /// The names of the webhooks for which events wait. Costs one seek for each.
+    /// Returns the names of an owner's webhooks for which events wait. Costs one seek for each
+    /// webhook.
     pub fn event_queues(&self, owner: OwnerId) -> Result<Vec<String>, StoreError> {
-        let end = bound(owner, "", u8::MAX);
+        let end = [&owner.0.to_be_bytes()[..], &[u8::MAX]].concat();
         reading(|| {
             let view = self.shared.view()?;
-            let mut names: Vec<String> = Vec::new();
+            let mut webhooks = Vec::new();
+            let mut start = queue_end(owner, "");
             loop {
-                let start = bound(owner, names.last().map_or("", String::as_str), 1);
-                let Some((key, _)) = view
-                    .range(tables::EVENTS, &start[..]..&end[..])?
-                    .next()
-                    .transpose()?
-                else {
-                    return Ok(names);
+                let Some(row) = view.range(tables::EVENTS, &start[..]..&end[..])?.next() else {
+                    return Ok(webhooks);
                 };
-                names.push(
-                    key.value()
-                        .iter()
-                        .skip(4)
-                        .take_while(|byte| **byte != 0)
-                        .map(|byte| char::from(*byte))
-                        .collect(),
-                );
+                let (key, _) = row?;
+                let webhook = webhook_of(key.value());
+                // Skip the other batches of this webhook.
+                start = queue_end(owner, &webhook);
+                webhooks.push(webhook);
             }
         })
     }
 
-    /// The oldest batches of a webhook, up to the one with which they have `enough` events.
+    /// Returns the oldest batches that wait for a webhook. Stops as soon as they contain at least
+    /// `enough` events.
     pub fn event_batches(
         &self,
         owner: OwnerId,
         webhook: &str,
         enough: usize,
     ) -> Result<Vec<EventBatch>, StoreError> {
-        let [start, end] = [0, 1].map(|last| bound(owner, webhook, last));
+        let start = queue_start(owner, webhook);
+        let end = queue_end(owner, webhook);
         reading(|| {
             let view = self.shared.view()?;
             let mut batches = Vec::new();
             let mut events = 0;
             for row in view.range(tables::EVENTS, &start[..]..&end[..])? {
-                let blob = BlobId(Uuid::from_bytes(
-                    row?.0.value().last_chunk().copied().unwrap_or_default(),
-                ));
-                if let Some(batch) = view
-                    .record(self.key(blob))?
-                    .as_ref()
-                    .and_then(EventBatch::of)
+                let (key, _) = row?;
+                let blob = blob_of(key.value());
+                if let Some(record) = view.record(self.key(blob))?
+                    && let Some(batch) = EventBatch::of(&record)
                 {
                     events += batch.events.len();
                     batches.push(batch.clone());

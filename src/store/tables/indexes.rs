@@ -27,99 +27,116 @@ use crate::tables::{self, StoreTable};
 use crate::view::Changes;
 use crate::{Usage, objects};
 
-/// Precedes a further word in the index of names.
+/// Marks the rows for the later words of a name in the index of names. It sorts after every other
+/// character.
 pub(crate) const WORDS: char = char::MAX;
 /// Most guests whose bytes are counted. In an open network a client can write GUIDs that name any
 /// owner.
 const MAX_GUESTS: usize = 256;
-/// Most further words of one name in the index.
+/// The most later words of one name that are indexed.
 const MAX_WORDS: usize = 64;
-/// Most characters that the index keeps from a further word on. A longer search finds names only by
+/// The most characters that are indexed from a later word on. A longer search finds names only by
 /// their beginning.
 const WORD_LENGTH: usize = 64;
 /// Kana and Han characters. Texts in them have no spaces, so a word may begin with each.
 const UNSPACED: RangeInclusive<char> = '\u{3040}'..='\u{9fff}';
 
-/// The key of a blob under a name, or under a word of it: the text, a zero, and the GUID.
+/// Returns the key of a blob under a name, or under a word of its name: the text, a zero byte, and
+/// the GUID.
 pub(crate) fn name_key(name: &str, blob: BlobId) -> Vec<u8> {
     [name.as_bytes(), &[0], blob.0.as_bytes()].concat()
 }
 
-/// The name and the blob in a key of the index of names.
+/// Splits a key of the index of names into its text and its blob. Returns `None` if the key is
+/// malformed.
 pub(crate) fn name_and_blob(key: &[u8]) -> Option<(&[u8], BlobId)> {
     let (rest, id) = key.split_last_chunk::<16>()?;
     Some((rest.strip_suffix(&[0])?, BlobId(Uuid::from_bytes(*id))))
 }
 
-/// A text without upper case, accents and forms that only look different, so that people find what
-/// they would call the same. `Amélie` has two encodings, and a Mac uses the other one.
+/// Normalizes a text for searching: removes case, accents, and differences that are only a matter
+/// of encoding. For example, Unicode has two encodings of `Amélie`, and both become `amelie`.
 pub(crate) fn folded(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }
-    let accents = const { CanonicalCombiningClassMapBorrowed::new() };
+    // NFKD separates accents from their letters. An accent has a combining class other than 0.
+    let combining_classes = const { CanonicalCombiningClassMapBorrowed::new() };
     let letters = DecomposingNormalizerBorrowed::new_nfkd()
         .normalize_iter(text.chars())
-        .filter(|letter| accents.get_u8(*letter) == 0);
-    // In upper case, ß is SS, and both small sigmas are one.
+        .filter(|letter| combining_classes.get_u8(*letter) == 0);
+    // Going through upper case turns ß into ss, and unifies the two lowercase forms of sigma.
     letters
         .flat_map(char::to_uppercase)
         .flat_map(char::to_lowercase)
         .collect()
 }
 
-/// The names under which the index has a blob: its own first, then one for each further word.
+/// Returns the texts under which a file name is indexed: first the whole [folded] name, and then
+/// the suffix that begins at each later word, marked with [`WORDS`].
 pub(crate) fn indexed_names(name: &str) -> Vec<String> {
     let name = folded(name.trim_start_matches(WORDS));
-    let mut words = Vec::new();
-    let mut last = None;
-    for (at, first) in name.char_indices() {
-        let Some(before) = last.replace(first) else {
-            continue;
-        };
-        let begins = first.is_alphanumeric()
-            && (!char::is_alphanumeric(before) || UNSPACED.contains(&first));
-        if begins && words.len() < MAX_WORDS {
-            words.push(
-                std::iter::once(WORDS)
-                    .chain(name.split_at(at).1.chars().take(WORD_LENGTH))
-                    .collect(),
-            );
+    let mut texts = Vec::new();
+    for (previous, (offset, letter)) in name.chars().zip(name.char_indices().skip(1)) {
+        let is_boundary = !previous.is_alphanumeric() || UNSPACED.contains(&letter);
+        let begins_word = is_boundary && letter.is_alphanumeric();
+        if begins_word && texts.len() < MAX_WORDS {
+            let (_, suffix) = name.split_at(offset);
+            let mut text = String::from(WORDS);
+            text.extend(suffix.chars().take(WORD_LENGTH));
+            texts.push(text);
         }
     }
-    words.insert(0, name);
-    words
+    texts.insert(0, name);
+    texts
+}
+
+/// Whether a record enters the indexes and the counters, or leaves them.
+#[derive(Clone, Copy)]
+pub(crate) enum Action {
+    Add,
+    Remove,
+}
+
+impl Action {
+    /// Adds `amount` to a counter, or subtracts it.
+    fn adjust(self, counter: &mut u64, amount: u64) {
+        *counter = match self {
+            Self::Add => counter.saturating_add(amount),
+            Self::Remove => counter.saturating_sub(amount),
+        };
+    }
 }
 
 /// Where the rows of the indexes go: into a commit, or into the digest that checks them.
 pub(crate) trait IndexRows {
     /// Adds a row, or removes it.
-    fn set<K: Key, V: Value>(
+    fn apply<K: Key, V: Value>(
         &mut self,
+        action: Action,
         table: StoreTable<K, V>,
         key: K::SelfType<'_>,
         value: V::SelfType<'_>,
-        is_there: bool,
     );
 }
 
 impl IndexRows for Changes {
-    fn set<K: Key, V: Value>(
+    fn apply<K: Key, V: Value>(
         &mut self,
+        action: Action,
         table: StoreTable<K, V>,
         key: K::SelfType<'_>,
         value: V::SelfType<'_>,
-        is_there: bool,
     ) {
-        if is_there {
-            self.insert(table, key, value)
-        } else {
-            self.remove(table, key)
+        match action {
+            Action::Add => self.insert(table, key, value),
+            Action::Remove => self.remove(table, key),
         }
     }
 }
 
-/// Updates the indexes after the record of a blob changed from `old` to `new`.
+/// Updates the indexes and the counters in `usage` after the record of a blob has changed from
+/// `old` to `new`.
 pub(crate) fn update(
     rows: &mut impl IndexRows,
     blob: BlobId,
@@ -127,88 +144,92 @@ pub(crate) fn update(
     new: &Record,
     usage: &mut Usage,
 ) {
-    for (record, is_there) in [(old, false), (Some(new), true)] {
-        let Some((record, winner)) = record.and_then(|record| Some((record, record.winner()?)))
-        else {
-            continue;
-        };
-        let stamp = tables::stamp_bytes(winner.stamp, blob);
-        let tally = |count: &mut u64| {
-            *count = if is_there {
-                *count + 1
-            } else {
-                count.saturating_sub(1)
-            }
-        };
-        if let Some(guest) = blob.owner().filter(|owner| *owner != OwnerId::FOUNDER) {
-            let bytes = record.payloads().map(|payload| payload.size).sum();
-            let before = usage.published.remove(&guest).unwrap_or(0);
-            let after = if is_there {
-                before.saturating_add(bytes)
-            } else {
-                before.saturating_sub(bytes)
-            };
-            if after > 0 && usage.published.len() < MAX_GUESTS {
-                usage.published.insert(guest, after);
-            }
+    if let Some(old) = old {
+        index_record(rows, Action::Remove, blob, old, usage);
+    }
+    index_record(rows, Action::Add, blob, new, usage);
+}
+
+/// Adds a record to all indexes and counters that it belongs in, or removes it from them.
+fn index_record(
+    rows: &mut impl IndexRows,
+    action: Action,
+    blob: BlobId,
+    record: &Record,
+    usage: &mut Usage,
+) {
+    let Some(winner) = record.winner() else {
+        return;
+    };
+    count_guest_bytes(action, blob, record, usage);
+    if let Some(floor) = record.collected_at() {
+        let key = tables::collectable_bytes(floor, blob);
+        rows.apply(action, tables::COLLECTABLE, &key, ());
+    }
+    if blob.is_hidden() {
+        index_hidden_record(rows, action, blob, record);
+        return;
+    }
+
+    let stamp_key = tables::stamp_bytes(winner.stamp, blob);
+    if record.versions().len() > 1 {
+        rows.apply(action, tables::CONFLICTS, &stamp_key, ());
+        action.adjust(&mut usage.conflicts, 1);
+    }
+    if winner.content.is_tombstone() {
+        rows.apply(action, tables::TOMBSTONES, &stamp_key, ());
+        action.adjust(&mut usage.tombstones, 1);
+        return;
+    }
+    action.adjust(&mut usage.live_blobs, 1);
+
+    // An object is listed only in its bucket.
+    if let Some((bucket, key)) = winner.content.place()
+        && let Some(owner) = blob.owner()
+    {
+        let value = objects::index_value(winner);
+        if winner.content.is_archived() {
+            let row_key = objects::versions::archive_key(owner, bucket, key, winner.written());
+            rows.apply(action, tables::ARCHIVE, &row_key, &value);
+        } else {
+            let row_key = objects::index_key(owner, bucket, key);
+            rows.apply(action, tables::OBJECTS, &row_key, &value);
         }
-        if let Some(floor) = record.collected_at() {
-            rows.set(
-                tables::COLLECTABLE,
-                &tables::collectable_bytes(floor, blob),
-                (),
-                is_there,
-            );
-        }
-        if blob.is_hidden() {
-            unfinished::index_key(blob, record)
-                .inspect(|key| rows.set(tables::UNFINISHED, key, (), is_there));
-            tables::events::index_key(blob, record)
-                .inspect(|key| rows.set(tables::EVENTS, key, (), is_there));
-            if StoredLink::of(record).is_ok() {
-                rows.set(tables::LINKS, blob.0.as_bytes(), (), is_there);
-            }
-            continue;
-        }
-        if record.versions().len() > 1 {
-            rows.set(tables::CONFLICTS, &stamp, (), is_there);
-            tally(&mut usage.conflicts);
-        }
-        if winner.content.is_tombstone() {
-            rows.set(tables::TOMBSTONES, &stamp, (), is_there);
-            tally(&mut usage.tombstones);
-            continue;
-        }
-        tally(&mut usage.live_blobs);
-        if let Some(((bucket, key), owner)) = winner.content.place().zip(blob.owner()) {
-            let value = objects::index_value(winner);
-            if winner.content.is_archived() {
-                rows.set(
-                    tables::ARCHIVE,
-                    &objects::versions::archive_key(owner, bucket, key, winner.written()),
-                    &value,
-                    is_there,
-                );
-            } else {
-                rows.set(
-                    tables::OBJECTS,
-                    &objects::index_key(owner, bucket, key),
-                    &value,
-                    is_there,
-                );
-            }
-            continue;
-        }
-        rows.set(tables::NEWEST, &stamp, (), is_there);
-        rows.set(tables::IDS, blob.0.as_bytes(), (), is_there);
-        for name in BTreeSet::from_iter(indexed_names(
-            winner
-                .content
-                .payload()
-                .and_then(Payload::file_name)
-                .unwrap_or_default(),
-        )) {
-            rows.set(tables::NAMES, &name_key(&name, blob), (), is_there);
-        }
+        return;
+    }
+
+    rows.apply(action, tables::NEWEST, &stamp_key, ());
+    rows.apply(action, tables::IDS, blob.0.as_bytes(), ());
+    let file_name = winner.content.payload().and_then(Payload::file_name);
+    for name in BTreeSet::from_iter(indexed_names(file_name.unwrap_or_default())) {
+        rows.apply(action, tables::NAMES, &name_key(&name, blob), ());
+    }
+}
+
+/// Adds or removes the index row of a hidden record, if it is an unfinished upload, a part, a batch
+/// of events or a link.
+fn index_hidden_record(rows: &mut impl IndexRows, action: Action, blob: BlobId, record: &Record) {
+    if let Some(key) = unfinished::index_key(blob, record) {
+        rows.apply(action, tables::UNFINISHED, &key, ());
+    }
+    if let Some(key) = tables::events::index_key(blob, record) {
+        rows.apply(action, tables::EVENTS, &key, ());
+    }
+    if StoredLink::of(record).is_ok() {
+        rows.apply(action, tables::LINKS, blob.0.as_bytes(), ());
+    }
+}
+
+/// Adds or subtracts a record's bytes in the counter of the guest who owns it. A guest without
+/// bytes has no counter, and at most [`MAX_GUESTS`] guests have one.
+fn count_guest_bytes(action: Action, blob: BlobId, record: &Record, usage: &mut Usage) {
+    let Some(guest) = blob.owner().filter(|owner| *owner != OwnerId::FOUNDER) else {
+        return;
+    };
+    let record_bytes = record.payloads().map(|payload| payload.size).sum();
+    let mut total = usage.published.remove(&guest).unwrap_or(0);
+    action.adjust(&mut total, record_bytes);
+    if total > 0 && usage.published.len() < MAX_GUESTS {
+        usage.published.insert(guest, total);
     }
 }

@@ -32,26 +32,28 @@ fn key(hash: ContentHash, number: u8) -> SliceKey {
     tables::join(&hash.0, &[number])
 }
 
-/// The bytes of a small block, unverified; `None` if it is not here.
+/// Reads a small block without verifying it. Returns `None` if it is not here.
 pub(crate) fn get(view: &View, hash: ContentHash) -> Result<Option<Bytes>, Error> {
     let Some(rest) = view.get(tables::INLINE, &hash.0)? else {
         return Ok(None);
     };
-    let mut rows = (0..=u8::MAX)
-        .map_while(|number| view.get(tables::SLICES, &key(hash, number)).transpose())
-        .collect::<Result<Vec<_>, _>>()?;
-    if rows.is_empty() {
+    let mut slices = Vec::new();
+    for number in 0..=u8::MAX {
+        let Some(slice) = view.get(tables::SLICES, &key(hash, number))? else {
+            break;
+        };
+        slices.push(slice);
+    }
+    if slices.is_empty() {
         return Ok(Some(rest.into_bytes()));
     }
-    rows.push(rest);
-    Ok(Some(
-        Vec::from_iter(rows.iter().map(|row| row.value()))
-            .concat()
-            .into(),
-    ))
+
+    let mut chunks: Vec<&[u8]> = slices.iter().map(|slice| slice.value()).collect();
+    chunks.push(rest.value());
+    Ok(Some(chunks.concat().into()))
 }
 
-/// Stores a block that has no rows.
+/// Stores a small block as its slices and its rest. The block must not be stored already.
 pub(crate) fn insert(rows: &mut Changes, hash: ContentHash, mut bytes: Bytes) {
     for (number, length) in (0..).zip(slice_lengths(bytes.len())) {
         rows.insert_bytes(tables::SLICES, &key(hash, number), bytes.split_to(length));
@@ -71,12 +73,17 @@ pub(crate) fn remove(rows: &mut Changes, hash: ContentHash) -> Result<(), Error>
     Ok(())
 }
 
-/// The lengths of the slices of a block of `size` bytes, the longest first.
-fn slice_lengths(mut size: usize) -> impl Iterator<Item = usize> {
+/// Returns the lengths of the slices for a block of `size` bytes, the longest first. Each page size
+/// is used at most once, and only if the slice nearly fills the page.
+fn slice_lengths(size: usize) -> impl Iterator<Item = usize> {
+    let mut remaining = size;
     PAGES.into_iter().filter_map(move |page| {
-        let length = Some(size.min(page - PAGE_OVERHEAD))
-            .filter(|length| length + PAGE_OVERHEAD + MAX_UNUSED >= page)?;
-        size -= length;
+        let capacity = page - PAGE_OVERHEAD;
+        let length = remaining.min(capacity);
+        if capacity - length > MAX_UNUSED {
+            return None;
+        }
+        remaining -= length;
         Some(length)
     })
 }

@@ -8,17 +8,21 @@ use uuid::Uuid;
 use crate::{Store, reading, tables};
 
 impl Store {
-    /// The links of an owner that are not revoked, in no useful order. Costs one read for each.
+    /// Returns the links of an owner that are not revoked, in no useful order. Costs one read for
+    /// each link.
     pub fn links(&self, owner: OwnerId) -> Result<Vec<StoredLink>, StoreError> {
         reading(|| {
             let view = self.shared.view()?;
             let mut links = Vec::new();
             for row in view.range(tables::LINKS, ..)? {
-                let blob = BlobId(Uuid::from_bytes(*row?.0.value()));
-                if blob.owner() == Some(owner) {
-                    links.extend(
-                        StoredLink::of(&view.record(self.key(blob))?.unwrap_or_default()).cloned(),
-                    );
+                let (id, _) = row?;
+                let blob = BlobId(Uuid::from_bytes(*id.value()));
+                if blob.owner() != Some(owner) {
+                    continue;
+                }
+                let record = view.record(self.key(blob))?.unwrap_or_default();
+                if let Ok(link) = StoredLink::of(&record) {
+                    links.push(link.clone());
                 }
             }
             Ok(links)

@@ -9,62 +9,83 @@
 //! 3. Of a version with several blocks, only the row of the first has all fields.
 
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, StoreError, Version};
+use redb::Error;
 
 use crate::tables::{self, KeyBytes, encoding};
+use crate::view::View;
 use crate::{Store, reading};
 
-/// The key of a row.
+/// Returns the key of the row that has the covered version for which `record` retains the block
+/// `hash`.
 pub(crate) fn key_of(record: &KeyBytes, hash: ContentHash) -> [u8; 56] {
     tables::join(record, &hash.0)
 }
 
-/// The value of a row: a checksum, and the version.
+/// Encodes a version, preceded by a checksum.
 pub(crate) fn row_of(version: &Version) -> Vec<u8> {
     let mut encoded = Vec::new();
     encoding::write_version(&mut encoded, version);
     [&ContentHash::of(&encoded).tag()[..], &encoded].concat()
 }
 
-/// What the further blocks of a version note of it: all but its lists. Their rows would take
-/// gigabytes otherwise.
+/// Returns a copy of a version without its lists of blocks, parts, headers and tags. The rows of
+/// all blocks but the first store this outline, because whole versions could take gigabytes.
 pub(crate) fn outline_of(version: &Version) -> Version {
     let mut outline = version.clone();
     if let Content::Payload(payload) = &mut outline.content {
         payload.list = Default::default();
         if let Some(object) = payload.object_mut() {
-            (object.parts, object.part_md5s, object.headers, object.tags) = Default::default();
+            object.parts = Default::default();
+            object.part_md5s = Default::default();
+            object.headers = Default::default();
+            object.tags = Default::default();
         }
     }
     outline
 }
 
-/// The version in a row; `None` if the row is corrupt.
+/// Decodes what [`row_of`] has encoded. Returns `None` if the row is corrupt.
 pub(crate) fn version_of(row: &[u8]) -> Option<Version> {
-    let (_, encoded) = row
-        .split_first_chunk()
-        .filter(|(checksum, encoded)| **checksum == ContentHash::of(encoded).tag())?;
-    encoding::Rest(encoded).version().ok()
+    let (checksum, encoded) = row.split_first_chunk()?;
+    if *checksum != ContentHash::of(encoded).tag() {
+        return None;
+    }
+    encoding::RowReader(encoded).version().ok()
+}
+
+/// Returns whether a version has a payload, and all its blocks are here.
+fn is_stored_whole(view: &View, version: &Version) -> Result<bool, Error> {
+    if version.content.payload().is_none() {
+        return Ok(false);
+    }
+    for block in version.content.blocks() {
+        if !view.has(tables::BLOCKS, &block.hash.0)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 impl Store {
-    /// The newest version of a blob, live or covered, whose bytes are here.
+    /// Returns the newest version of a blob, live or covered, whose blocks are all here.
     pub fn surviving_version(&self, blob: BlobId) -> Result<Option<Version>, StoreError> {
         reading(|| {
             let view = self.shared.view()?;
             let key = self.key(blob);
             let mut versions = view.record(key)?.unwrap_or_default().versions().to_vec();
-            let [first, last] =
-                [0, u8::MAX].map(|byte| key_of(&tables::key_bytes(key), ContentHash([byte; 32])));
+
+            let first = key_of(&tables::key_bytes(key), ContentHash([0; 32]));
+            let last = key_of(&tables::key_bytes(key), ContentHash([u8::MAX; 32]));
             for row in view.range(tables::RETAINED_VERSIONS, &first..=&last)? {
-                versions.extend(version_of(row?.1.value()));
+                let (_, value) = row?;
+                if let Some(covered) = version_of(value.value()) {
+                    versions.push(covered);
+                }
             }
+
             versions.sort_by_key(Version::id);
             for version in versions.into_iter().rev() {
-                let mut is_here = version.content.payload().is_some();
-                for block in version.content.blocks() {
-                    is_here = is_here && view.has(tables::BLOCKS, &block.hash.0)?;
-                }
-                if is_here {
+                if is_stored_whole(&view, &version)? {
                     return Ok(Some(version));
                 }
             }

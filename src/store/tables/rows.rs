@@ -3,7 +3,7 @@
 //!
 //! A row starts with a hash of the record's versions, and its key starts with a hash of the blob's
 //! GUID. These hashes serve as checksums. They cover everything except the SHA-256 digest of the
-//! block.
+//! payload.
 //!
 //! At startup, all rows are checked. That happens before anything is served, unless the database is
 //! large and has shown no damage ([`super::summary`]).
@@ -11,8 +11,8 @@
 //! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record
 //!    from a peer. The record's blocks stay on disk, so they need not be fetched again. The node
 //!    counts as incomplete until it has caught up ([`crate::log::mark_incomplete`]).
-//! 2. The indexes are then rebuilt from the remaining rows. So they are if they differ from the
-//!    records ([`super::digest`]).
+//! 2. The indexes are then rebuilt from the remaining rows. They are also rebuilt if they differ
+//!    from the records ([`super::digest`]).
 //! 3. The check runs on several threads. Each record is checked by exactly one of them, so their
 //!    combined summary equals the summary of a single pass.
 
@@ -22,11 +22,10 @@ use std::ops::RangeInclusive;
 use std::panic::resume_unwind;
 use std::thread;
 
-use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
+use gossip_cdn_protocol::Record;
+use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, next_key};
 use gossip_cdn_protocol::model::summary::Summary;
-use gossip_cdn_protocol::{BlobId, Record};
 use redb::{Database, Durability, Error, ReadableDatabase, WriteTransaction};
-use uuid::Uuid;
 
 use super::digest::Digest;
 use super::{encoding, summary};
@@ -43,22 +42,27 @@ const MOST_THREADS: u8 = 8;
 /// How many records are processed before the rows that follow from them are written.
 const AT_ONCE: usize = 10_000;
 
-/// The record in a row, unless the row is damaged.
-fn intact(hasher: &ItemHasher, key: &KeyBytes, row: &[u8]) -> Option<Record> {
+/// Decodes the row of a record, and verifies both of its checksums. Returns `None` if the row is
+/// damaged.
+fn decode_intact(hasher: &ItemHasher, key: &KeyBytes, row: &[u8]) -> Option<Record> {
+    let record = encoding::record_of(row).ok()?;
+    if record == Record::default() {
+        // A record without versions is never stored.
+        return None;
+    }
     let key = tables::key_of(key);
-    let record = encoding::record_of(row)
-        .ok()
-        .filter(|record| *record != Record::default())?;
-    (key == hasher.key(key.blob) && encoding::state_of(row).ok() == Some(hasher.state(&record).0))
-        .then_some(record)
+    let stored_state = encoding::state_of(row).ok()?;
+    let is_intact = key == hasher.key(key.blob) && stored_state == hasher.state(&record).0;
+    is_intact.then_some(record)
 }
 
 /// The result of a check of all rows.
 pub(crate) struct Checked {
+    /// The keys of the damaged rows.
     pub(crate) damaged: Vec<KeyBytes>,
-    /// The summary of the other rows.
+    /// The summary of the intact rows.
     pub(crate) summary: Summary,
-    /// What the indexes should hold for them.
+    /// The digest that the indexes should have for the intact rows.
     implied: Digest,
 }
 
@@ -72,69 +76,64 @@ impl Checked {
     }
 
     /// Adds the result for other rows.
-    pub(crate) fn join(
-        &mut self,
-        Self {
-            damaged,
-            summary,
-            implied,
-        }: Self,
-    ) {
-        self.damaged.extend(damaged);
-        self.summary.join(&summary);
-        self.implied.join(implied);
+    pub(crate) fn join(&mut self, other: Self) {
+        self.damaged.extend(other.damaged);
+        self.summary.join(&other.summary);
+        self.implied.join(other.implied);
     }
 
-    /// Whether the indexes and the summary match the rows that were checked. A corrupt page does
-    /// not.
+    /// Returns whether the stored indexes and the stored summary match the rows that were checked.
+    /// A corrupt page of the database counts as a mismatch.
     pub(crate) fn matches_indexes(&self, view: &View) -> Result<bool, Error> {
-        match unless_damaged(|| {
-            Ok((
-                Digest::of_indexes(view)?,
-                summary::kept(view, self.summary.sketch().hasher())?,
-            ))
-        }) {
-            Err(Error::Corrupted(_)) => Ok(false),
-            stored => stored.map(|(digest, summary)| {
-                digest == self.implied && summary.is_none_or(|kept| kept == self.summary)
-            }),
+        let compared = unless_damaged(|| {
+            let digest = Digest::of_indexes(view)?;
+            let summary = summary::kept(view, self.summary.sketch().hasher())?;
+            let summary_matches = summary.is_none_or(|stored| stored == self.summary);
+            Ok(digest == self.implied && summary_matches)
+        });
+        if let Err(Error::Corrupted(_)) = compared {
+            return Ok(false);
         }
+        compared
     }
 }
 
-/// Checks all rows. The partitions are divided between the processors. Each thread has a view of
-/// its own.
+/// Checks the rows of all records, with one thread for each processor. Each thread calls `view` for
+/// a snapshot of its own.
 pub(crate) fn check(
     view: impl Fn() -> Result<View, Error> + Sync,
     hasher: &ItemHasher,
 ) -> Result<Checked, Error> {
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
-    let threads = u8::try_from(processors)
+    let thread_count = u8::try_from(processors)
         .unwrap_or(u8::MAX)
         .min(MOST_THREADS);
     thread::scope(|scope| {
-        let looking: Vec<_> = shares(threads)
+        let threads: Vec<_> = shares(thread_count)
             .map(|share| scope.spawn(|| check_share(&view()?, hasher, share)))
             .collect();
-        looking
-            .into_iter()
-            .try_fold(Checked::new(hasher), |mut all, share| {
-                all.join(share.join().unwrap_or_else(|panic| resume_unwind(panic))?);
-                Ok(all)
-            })
+
+        let mut checked = Checked::new(hasher);
+        for thread in threads {
+            let result = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+            checked.join(result?);
+        }
+        Ok(checked)
     })
 }
 
-/// Divides the partitions evenly.
+/// Divides the 256 partitions into `count` consecutive ranges of nearly equal length.
 fn shares(count: u8) -> impl Iterator<Item = RangeInclusive<u8>> {
+    const PARTITIONS: u16 = 256;
     let count = u16::from(count.max(1));
-    let all = u16::from(u8::MAX) + 1;
-    let start = move |share: u16| all * share / count;
-    let place = |partition: u16| u8::try_from(partition).unwrap_or(u8::MAX);
-    (0..count).map(move |share| place(start(share))..=place(start(share + 1) - 1))
+    (0..count).map(move |share| {
+        let first = PARTITIONS * share / count;
+        let last = PARTITIONS * (share + 1) / count - 1;
+        u8::try_from(first).unwrap_or(u8::MAX)..=u8::try_from(last).unwrap_or(u8::MAX)
+    })
 }
 
-/// Checks the rows of some partitions.
+/// Checks the rows of the records in these partitions.
 pub(crate) fn check_share(
     view: &View,
     hasher: &ItemHasher,
@@ -144,7 +143,7 @@ pub(crate) fn check_share(
     let mut checked = Checked::new(hasher);
     for row in view.range(tables::RECORDS, &first..=&last)? {
         let (key, value) = row?;
-        if let Some(record) = intact(hasher, key.value(), value.value()) {
+        if let Some(record) = decode_intact(hasher, key.value(), value.value()) {
             checked.summary.add(item(key.value(), value.value())?);
             checked.implied.add_record(key.value(), &record);
         } else {
@@ -154,7 +153,7 @@ pub(crate) fn check_share(
     Ok(checked)
 }
 
-/// The records of one partition whose rows are intact.
+/// Returns the records of one partition whose rows are intact.
 pub(crate) fn intact_records(
     view: &View,
     hasher: &ItemHasher,
@@ -164,29 +163,21 @@ pub(crate) fn intact_records(
     let (first, last) = bounds(&(partition..=partition));
     for row in view.range(tables::RECORDS, &first..=&last)? {
         let (key, value) = row?;
-        records.extend(
-            intact(hasher, key.value(), value.value())
-                .map(|record| (tables::key_of(key.value()), record)),
-        );
+        if let Some(record) = decode_intact(hasher, key.value(), value.value()) {
+            records.push((tables::key_of(key.value()), record));
+        }
     }
     Ok(records)
 }
 
-/// The first and the last key that these partitions can have.
+/// Returns the least and the greatest record key in these partitions.
 fn bounds(partitions: &RangeInclusive<u8>) -> (KeyBytes, KeyBytes) {
-    let end = |hash, blob| {
-        tables::key_bytes(RecordKey {
-            hash,
-            blob: BlobId(blob),
-        })
-    };
-    (
-        end(KeyHash::first_of(*partitions.start()), Uuid::nil()),
-        end(KeyHash::last_of(*partitions.end()), Uuid::max()),
-    )
+    let first = KeyHash::first_of(*partitions.start());
+    let last = KeyHash::last_of(*partitions.end());
+    tables::record_bounds(first, last)
 }
 
-/// The part of a row that peers compare.
+/// Returns the key hash and the state hash of a record's row, which peers compare.
 pub(crate) fn item(key: &KeyBytes, row: &[u8]) -> Result<Item, Error> {
     Ok(Item {
         key: tables::key_of(key).hash,
@@ -194,30 +185,45 @@ pub(crate) fn item(key: &KeyBytes, row: &[u8]) -> Result<Item, Error> {
     })
 }
 
-/// Removes these rows, the claims of their records, and everything that [`remake`] rebuilds. The
-/// blocks that the records named stay.
+/// Removes the `damaged` records with all their references, and everything that [`remake`]
+/// rebuilds. The blocks of these records stay.
 pub(crate) fn drop_damaged(
     transaction: &WriteTransaction,
     damaged: &[KeyBytes],
 ) -> Result<(), Error> {
-    let lost: BTreeSet<&KeyBytes> = damaged.iter().collect();
-    {
-        let mut records = transaction.open_table(tables::RECORDS.definition)?;
-        for key in damaged {
-            records.remove(key)?;
-        }
-        let mut owners = transaction.open_table(tables::OWNERS.definition)?;
-        owners.retain(|pair: &OwnerBytes, is_live| {
-            !is_live && !lost.contains(&tables::owner_key(pair))
-        })?;
-        let mut retained = transaction.open_table(tables::RETAINED.definition)?;
-        retained.retain(|row: &RetainedBytes, ()| {
-            !row.first_chunk::<24>()
-                .is_some_and(|key| lost.contains(key))
-        })?;
-        let mut versions = transaction.open_table(tables::RETAINED_VERSIONS.definition)?;
-        versions.retain(|row: &[u8; 56], _| !lost.contains(&tables::halves::<24, 32>(row).0))?;
+    remove_records(transaction, damaged)?;
+    clear_derived_tables(transaction)
+}
+
+/// Removes the `damaged` records, and the rows by which they retain blocks. Also removes the
+/// references of all live versions, because [`remake`] adds those again.
+fn remove_records(transaction: &WriteTransaction, damaged: &[KeyBytes]) -> Result<(), Error> {
+    let mut records = transaction.open_table(tables::RECORDS.definition)?;
+    for key in damaged {
+        records.remove(key)?;
     }
+
+    let damaged: BTreeSet<&KeyBytes> = damaged.iter().collect();
+    let mut references = transaction.open_table(tables::OWNERS.definition)?;
+    references.retain(|reference: &OwnerBytes, is_live| {
+        let is_of_damaged_record = damaged.contains(&tables::owner_key(reference));
+        !is_live && !is_of_damaged_record
+    })?;
+    let mut retained = transaction.open_table(tables::RETAINED.definition)?;
+    retained.retain(|key: &RetainedBytes, ()| {
+        let (record, _hashes) = tables::halves::<24, 64>(key);
+        !damaged.contains(&record)
+    })?;
+    let mut versions = transaction.open_table(tables::RETAINED_VERSIONS.definition)?;
+    versions.retain(|key: &[u8; 56], _| {
+        let (record, _hash) = tables::halves::<24, 32>(key);
+        !damaged.contains(&record)
+    })?;
+    Ok(())
+}
+
+/// Empties the indexes and the other tables that are derived from the records.
+fn clear_derived_tables(transaction: &WriteTransaction) -> Result<(), Error> {
     for table in [tables::NEWEST, tables::TOMBSTONES, tables::CONFLICTS] {
         transaction.delete_table(table.definition)?;
     }
@@ -236,59 +242,68 @@ pub(crate) fn drop_damaged(
     tables::make(transaction)
 }
 
-/// Rebuilds what follows from all records: indexes, counters, and which blocks are missing. The
-/// next durable commit brings it to the disk.
+/// Rebuilds what is derived from the records: the indexes, the counters, the references and the
+/// missing blocks. Returns the new counters.
+///
+/// Its commits are not durable. The caller's next durable commit brings them to the disk.
 pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, Error> {
-    let begin = || Ok(database.begin_read()?);
-    let known: Usage = Memtables::default()
-        .view(begin)?
+    let begin_read = || Ok(database.begin_read()?);
+    let stored: Usage = Memtables::default()
+        .view(begin_read)?
         .meta(tables::USAGE)?
         .unwrap_or_default();
+    // Keep the counters that do not follow from the records, and count the others from zero.
     let mut usage = Usage {
-        blocks: known.blocks,
-        block_bytes: known.block_bytes,
-        cached: known.cached,
-        cached_bytes: known.cached_bytes,
-        shards: known.shards,
-        lost_shards: known.lost_shards,
-        suspects: known.suspects,
-        remote: known.remote,
-        disks: known.disks,
-        dropped: known.dropped,
+        blocks: stored.blocks,
+        block_bytes: stored.block_bytes,
+        cached: stored.cached,
+        cached_bytes: stored.cached_bytes,
+        shards: stored.shards,
+        lost_shards: stored.lost_shards,
+        suspects: stored.suspects,
+        remote: stored.remote,
+        disks: stored.disks,
+        dropped: stored.dropped,
         ..Usage::default()
     };
+
+    // Treat the records as new, one page of them in each commit.
     let guards = Guards::default();
-    let mut from = Some([0; 24]);
-    while let Some(start) = from {
-        let recent = Memtables::default();
-        let page = recent.view(begin)?;
-        let page = page.range(tables::RECORDS, &start..)?.take(AT_ONCE);
-        let page: Vec<_> = page
-            .map(|row| {
-                row.and_then(|(key, row)| Ok((*key.value(), encoding::record_of(row.value())?)))
-            })
-            .collect::<Result<_, Error>>()?;
-        let mut batch = Batch::new(
-            recent.change(0, begin)?,
-            (&guards, hasher),
-            usage,
-            BTreeSet::new(),
-        );
-        page.iter()
-            .try_for_each(|(key, record)| batch.follow(key, None, record))?;
-        usage = batch.finish()?.0.usage;
+    let mut next_start = Some([0; 24]);
+    while let Some(start) = next_start {
+        let memtables = Memtables::default();
+        let view = memtables.view(begin_read)?;
+        let page = records_from(&view, &start)?;
+
+        let rows = memtables.change(0, begin_read)?;
+        let mut batch = Batch::new(rows, &guards, hasher, usage, BTreeSet::new());
+        for (key, record) in &page {
+            batch.update_derived_rows(key, None, record)?;
+        }
+        let (outcome, _journal_rows) = batch.finish()?;
+        usage = outcome.usage;
         opening::change(database, Durability::None, |transaction| {
-            recent.freeze(0).put_into(transaction)
+            memtables.freeze(0).put_into(transaction)
         })?;
-        let last = page
-            .last()
-            .map(|(key, _)| tables::key_of(key))
-            .filter(|_| page.len() == AT_ONCE);
-        from = last
-            .and_then(gossip_cdn_protocol::model::item::next_key)
-            .map(tables::key_bytes);
+
+        next_start = match page.last() {
+            Some((last, _)) if page.len() == AT_ONCE => {
+                next_key(tables::key_of(last)).map(tables::key_bytes)
+            }
+            Some(_) | None => None,
+        };
     }
     Ok(usage)
+}
+
+/// Reads at most [`AT_ONCE`] records, from the key `start` on.
+fn records_from(view: &View, start: &KeyBytes) -> Result<Vec<(KeyBytes, Record)>, Error> {
+    let mut records = Vec::new();
+    for row in view.range(tables::RECORDS, start..)?.take(AT_ONCE) {
+        let (key, value) = row?;
+        records.push((*key.value(), encoding::record_of(value.value())?));
+    }
+    Ok(records)
 }
 
 #[cfg(test)]
@@ -297,6 +312,7 @@ mod tests {
     use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, Store as _};
     use rand::rngs::ChaCha8Rng;
     use rand::{RngExt, SeedableRng};
+    use uuid::Uuid;
 
     use super::*;
     use crate::fixture::{CLUSTER, Fixture, blob, content, copy_dir, node, noise, options, write};

@@ -3,7 +3,7 @@
 //!
 //! 1. A kept summary is that of the table of records in the same commit. The rows in memory are
 //!    added when it is read.
-//! 2. A store that starts with it serves at once, because every block that is read has a checksum.
+//! 2. A store that starts with it serves at once, because every page that is read has a checksum.
 //!    The scrubber then checks the records, the indexes and the summary. If it finds a fault, the
 //!    store is reopened and repaired.
 //!
@@ -14,7 +14,7 @@ use gossip_cdn_protocol::model::summary::sketch::{Cell, MAX_CELLS, Sketch, Sketc
 use gossip_cdn_protocol::model::summary::{PARTITIONS, Root, Summary};
 use redb::{Error, ReadableTableMetadata as _, WriteTransaction};
 
-use super::encoding::Rest;
+use super::encoding::RowReader;
 use super::rows::item;
 use crate::tables::{self, KeyBytes};
 use crate::view::View;
@@ -23,14 +23,15 @@ use crate::view::View;
 /// second.
 const FEWEST_RECORDS: u64 = if cfg!(test) { 3000 } else { 50_000 };
 
-/// The summary of all records in a view; `None` if the database keeps none.
+/// Returns the summary of all records in `view`: the stored summary, updated with the records that
+/// have changed since the last checkpoint. Returns `None` if the database has no summary.
 pub(crate) fn kept(view: &View, hasher: &SketchHasher) -> Result<Option<Summary>, Error> {
     let Some(row) = view.get(tables::SUMMARY, 0)? else {
         return Ok(None);
     };
-    let mut summary = decode(&mut Rest(row.value()), hasher)?;
+    let mut summary = decode(&mut RowReader(row.value()), hasher)?;
     for (key, new) in view.recent_rows(tables::RECORDS.number) {
-        let key: KeyBytes = Rest(&key).array()?;
+        let key: KeyBytes = RowReader(&key).array()?;
         if let Some(old) = view.stored(tables::RECORDS)?.get(&key)? {
             summary.remove(item(&key, old.value())?);
         }
@@ -49,7 +50,8 @@ pub(crate) fn remove(checkpoint: &WriteTransaction) -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes the summary of a view into the checkpoint that has all its rows.
+/// Stores the summary of `view` in a checkpoint that has all rows of that view. Does nothing in a
+/// small database.
 pub(crate) fn keep(
     view: &View,
     hasher: &SketchHasher,
@@ -58,13 +60,17 @@ pub(crate) fn keep(
     if checkpoint.open_table(tables::RECORDS.definition)?.len()? < FEWEST_RECORDS {
         return Ok(());
     }
-    let summary = kept(view, hasher)?.map_or_else(|| count(view, hasher), Ok)?;
+    let summary = match kept(view, hasher)? {
+        Some(summary) => summary,
+        None => count(view, hasher)?,
+    };
     checkpoint
         .open_table(tables::SUMMARY.definition)?
         .insert(0, encode(&summary).as_slice())?;
     Ok(())
 }
 
+/// Computes the summary by reading the rows of all records.
 fn count(view: &View, hasher: &SketchHasher) -> Result<Summary, Error> {
     let mut summary = Summary::new(hasher.clone());
     for row in view.range(tables::RECORDS, ..)? {
@@ -74,10 +80,12 @@ fn count(view: &View, hasher: &SketchHasher) -> Result<Summary, Error> {
     Ok(summary)
 }
 
+/// Encodes a summary. The module's documentation has the layout.
 fn encode(summary: &Summary) -> Vec<u8> {
     let mut row = Vec::new();
     for Root { sum, count } in summary.partitions() {
-        row.extend(sum.to_be_bytes().into_iter().chain(count.to_be_bytes()));
+        row.extend(sum.to_be_bytes());
+        row.extend(count.to_be_bytes());
     }
     for Cell {
         items,
@@ -85,33 +93,30 @@ fn encode(summary: &Summary) -> Vec<u8> {
         count,
     } in summary.sketch().cells()
     {
-        row.extend(
-            items
-                .to_be_bytes()
-                .into_iter()
-                .chain(checks.to_be_bytes())
-                .chain(count.to_be_bytes()),
-        );
+        row.extend(items.to_be_bytes());
+        row.extend(checks.to_be_bytes());
+        row.extend(count.to_be_bytes());
     }
     row
 }
 
-fn decode(rest: &mut Rest<'_>, hasher: &SketchHasher) -> Result<Summary, Error> {
+/// Decodes the row that [`encode`] has written.
+fn decode(reader: &mut RowReader<'_>, hasher: &SketchHasher) -> Result<Summary, Error> {
     let mut partitions = Box::new([Root::default(); PARTITIONS]);
     let mut cells = Vec::with_capacity(MAX_CELLS);
     for root in partitions.iter_mut() {
         *root = Root {
-            sum: u128::from_be_bytes(rest.array()?),
-            count: u64::from_be_bytes(rest.array()?),
+            sum: u128::from_be_bytes(reader.array()?),
+            count: u64::from_be_bytes(reader.array()?),
         };
     }
     for _ in 0..MAX_CELLS {
-        let items = u128::from_be_bytes(rest.array()?);
-        let checks = u64::from_be_bytes(rest.array()?);
+        let items = u128::from_be_bytes(reader.array()?);
+        let checks = u64::from_be_bytes(reader.array()?);
         cells.push(Cell {
             items,
             checks,
-            count: u16::from_be_bytes(rest.array()?),
+            count: u16::from_be_bytes(reader.array()?),
         });
     }
     Ok(Summary::of(partitions, Sketch::of(hasher.clone(), cells)))

@@ -18,8 +18,9 @@ use crate::{Store, reading, tables};
 
 type Key = [u8; 38];
 
-/// The row of a hidden record; `None` if it has only tombstones. After a recovery, one may be the
-/// winner and hide a part.
+/// Returns the key of a hidden record in the index, or `None` unless one of its versions is an
+/// upload or a part. All versions count, because after a recovery a tombstone may be the winner and
+/// hide a part.
 pub(crate) fn index_key(blob: BlobId, record: &Record) -> Option<Key> {
     let (upload, number) = record
         .versions()
@@ -28,7 +29,7 @@ pub(crate) fn index_key(blob: BlobId, record: &Record) -> Option<Key> {
     Some(key(blob.owner()?, upload, number))
 }
 
-/// The first version that is no tombstone.
+/// Returns the first version of a record that is not a tombstone.
 fn live_version(record: &Record) -> Option<Version> {
     record
         .versions()
@@ -37,36 +38,31 @@ fn live_version(record: &Record) -> Option<Version> {
         .cloned()
 }
 
+/// Returns the key of an upload's part. The `number` 0 stands for the upload's own record.
 fn key(owner: OwnerId, upload: UploadId, number: u16) -> Key {
-    tables::join(
-        &[
-            &owner.0.to_be_bytes()[..],
-            upload.uuid.as_bytes(),
-            upload.node.0.as_bytes(),
-        ]
-        .concat(),
-        &number.to_be_bytes(),
-    )
+    let owner = owner.0.to_be_bytes();
+    let prefix = [&owner[..], upload.uuid.as_bytes(), upload.node.0.as_bytes()].concat();
+    tables::join(&prefix, &number.to_be_bytes())
 }
 
-fn place_of(key: &Key) -> (UploadId, u16) {
-    let (upload, number) = tables::halves::<36, 2>(key);
-    let (uuid, node) = tables::halves::<16, 16>(&tables::halves::<4, 32>(&upload).1);
-    (
-        UploadId {
-            uuid: Uuid::from_bytes(uuid),
-            node: NodeId(Uuid::from_bytes(node)),
-        },
-        u16::from_be_bytes(number),
-    )
+/// Returns the upload and the part number in a key of the index.
+fn decode_key(key: &Key) -> (UploadId, u16) {
+    let (_owner, after_owner) = tables::halves::<4, 34>(key);
+    let (uuid, after_uuid) = tables::halves::<16, 18>(&after_owner);
+    let (node, number) = tables::halves::<16, 2>(&after_uuid);
+    let upload = UploadId {
+        uuid: Uuid::from_bytes(uuid),
+        node: NodeId(Uuid::from_bytes(node)),
+    };
+    (upload, u16::from_be_bytes(number))
 }
 
 impl Store {
-    /// The uploads of an owner that have a live record or part, the oldest first. Costs one seek
-    /// for each.
+    /// Returns the uploads of an owner that have a live record or part, the oldest first. Costs one
+    /// seek for each.
     pub fn unfinished_uploads(&self, owner: OwnerId) -> Result<Vec<UploadId>, StoreError> {
-        let [first, last]: [Key; 2] =
-            [0, u8::MAX].map(|byte| tables::join(&owner.0.to_be_bytes(), &[byte; 34]));
+        let first: Key = tables::join(&owner.0.to_be_bytes(), &[0; 34]);
+        let last: Key = tables::join(&owner.0.to_be_bytes(), &[u8::MAX; 34]);
         reading(|| {
             let view = self.shared.view()?;
             let mut uploads = Vec::new();
@@ -75,15 +71,18 @@ impl Store {
                 .range(tables::UNFINISHED, (start.as_ref(), Bound::Included(&last)))?
                 .next()
             {
-                let (upload, _) = place_of(row?.0.value());
+                let (row_key, _) = row?;
+                let (upload, _) = decode_key(row_key.value());
                 uploads.push(upload);
+                // Skip the remaining parts of this upload.
                 start = Bound::Excluded(key(owner, upload, u16::MAX));
             }
             Ok(uploads)
         })
     }
 
-    /// At most `limit` live parts of an upload after the number `after`, in their order.
+    /// Returns at most `limit` live parts of an upload, in order, whose part numbers are above
+    /// `after`.
     pub fn parts(
         &self,
         owner: OwnerId,
@@ -91,13 +90,16 @@ impl Store {
         after: u16,
         limit: usize,
     ) -> Result<Vec<(BlobId, Version)>, StoreError> {
-        reading(|| self.parts_in(&self.shared.view()?, (owner, upload), after, limit))
+        reading(|| self.parts_in(&self.shared.view()?, owner, upload, after, limit))
     }
 
+    /// Reads from `view` at most `limit` live parts of an upload, in order, whose part numbers are
+    /// above `after`.
     pub(crate) fn parts_in(
         &self,
         view: &View,
-        (owner, upload): (OwnerId, UploadId),
+        owner: OwnerId,
+        upload: UploadId,
         after: u16,
         limit: usize,
     ) -> Result<Vec<(BlobId, Version)>, Error> {
@@ -105,15 +107,19 @@ impl Store {
         let end = key(owner, upload, u16::MAX);
         let mut parts = Vec::new();
         for row in view.range(tables::UNFINISHED, &start..=&end)? {
-            let (_, number) = place_of(row?.0.value());
+            let (row_key, _) = row?;
             if parts.len() == limit {
                 break;
-            } else if number > after {
-                let blob = upload.part(owner, number);
-                parts.extend(
-                    view.record(self.key(blob))?
-                        .and_then(|record| Some((blob, live_version(&record)?))),
-                );
+            }
+            let (_, number) = decode_key(row_key.value());
+            if number == after {
+                continue;
+            }
+            let blob = upload.part(owner, number);
+            if let Some(record) = view.record(self.key(blob))?
+                && let Some(version) = live_version(&record)
+            {
+                parts.push((blob, version));
             }
         }
         Ok(parts)

@@ -19,31 +19,52 @@ use redb::{Error, WriteTransaction};
 
 use crate::tables::{self, Row};
 
-/// A key of a table, and the commit that wrote its row.
+/// The order in which a range of keys is read.
+#[derive(Clone, Copy)]
+pub(super) enum Direction {
+    Ascending,
+    Descending,
+}
+
+/// A key of a table, and the commit that wrote its row. Rows sort by key, and then from the newest
+/// commit to the oldest.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct RowPlace {
-    /// The first bytes of the key. Most comparisons end here, and need not read the key itself.
-    beginning: [u8; 8],
+struct VersionedKey {
+    /// The first bytes of the key, padded with zeros. Most comparisons end here, and need not read
+    /// the key itself.
+    prefix: [u8; 8],
     key: Bytes,
     commit: Reverse<u64>,
 }
 
-impl RowPlace {
+impl VersionedKey {
     fn new(key: Bytes, commit: u64) -> Self {
-        let mut beginning = [0; 8];
-        beginning
-            .iter_mut()
-            .zip(&key)
-            .for_each(|(place, byte)| *place = *byte);
+        let mut prefix = [0; 8];
+        let length = key.len().min(prefix.len());
+        prefix[..length].copy_from_slice(&key[..length]);
         Self {
-            beginning,
+            prefix,
             key,
             commit: Reverse(commit),
         }
     }
+
+    /// Returns the first position that a row of `key` can have.
+    fn first_of(key: &[u8]) -> Self {
+        Self::new(Bytes::copy_from_slice(key), u64::MAX)
+    }
+
+    /// Returns the last position that a row of `key` can have.
+    fn last_of(key: &[u8]) -> Self {
+        Self::new(Bytes::copy_from_slice(key), 0)
+    }
+
+    fn commit(&self) -> u64 {
+        self.commit.0
+    }
 }
 
-type RecentRows = SkipMap<RowPlace, Option<Bytes>>;
+type RecentRows = SkipMap<VersionedKey, Option<Bytes>>;
 
 /// Rows of many commits.
 pub(crate) struct Memtable {
@@ -63,7 +84,7 @@ impl Memtable {
     /// Sets a row. Without a value it is deleted.
     pub(crate) fn set(&self, table: u8, key: Bytes, commit: u64, value: Option<Bytes>) {
         if let Some(rows) = self.rows(table) {
-            rows.insert(RowPlace::new(key, commit), value);
+            rows.insert(VersionedKey::new(key, commit), value);
         }
     }
 
@@ -71,55 +92,60 @@ impl Memtable {
         self.tables.get(usize::from(table))
     }
 
-    /// The newest row of a key from the commits before `before`. `None`: there is none in memory,
-    /// so the tables decide.
+    /// Returns the newest value of `key` from the commits before `before`. The result is
+    /// `Some(None)` if the row was deleted, and `None` if the memtable has no row for the key.
     pub(super) fn get(&self, table: u8, key: &[u8], before: u64) -> Option<Option<Bytes>> {
         let rows = self.rows(table).filter(|rows| !rows.is_empty())?;
-        let place = RowPlace::new(Bytes::copy_from_slice(key), before.checked_sub(1)?);
-        let found = rows.lower_bound(Bound::Included(&place))?;
-        (found.key().key == place.key).then(|| found.value().clone())
+        // Newer commits sort first, so this search skips exactly the rows that are too new.
+        let last_visible_commit = before.checked_sub(1)?;
+        let start = VersionedKey::new(Bytes::copy_from_slice(key), last_visible_commit);
+        let row = rows.lower_bound(Bound::Included(&start))?;
+        let has_same_key = row.key().key == start.key;
+        has_same_key.then(|| row.value().clone())
     }
 
-    /// The rows of a table between two keys, as of the commits before `before`.
+    /// Returns the newest row of each key between `start` and `end`, from the commits before
+    /// `before`. Deleted rows are included.
     pub(super) fn range<'table>(
         &'table self,
         table: u8,
-        (from, to): (Bound<&[u8]>, Bound<&[u8]>),
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
         before: u64,
-        is_backwards: bool,
+        direction: Direction,
     ) -> Box<dyn Iterator<Item = Row> + 'table> {
         let Some(rows) = self.rows(table).filter(|rows| !rows.is_empty()) else {
             return Box::new(iter::empty());
         };
-        let place = |key: &[u8], commit| RowPlace::new(Bytes::copy_from_slice(key), commit);
-        let first = u64::MAX;
-        let last = 0;
-        let from = match from {
-            Bound::Included(key) => Bound::Included(place(key, first)),
-            Bound::Excluded(key) => Bound::Excluded(place(key, last)),
+        // A key can have rows from many commits. A bound includes or excludes all of them.
+        let start = match start {
+            Bound::Included(key) => Bound::Included(VersionedKey::first_of(key)),
+            Bound::Excluded(key) => Bound::Excluded(VersionedKey::last_of(key)),
             Bound::Unbounded => Bound::Unbounded,
         };
-        let to = match to {
-            Bound::Included(key) => Bound::Included(place(key, last)),
-            Bound::Excluded(key) => Bound::Excluded(place(key, first)),
+        let end = match end {
+            Bound::Included(key) => Bound::Included(VersionedKey::last_of(key)),
+            Bound::Excluded(key) => Bound::Excluded(VersionedKey::first_of(key)),
             Bound::Unbounded => Bound::Unbounded,
         };
-        let rows = rows.range::<RowPlace, _>((from, to));
-        if is_backwards {
-            Box::new(newest(rows.rev(), before))
-        } else {
-            Box::new(newest(rows, before))
+        let range = rows.range::<VersionedKey, _>((start, end));
+        match direction {
+            Direction::Ascending => Box::new(newest(range, before)),
+            Direction::Descending => Box::new(newest(range.rev(), before)),
         }
     }
 
-    /// Puts all rows into the tables, in the order of their keys, so that thousands of rows share
-    /// the pages visited.
+    /// Writes all rows into the tables. They go in the order of their keys, so that consecutive
+    /// rows change the same pages.
     pub(crate) fn put_into(&self, transaction: &WriteTransaction) -> Result<(), Error> {
-        self.tables()
-            .try_for_each(|(number, mut rows)| tables::put(number, transaction, &mut rows))
+        for (number, mut rows) in self.tables() {
+            tables::put(number, transaction, &mut rows)?;
+        }
+        Ok(())
     }
 
-    /// The newest rows of each table that has any, with the number of the table.
+    /// Returns the number of each table that has rows here, with the newest row of each of its
+    /// keys.
     pub(crate) fn tables(&self) -> impl Iterator<Item = (u8, impl Iterator<Item = Row>)> {
         (0..)
             .zip(&self.tables)
@@ -128,30 +154,23 @@ impl Memtable {
     }
 }
 
-/// The newest row of each key from the commits before `before`. `rows` may come in either order.
+/// Reduces `rows` to the newest row of each key from the commits before `before`. The `rows` may
+/// come in ascending or descending order.
 fn newest<'table>(
-    rows: impl Iterator<Item = Entry<'table, RowPlace, Option<Bytes>>>,
+    rows: impl Iterator<Item = Entry<'table, VersionedKey, Option<Bytes>>>,
     before: u64,
 ) -> impl Iterator<Item = Row> {
-    let mut rows = rows.peekable();
+    let mut visible = rows
+        .filter(move |row| row.key().commit() < before)
+        .peekable();
     iter::from_fn(move || {
-        loop {
-            let first = rows.next()?;
-            let key = first.key().key.clone();
-            let mut newest = Some(first).filter(|row| row.key().commit.0 < before);
-            while let Some(row) = rows.next_if(|row| row.key().key == key) {
-                let commit = row.key().commit.0;
-                if commit < before
-                    && newest
-                        .as_ref()
-                        .is_none_or(|newest| newest.key().commit.0 < commit)
-                {
-                    newest = Some(row);
-                }
-            }
-            if let Some(newest) = newest {
-                return Some((key, newest.value().clone()));
+        let mut newest = visible.next()?;
+        let key = newest.key().key.clone();
+        while let Some(row) = visible.next_if(|row| row.key().key == key) {
+            if row.key().commit() > newest.key().commit() {
+                newest = row;
             }
         }
+        Some((key, newest.value().clone()))
     })
 }

@@ -34,8 +34,8 @@ pub(crate) struct Checkpointed {
     pub(crate) until: u64,
     /// Total length of these records in bytes.
     pub(crate) bytes: u64,
-    /// Most bytes that they take in the tables.
-    pub(crate) owed: u64,
+    /// The most bytes by which these records make the tables grow.
+    pub(crate) table_growth: u64,
 }
 
 /// A checkpoint that is running on a background thread.
@@ -46,25 +46,31 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Begins to put all journal records before `until` into the tables.
+    /// Freezes the active memtable, and starts a thread that writes it to the tables. Those then
+    /// have all journal records before `until`.
     #[expect(
         clippy::disallowed_methods,
         reason = "the writer thread joins this thread before it exits"
     )]
     pub(crate) fn begin(shared: &Arc<Shared>, until: u64) -> Result<Self, Error> {
-        // Do this here, between two batches: the next batch must not write into the frozen
-        // memtable.
+        // Freeze on the writer's thread, between two batches, so that no batch writes into the
+        // frozen memtable.
         let rows = shared.recent.freeze(until);
         let shared = Arc::clone(shared);
         let bytes = shared.journal_backlog.load(Ordering::Relaxed);
-        let owed = shared.owed.load(Ordering::Relaxed);
-        let progress = Checkpointed { until, bytes, owed };
+        let table_growth = shared.owed.load(Ordering::Relaxed);
+        let progress = Checkpointed {
+            until,
+            bytes,
+            table_growth,
+        };
+
         shared.is_checkpointing.store(true, Ordering::Relaxed);
         let checkpoint = move || {
             let result =
                 unless_damaged(|| put(&shared, &rows, until, shared.database.largest_commit()));
             shared.is_checkpointing.store(false, Ordering::Release);
-            // Rows that arrived meanwhile may be due now.
+            // The rows that arrived meanwhile may need the next checkpoint.
             shared.queue.wake();
             result
         };
@@ -74,20 +80,25 @@ impl Checkpoint {
         })
     }
 
-    /// Waits for the end of the commit.
+    /// Waits until the checkpoint has ended, and returns what it has covered.
     pub(crate) fn wait(mut self) -> Result<Checkpointed, Error> {
-        self.thread.take().map_or(Ok(()), join)?;
+        if let Some(thread) = self.thread.take() {
+            join(thread)?;
+        }
         Ok(self.progress)
     }
 }
 
 impl Drop for Checkpoint {
     fn drop(&mut self) {
-        // The next opening meets the error, if there is one.
-        self.thread.take().map(join).transpose().ok();
+        if let Some(thread) = self.thread.take() {
+            // If the checkpoint has failed, its rows are still in the journal for the next opening.
+            join(thread).ok();
+        }
     }
 }
 
+/// Waits for a checkpoint's thread, and turns a panic into an error.
 fn join(thread: JoinHandle<Result<(), Error>>) -> Result<(), Error> {
     thread.join().unwrap_or_else(|_| {
         Err(Error::Corrupted(
@@ -98,8 +109,9 @@ fn join(thread: JoinHandle<Result<(), Error>>) -> Result<(), Error> {
 
 /// Writes a frozen memtable to the tables, which then have all journal records before `until`.
 ///
-/// A commit changes about `commit_bytes` of pages at most. Rows that the journal lacks need a
-/// single commit.
+/// The rows are split over several commits, each of which changes about `commit_bytes` of pages at
+/// most. Only the last commit is durable. If the journal lacks some of the rows, pass `usize::MAX`
+/// to get a single commit.
 pub(crate) fn put(
     shared: &Shared,
     rows: &Arc<Memtable>,
@@ -109,8 +121,11 @@ pub(crate) fn put(
     let database = &shared.database;
     let _unfinished = database.checkpoint.lock();
     let mut transaction = database.begin_write()?;
+    // The new summary is computed from this view. It keeps seeing the old summary and the old
+    // records while the commits below replace them.
     let view = Memtables::of(Arc::clone(rows), u64::MAX).view(|| database.begin_read())?;
     summary::remove(&transaction)?;
+
     let mut room = commit_bytes;
     for (table, rows) in rows.tables() {
         let mut rows = rows.peekable();
@@ -118,15 +133,21 @@ pub(crate) fn put(
             if room == 0 {
                 transaction.set_durability(Durability::None)?;
                 transaction.commit()?;
-                (transaction, room) = (database.begin_write()?, commit_bytes);
+                transaction = database.begin_write()?;
+                room = commit_bytes;
             }
-            let mut part = iter::from_fn(|| {
-                rows.next_if(|_| room > 0)
-                    .inspect(|row| room = room.saturating_sub(changed_bytes(row)))
+            let mut rows_that_fit = iter::from_fn(|| {
+                if room == 0 {
+                    return None;
+                }
+                let row = rows.next()?;
+                room = room.saturating_sub(changed_bytes(&row));
+                Some(row)
             });
-            tables::put(table, &transaction, &mut part)?;
+            tables::put(table, &transaction, &mut rows_that_fit)?;
         }
     }
+
     summary::keep(&view, shared.hasher.sketch(), &transaction)?;
     drop(view);
     // Without quick repair, redb reads the whole file at a start after a crash, blocks included.
@@ -138,9 +159,10 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// About the most bytes of pages that a row changes: a leaf and its parent, besides those for its
+/// Estimates the most bytes of pages that writing a row changes: a leaf page, its parent, and the
 /// value.
-fn changed_bytes((_, value): &tables::Row) -> usize {
+fn changed_bytes(row: &tables::Row) -> usize {
+    let (_, value) = row;
     2 * PAGE + value.as_ref().map_or(0, |value| value.len())
 }
 

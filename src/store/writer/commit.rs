@@ -1,21 +1,21 @@
 //! Computes the rows that one commit changes: records, their indexes, and the garbage collection
 //! (GC) of blocks. [`super::committer`] makes these rows durable.
 //!
-//! Blocks are deduplicated by hash and reference-counted. A *claim* is a reference from a record
-//! to a block. A *guard* is a temporary reference in memory, for example from a running upload. A
-//! record's *live* versions are those that no later write has superseded. [`retention`] has the
-//! rules, and this module keeps the rows that they need.
+//! Blocks are deduplicated by hash and reference-counted. A *reference* ties a record to a block. A
+//! *guard* protects a block temporarily, in memory, for example during an upload. A record's *live*
+//! versions are those that no later write has superseded. [`retention`] has the rules, and this
+//! module keeps the rows that they need.
 //!
 //! 1. The indexes always match the records ([`crate::tables::indexes`]).
-//! 2. A record claims the blocks of its live versions. After an overwrite, it also claims the old
-//!    block until the new block has arrived on this node. A delete releases the old block
-//!    immediately. In a bucket with versioning, both wait for the record that archives the old
-//!    version.
+//! 2. A record refers to the blocks of its live versions. After an overwrite, it also *retains* the
+//!    old blocks until the new content has arrived on this node ([`references`]). A delete releases
+//!    the old blocks immediately. In a bucket with versioning, both wait for the record that
+//!    archives the old version.
 //! 3. A block is *missing* exactly when a live version refers to it and this node has no copy.
-//! 4. A block is garbage-collected in the first commit in which it has no claim, guard or pin.
+//! 4. A block is garbage-collected in the first commit in which it has no reference, guard or pin.
 //!    The pins of undecided writes are stored ([`pinning`]), and so are the deferrals that the core
 //!    asks for ([`keeping`]).
-//! 5. A corrupt or unreadable copy stays as a suspect, with all its claims ([`suspects`]). If a
+//! 5. A corrupt or unreadable copy stays as a suspect, with all its references ([`suspects`]). If a
 //!    live version refers to the block, the block becomes missing and is fetched again.
 //! 6. The usage counters match the tables after every commit.
 //! 7. As an exception to 4, an overwritten block may stay as cache for a short time
@@ -32,44 +32,43 @@ mod keeping;
 mod locations;
 mod offloading;
 mod pinning;
+mod references;
 mod shards;
 mod suspects;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
-use gossip_cdn_protocol::model::layout::retention::{self, References, Wait};
+use gossip_cdn_protocol::model::layout::retention;
 use gossip_cdn_protocol::model::layout::{Layout, SuspectCause};
-use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId};
-use gossip_cdn_protocol::{BlobId, ContentHash, Persist, Record, Version};
+use gossip_cdn_protocol::{ContentHash, Persist, Record};
 use redb::Error;
+use serde::Serialize;
 
 use crate::blocks::guards::Guards;
 use crate::bucket_usage::UsageChanges;
 use crate::disks::removal::{Reason, Removal};
 use crate::disks::{DiskId, Location};
-use crate::log::Changing;
-use crate::objects::schedule;
-use crate::tables::indexes::IndexRows as _;
-use crate::tables::{self, KeyBytes, RetainedBytes, encoding, indexes, inline, retained};
+use crate::log::LogUpdate;
+use crate::objects::schedule::{self, ScheduleChange};
+use crate::tables::{self, KeyBytes, encoding, indexes, inline};
 use crate::view::Changes;
 use crate::{INLINE_MAX, Identity, Usage};
 
-/// A commit in the making.
+/// A commit that is being prepared.
 pub(crate) struct Batch<'guards> {
     rows: Changes,
     guards: &'guards Guards,
     hasher: &'guards ItemHasher,
-    /// The counters as they are stored.
-    known: Usage,
+    /// The counters as they were before this commit.
+    stored_usage: Usage,
     buckets: UsageChanges,
-    /// The log, if it changes.
-    log: Option<Changing>,
-    /// Blocks that may have lost their last claim.
+    /// The changes to the log, if there are any.
+    log: Option<LogUpdate>,
+    /// Blocks that may have lost their last reference. [`Self::finish`] deletes those that have.
     candidates: BTreeSet<ContentHash>,
-    /// Those candidates that are shards which other nodes have taken over.
+    /// The candidates that are files of shards which other nodes have taken over.
     handed_off: BTreeSet<ContentHash>,
     /// Blocks that may have to go to the remote tier.
     newly_kept: Vec<ContentHash>,
@@ -82,13 +81,13 @@ pub(crate) struct Outcome {
     pub(crate) usage: Usage,
     /// The new identity of this node, if it changed.
     pub(crate) identity: Option<Identity>,
-    /// Blocks that arrived, or are no longer missing.
+    /// Blocks that need not be fetched any more, because they have arrived or are no longer needed.
     pub(crate) resolved: Vec<ContentHash>,
-    /// Blocks that were collected.
-    pub(crate) collected: Vec<ContentHash>,
-    /// The files of collected blocks, each with its disk.
+    /// Blocks whose bytes this commit deletes. They stay condemned until their files are unlinked.
+    pub(crate) deleted: Vec<ContentHash>,
+    /// The files to unlink, each with its disk.
     pub(crate) removals: Vec<(DiskId, Removal)>,
-    /// The disks that have got files.
+    /// The disks that have received files.
     pub(crate) filled: BTreeSet<DiskId>,
     /// Files that are no longer needed, but cannot be deleted yet.
     pub(crate) strays: Vec<(DiskId, ContentHash)>,
@@ -105,19 +104,19 @@ pub(crate) struct Outcome {
 }
 
 impl<'guards> Batch<'guards> {
-    /// Begins a commit. The blocks in `released` may have lost their last claim.
+    /// Begins a commit. The blocks in `released` are candidates for garbage collection.
     pub(crate) fn new(
         rows: Changes,
-        (guards, hasher): (&'guards Guards, &'guards ItemHasher),
+        guards: &'guards Guards,
+        hasher: &'guards ItemHasher,
         usage: Usage,
         released: BTreeSet<ContentHash>,
     ) -> Self {
-        let known = usage.clone();
         Self {
             rows,
             guards,
             hasher,
-            known,
+            stored_usage: usage.clone(),
             buckets: UsageChanges::default(),
             log: None,
             candidates: released,
@@ -130,113 +129,113 @@ impl<'guards> Batch<'guards> {
         }
     }
 
-    /// Sets the identity of this node.
-    pub(crate) fn identify(&mut self, identity: Identity) -> Result<(), Error> {
-        // A new folder has yet to hear the settings of its network.
-        if !self.rows.has(tables::META, tables::SECRET)? {
-            self.note(tables::LAYOUT, &tables::to_json(&[], &Layout::default())?);
+    /// Stores the key, the incarnation and the credentials of this node.
+    pub(crate) fn set_identity(&mut self, identity: Identity) -> Result<(), Error> {
+        // A new folder starts with the default layout, until it learns that of its network.
+        let is_new_folder = !self.rows.has(tables::META, tables::SECRET)?;
+        if is_new_folder {
+            self.set_meta_json(tables::LAYOUT, &Layout::default())?;
         }
-        self.rows
-            .insert(tables::META, tables::SECRET, &identity.secret[..]);
-        self.rows.insert(
-            tables::META,
-            tables::INCARNATION,
-            tables::to_json(&[], &identity.incarnation)?.as_slice(),
-        );
+        self.set_meta(tables::SECRET, &identity.secret);
+        self.set_meta_json(tables::INCARNATION, &identity.incarnation)?;
         if let Some(node_credentials) = &identity.node_credentials {
-            self.note(
-                tables::CREDENTIALS,
-                &tables::to_json(&[], node_credentials)?,
-            );
+            self.set_meta_json(tables::CREDENTIALS, node_credentials)?;
         }
         self.outcome.identity = Some(identity);
         Ok(())
     }
 
-    /// Stores a single value.
-    pub(crate) fn note(&mut self, name: &str, value: &[u8]) {
+    /// Stores `value` under `name` in [`tables::META`].
+    pub(crate) fn set_meta(&mut self, name: &str, value: &[u8]) {
         self.rows.insert(tables::META, name, value);
     }
 
-    /// Adds (true) or removes (false) rows of the schedule.
-    pub(crate) fn reschedule(&mut self, rows: &[(Vec<u8>, bool)]) {
-        rows.iter().for_each(|(row, is_there)| {
-            self.rows
-                .set(tables::SCHEDULE, row.as_slice(), (), *is_there)
-        });
+    fn set_meta_json(&mut self, name: &str, value: &impl Serialize) -> Result<(), Error> {
+        self.set_meta(name, &tables::to_json(&[], value)?);
+        Ok(())
     }
 
-    /// Applies a change of the core.
+    /// Removes and then adds rows of the schedule of expiry.
+    pub(crate) fn reschedule(&mut self, change: &ScheduleChange) {
+        for key in &change.removed {
+            self.rows.remove(tables::SCHEDULE, key.as_slice());
+        }
+        for key in &change.added {
+            self.rows.insert(tables::SCHEDULE, key.as_slice(), ());
+        }
+    }
+
+    /// Applies everything that the protocol core has asked to persist in one change.
     pub(crate) fn persist(&mut self, persist: &Persist) -> Result<(), Error> {
         for change in &persist.records {
-            persist
-                .dropped_at
-                .map_or(Ok(()), |now| self.keep_dropped(change, now))?;
-            self.record(change.key, &change.record, change.state.0)?;
+            if let Some(now) = persist.dropped_at {
+                self.keep_dropped(change, now)?;
+            }
+            self.write_record(change.key, &change.record, change.state.0)?;
         }
-        self.follow_floors(persist)?;
-        persist
-            .pins
-            .iter()
-            .try_for_each(|change| self.change_pin(*change))?;
-        persist
-            .keeping
-            .iter()
-            .try_for_each(|(hash, change)| self.change_keeping(*hash, *change))?;
+        self.apply_floors(persist)?;
+        for change in &persist.pins {
+            self.change_guard(*change)?;
+        }
+        for (hash, change) in persist.keeping.iter() {
+            self.change_keeping(*hash, *change)?;
+        }
+
         if let Some(layout) = &persist.layout {
-            self.note(tables::LAYOUT, &tables::to_json(&[], layout)?);
+            self.set_meta_json(tables::LAYOUT, layout)?;
         }
         for member in &persist.members {
-            self.rows.insert(
-                tables::MEMBERS,
-                member.id.0.as_bytes(),
-                tables::to_json(&[], member)?.as_slice(),
-            );
+            let json = tables::to_json(&[], member)?;
+            self.rows
+                .insert(tables::MEMBERS, member.id.0.as_bytes(), json.as_slice());
         }
-        if let Some(incarnation) = persist.incarnation {
-            self.note(tables::INCARNATION, &tables::to_json(&[], &incarnation)?);
+        if let Some(incarnation) = &persist.incarnation {
+            self.set_meta_json(tables::INCARNATION, incarnation)?;
         }
         if let Some(ledger) = &persist.ledger {
-            self.note(tables::LEDGER, &tables::to_json(&[], ledger)?);
+            self.set_meta_json(tables::LEDGER, ledger)?;
         }
         if let Some(time) = &persist.time {
-            self.note(tables::TIME, &tables::to_json(&[], time)?);
+            self.set_meta_json(tables::TIME, time)?;
         }
         if let Some(contacts) = &persist.contacts {
-            self.note(tables::CONTACTS, &tables::to_json(&[], contacts)?);
+            self.set_meta_json(tables::CONTACTS, contacts)?;
         }
+
         for change in &persist.log {
             let log = match &mut self.log {
                 Some(log) => log,
-                None => self.log.insert(Changing::current(&self.rows)?),
+                None => self.log.insert(LogUpdate::current(&self.rows)?),
             };
             log.apply(&mut self.rows, change)?;
         }
         Ok(())
     }
 
-    fn record(&mut self, key: RecordKey, new: &Record, state: u64) -> Result<(), Error> {
-        let bytes = tables::key_bytes(key);
-        let old = self
-            .rows
-            .get(tables::RECORDS, &bytes)?
-            .map(|row| encoding::record_of(row.value()))
-            .transpose()?;
+    /// Replaces the record at `key` with `new`, whose state hash is `state`. A record without
+    /// versions is removed.
+    fn write_record(&mut self, key: RecordKey, new: &Record, state: u64) -> Result<(), Error> {
+        let old = self.rows.record(key)?;
+        let key = tables::key_bytes(key);
         if new.winner().is_some() {
             self.rows
-                .insert_bytes(tables::RECORDS, &bytes, encoding::row(state, new).into());
+                .insert_bytes(tables::RECORDS, &key, encoding::row(state, new).into());
         } else {
-            self.rows.remove(tables::RECORDS, &bytes);
+            self.rows.remove(tables::RECORDS, &key);
             self.outcome.removed += floors::TOMBSTONE_BYTES;
         }
-        for hash in retention::newly_kept(old.as_ref().unwrap_or(&Record::default()), new) {
+
+        // A cached copy becomes a kept copy when a new version refers to its block.
+        let empty = Record::default();
+        for hash in retention::newly_kept(old.as_ref().unwrap_or(&empty), new) {
             self.unmark_cache(hash)?;
         }
-        self.follow(&bytes, old.as_ref(), new)
+        self.update_derived_rows(&key, old.as_ref(), new)
     }
 
-    /// Updates what follows from a record, which was `old` before.
-    pub(crate) fn follow(
+    /// Updates the indexes, the counters, the schedule and the references to blocks, after the
+    /// record at `key` has changed from `old` to `new`.
+    pub(crate) fn update_derived_rows(
         &mut self,
         key: &KeyBytes,
         old: Option<&Record>,
@@ -244,300 +243,18 @@ impl<'guards> Batch<'guards> {
     ) -> Result<(), Error> {
         let blob = tables::key_of(key).blob;
         indexes::update(&mut self.rows, blob, old, new, &mut self.outcome.usage);
-        self.buckets.note(blob, old, new);
-        schedule::note(&mut self.rows, blob, old, new)?;
-        self.claim(key, old.unwrap_or(&Record::default()), new)?;
-        self.on_archived(blob, new)
+        self.buckets.on_record_changed(blob, old, new);
+        schedule::on_record_changed(&mut self.rows, blob, old, new)?;
+        self.update_references(key, old.unwrap_or(&Record::default()), new)?;
+        self.release_if_archived(blob, new)
     }
 
-    /// If a record is an archived one, releases the blocks that its key has retained for it.
-    fn on_archived(&mut self, blob: BlobId, archived: &Record) -> Result<(), Error> {
-        let Some((of, _)) = archive::key_of(archived) else {
-            return Ok(());
-        };
-        let key = tables::key_bytes(self.hasher.key(of));
-        for hash in self.waiting(&key, archive_token(blob))? {
-            if !self
-                .retained_version(&key, hash)?
-                .is_some_and(|covered| retention::still_waits(&covered, blob, archived))
-            {
-                self.release_one(&key, archive_token(blob), hash)?;
-            }
-        }
-        let Some((owner, (bucket, name))) = blob.owner().zip(archived.place()) else {
-            return Ok(());
-        };
-        let null = archive_token(BlobId::of_archived(
-            owner,
-            bucket,
-            name,
-            ObjectVersionId::Null,
-        ));
-        for hash in self.waiting(&key, null)? {
-            if self
-                .retained_version(&key, hash)?
-                .is_some_and(|covered| retention::archived_as_loser(blob, &covered) == Some(blob))
-            {
-                self.release_one(&key, null, hash)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Notes that a live version of a record names a block that the record did not name before.
-    fn need(&mut self, hash: ContentHash, size: u64, key: &KeyBytes) -> Result<(), Error> {
-        if self.has_piece(hash)? {
-            self.candidates.remove(&hash);
-            if self.rows.has(tables::UNOWNED, &hash.0)? {
-                self.rows.remove(tables::UNOWNED, &hash.0);
-            }
-            self.guards.on_referenced(hash);
-        }
-        if !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)? {
-            self.rows.insert(tables::MISSING, &hash.0, (size, key));
-        }
-        Ok(())
-    }
-
-    fn claim(&mut self, key: &KeyBytes, old: &Record, new: &Record) -> Result<(), Error> {
-        let before = named(old);
-        let after = named(new);
-        for (hash, size) in after.iter().filter(|(hash, _)| !before.contains_key(*hash)) {
-            self.rows
-                .insert(tables::OWNERS, &tables::owner_bytes(*hash, key), true);
-            self.need(*hash, *size, key)?;
-        }
-        for version in retention::removed_versions(old, new) {
-            if let Some(wait) = self.wait(key, version, new)? {
-                self.retain(key, version, wait)?;
-            }
-        }
-        for hash in before.keys().filter(|hash| !after.contains_key(*hash)) {
-            self.release(key, *hash)?;
-            self.rows
-                .insert(tables::OWNERS, &tables::owner_bytes(*hash, key), false);
-            self.disclaim_unless_retained(key, *hash)?;
-            self.update_missing(*hash)?;
-        }
-        Ok(())
-    }
-
-    /// Retains the blocks of a covered version until `wait` is here.
-    fn retain(
-        &mut self,
-        key: &KeyBytes,
-        covered: &Version,
-        wait: ContentHash,
-    ) -> Result<(), Error> {
-        let outline = retained::outline_of(covered);
-        let first = covered.content.blocks().next();
-        for block in BTreeSet::from_iter(covered.content.blocks()) {
-            // Do this even if another live version names the same bytes: that version may later be
-            // covered by one whose bytes are here. So what waited for these bytes waits for both.
-            let mut owed = self.waiting(key, block.hash)?;
-            if self.has_piece(block.hash)? {
-                owed.push(block.hash);
-                self.note_retained(
-                    key,
-                    block.hash,
-                    if Some(block) == first {
-                        covered
-                    } else {
-                        &outline
-                    },
-                )?;
-            }
-            for hash in owed {
-                self.rows.insert(
-                    tables::RETAINED,
-                    &tables::retained_bytes(key, wait, hash),
-                    (),
-                );
-            }
-        }
-        Ok(())
-    }
-
-    /// The covered version for which a record retains a block.
-    fn retained_version(
-        &self,
-        key: &KeyBytes,
-        hash: ContentHash,
-    ) -> Result<Option<Version>, Error> {
-        let row = self
-            .rows
-            .get(tables::RETAINED_VERSIONS, &retained::key_of(key, hash))?;
-        Ok(row.and_then(|row| retained::version_of(row.value())))
-    }
-
-    /// Of several covered versions with the same bytes, the latest is noted. But a null version is
-    /// not replaced by one with an id, because [`retention::still_waits`] needs it.
-    fn note_retained(
-        &mut self,
-        key: &KeyBytes,
-        hash: ContentHash,
-        version: &Version,
-    ) -> Result<(), Error> {
-        let is_null =
-            |version: &Version| version.content.version_id() == Some(ObjectVersionId::Null);
-        if is_null(version)
-            || !self
-                .retained_version(key, hash)?
-                .is_some_and(|noted| is_null(&noted))
-        {
-            self.rows.insert_bytes(
-                tables::RETAINED_VERSIONS,
-                &retained::key_of(key, hash),
-                retained::row_of(version).into(),
-            );
-        }
-        Ok(())
-    }
-
+    /// Returns whether this node has a whole copy of a block that is not a suspect.
     fn is_here(&self, hash: ContentHash) -> Result<bool, Error> {
         self.rows.has(tables::BLOCKS, &hash.0)
     }
 
-    /// The block that must arrive before the bytes of a covered version can go. `None`: they can
-    /// go now.
-    fn wait(
-        &self,
-        key: &KeyBytes,
-        covered: &Version,
-        new: &Record,
-    ) -> Result<Option<ContentHash>, Error> {
-        let record_of = |blob| self.rows.record(self.hasher.key(blob));
-        let wait = retention::wait(tables::key_of(key).blob, covered, new, record_of, |hash| {
-            self.is_here(hash)
-        })?;
-        Ok(wait.map(|wait| match wait {
-            Wait::Archive(archived) => archive_token(archived),
-            Wait::Block(hash) => hash,
-        }))
-    }
-
-    /// The retained rows between two keys.
-    fn retained(
-        &self,
-        (first, last): (RetainedBytes, RetainedBytes),
-    ) -> Result<Vec<RetainedBytes>, Error> {
-        let rows = self.rows.range(tables::RETAINED, &first..=&last)?;
-        rows.map(|row| Ok(*row?.0.value())).collect()
-    }
-
-    /// What the record retains until the bytes of `wait` are here.
-    fn waiting(&self, key: &KeyBytes, wait: ContentHash) -> Result<Vec<ContentHash>, Error> {
-        Ok(self
-            .retained(tables::retained_until(key, wait))?
-            .iter()
-            .map(tables::retained_hash)
-            .collect())
-    }
-
-    /// Releases what the record retained until the bytes of `wait` are here.
-    fn release(&mut self, key: &KeyBytes, wait: ContentHash) -> Result<(), Error> {
-        self.waiting(key, wait)?
-            .into_iter()
-            .try_for_each(|hash| self.release_one(key, wait, hash))
-    }
-
-    fn release_one(
-        &mut self,
-        key: &KeyBytes,
-        wait: ContentHash,
-        hash: ContentHash,
-    ) -> Result<(), Error> {
-        self.rows
-            .remove(tables::RETAINED, &tables::retained_bytes(key, wait, hash));
-        if !self.is_retained(key, hash)? {
-            self.rows
-                .remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
-        }
-        self.disclaim_unless_retained(key, hash)
-    }
-
-    fn is_retained(&self, key: &KeyBytes, hash: ContentHash) -> Result<bool, Error> {
-        Ok(!self.rows_retaining(key, hash)?.is_empty())
-    }
-
-    /// The rows by which a record retains a block. Costs one seek for each block that the
-    /// record waits for.
-    fn rows_retaining(
-        &self,
-        key: &KeyBytes,
-        hash: ContentHash,
-    ) -> Result<Vec<RetainedBytes>, Error> {
-        let (first, last) = tables::retained_by(key);
-        let mut rows = Vec::new();
-        let mut start = Bound::Included(first);
-        while let Some(row) = self
-            .rows
-            .range(tables::RETAINED, (start.as_ref(), Bound::Included(&last)))?
-            .next()
-        {
-            let wait = tables::awaited_hash(row?.0.value());
-            let row = tables::retained_bytes(key, wait, hash);
-            rows.extend(self.rows.has(tables::RETAINED, &row)?.then_some(row));
-            start = Bound::Excluded(tables::retained_until(key, wait).1);
-        }
-        Ok(rows)
-    }
-
-    /// Ends a claim, unless a live version of the record names the block or the record still
-    /// retains it for another covered version. Several versions of one record may have the same
-    /// bytes.
-    fn disclaim_unless_retained(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
-        let named = self
-            .rows
-            .get(tables::OWNERS, &tables::owner_bytes(hash, key))?
-            .is_some_and(|live| live.value());
-        if named || self.is_retained(key, hash)? {
-            Ok(())
-        } else {
-            self.disclaim(key, hash)
-        }
-    }
-
-    fn disclaim(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
-        self.rows
-            .remove(tables::OWNERS, &tables::owner_bytes(hash, key));
-        self.candidates.insert(hash);
-        if self.has_piece(hash)? && self.has_payload(key)? {
-            self.guards.on_covered(hash);
-        }
-        Ok(())
-    }
-
-    /// A live version no longer names a block. If it is missing, another record takes over, or it
-    /// is missing no more.
-    fn update_missing(&mut self, hash: ContentHash) -> Result<(), Error> {
-        if !self.rows.has(tables::MISSING, &hash.0)? {
-            return Ok(());
-        }
-        match self.claimants(hash)?.into_iter().find(|(_, live)| *live) {
-            Some((other, _)) => {
-                let size = self.named_size(&other, hash)?;
-                self.rows.insert(tables::MISSING, &hash.0, (size, &other));
-            }
-            None => {
-                self.rows.remove(tables::MISSING, &hash.0);
-                self.stop_awaiting(hash)?;
-                self.forget_damage(hash)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether a live version of a record names any block.
-    fn has_payload(&self, key: &KeyBytes) -> Result<bool, Error> {
-        let record = self
-            .rows
-            .get(tables::RECORDS, key)?
-            .map(|row| encoding::record_of(row.value()))
-            .transpose()?;
-        Ok(record.is_some_and(|record| record.payloads().next().is_some()))
-    }
-
+    /// Marks a block as one whose copy or shard on this node was damaged.
     fn note_damage(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.rows.has(tables::DAMAGED, &hash.0)? {
             self.rows.insert(tables::DAMAGED, &hash.0, ());
@@ -546,151 +263,98 @@ impl<'guards> Batch<'guards> {
         Ok(())
     }
 
-    /// Forgets that the copy of a block was damaged. Returns whether it was.
+    /// Removes the mark that [`Self::note_damage`] sets. Returns whether the block was marked as
+    /// damaged.
     fn forget_damage(&mut self, hash: ContentHash) -> Result<bool, Error> {
-        let was = self.rows.has(tables::DAMAGED, &hash.0)?;
-        if was {
+        let was_damaged = self.rows.has(tables::DAMAGED, &hash.0)?;
+        if was_damaged {
             self.rows.remove(tables::DAMAGED, &hash.0);
             self.outcome.usage.damaged = self.outcome.usage.damaged.saturating_sub(1);
         }
-        Ok(was)
+        Ok(was_damaged)
     }
 
-    /// The records that claim a block, each with whether a live version names it.
-    fn claimants(&self, hash: ContentHash) -> Result<Vec<(KeyBytes, bool)>, Error> {
-        let (first, last) = tables::owners_of(hash);
-        let rows = self.rows.range(tables::OWNERS, &first..=&last)?;
-        rows.map(|row| row.map(|(pair, live)| (tables::owner_key(pair.value()), live.value())))
-            .collect()
-    }
-
-    /// Whether an undecided write has pinned a block, or it is a shard.
-    fn is_pinned(&self, hash: ContentHash) -> Result<bool, Error> {
-        Ok(self.rows.is_pinned(hash)? || self.block_of_shard(hash)?.is_some())
-    }
-
-    fn references(&self, hash: ContentHash) -> Result<References, Error> {
-        let (first, last) = tables::owners_of(hash);
-        Ok(References {
-            is_used_by_record: self
-                .rows
-                .range(tables::OWNERS, &first..=&last)?
-                .next()
-                .transpose()?
-                .is_some(),
-            is_pinned: self.is_pinned(hash)?,
-            is_deferred: self.rows.has(tables::DEFERRED, &hash.0)?,
-            is_in_use: self.guards.is_guarded(hash),
-        })
-    }
-
-    fn named_size(&self, key: &KeyBytes, hash: ContentHash) -> Result<u64, Error> {
-        let record = self
-            .rows
-            .get(tables::RECORDS, key)?
-            .map(|row| encoding::record_of(row.value()))
-            .transpose()?;
-        Ok(record
-            .and_then(|record| record.blocks().find(|block| block.hash == hash))
-            .map_or(0, |block| block.size))
-    }
-
-    /// Adds a block whose bytes are here: in `inline`, or else in a file at that location.
-    pub(crate) fn block(
+    /// Adds a kept copy of a block, or replaces the copy that is here. A small block brings its
+    /// bytes in `inline`. A large block is in a file at `location`.
+    pub(crate) fn add_block(
         &mut self,
         hash: ContentHash,
         size: u64,
         inline: Option<&Bytes>,
         location: Location,
     ) -> Result<(), Error> {
+        // The block is deleted again at the end of the commit if nothing refers to it.
         self.candidates.insert(hash);
         self.outcome.resolved.push(hash);
         self.replace_suspect(hash, location)?;
-        let is_here = self.is_here(hash)?;
-        if is_here {
+        let was_here = self.is_here(hash)?;
+        if was_here {
             self.unmark_cache(hash)?;
         }
+
         if let Some(bytes) = inline {
-            if !is_here || inline::get(&self.rows, hash)?.as_ref() != Some(bytes) {
-                if is_here {
+            // The stored bytes of the same hash differ only if they are corrupt.
+            let is_stored_intact =
+                was_here && inline::get(&self.rows, hash)?.as_ref() == Some(bytes);
+            if !is_stored_intact {
+                if was_here {
                     inline::remove(&mut self.rows, hash)?;
                 }
                 inline::insert(&mut self.rows, hash, bytes.clone());
                 self.outcome.inline_added += size;
             }
         } else {
-            // The new file is known to be whole, and an older object is not.
+            // The new file has just been verified. An older object in the remote tier has not, so
+            // replace it.
             self.send_again(hash, size)?;
-            self.locate(hash, size, location)?;
+            self.set_location(hash, size, location)?;
             self.newly_kept.push(hash);
         }
-        if is_here {
-            return Ok(());
+
+        if !was_here {
+            self.list_block(hash, size)?;
         }
+        Ok(())
+    }
+
+    /// Lists a block that has just arrived as here. If it was missing, releases the old blocks that
+    /// records retained until its arrival.
+    fn list_block(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         self.rows.insert(tables::BLOCKS, &hash.0, size);
         self.outcome.usage.blocks += 1;
         self.outcome.usage.block_bytes = self.outcome.usage.block_bytes.saturating_add(size);
         self.on_shard_found(hash)?;
-        if !self.rows.has(tables::MISSING, &hash.0)? {
-            return Ok(());
-        }
-        self.rows.remove(tables::MISSING, &hash.0);
-        self.outcome.replaced += u64::from(self.forget_damage(hash)?);
-        for (key, _) in self.claimants(hash)? {
-            self.release(&key, hash)?;
+
+        if self.rows.has(tables::MISSING, &hash.0)? {
+            self.rows.remove(tables::MISSING, &hash.0);
+            if self.forget_damage(hash)? {
+                self.outcome.replaced += 1;
+            }
+            self.release_in_all_records(hash)?;
         }
         Ok(())
     }
 
-    /// Stops counting a block as here. If a live version names it, it is missing now.
-    fn lose(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+    /// Stops counting a block as here, after its copy was damaged or evicted. If a live version
+    /// refers to the block, it becomes missing.
+    fn lose_copy(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let was_cache = self.unmark_cache(hash)?;
         self.unlist_block(hash, size)?;
         self.on_shard_lost(hash)?;
-        if let Some((key, _)) = self
-            .claimants(hash)?
-            .into_iter()
-            .find(|(_, is_live)| *is_live)
-        {
-            let size = self.named_size(&key, hash)?;
-            self.rows.insert(tables::MISSING, &hash.0, (size, &key));
+        if let Some(key) = self.live_referrer(hash)? {
+            self.mark_missing(hash, &key)?;
+            // Only the loss of a kept copy needs a repair.
             if !was_cache {
                 self.note_damage(hash)?;
             }
         }
-        self.drop_empty_claims(hash)
+        self.stop_retaining_if_gone(hash)
     }
 
-    /// Drops the claims of covered versions on a block, unless a shard or a suspect still needs
-    /// them.
-    fn drop_empty_claims(&mut self, hash: ContentHash) -> Result<(), Error> {
-        if self.has_piece(hash)? {
-            self.candidates.insert(hash);
-            return Ok(());
-        }
-        for (key, is_live) in self.claimants(hash)? {
-            self.drop_retained(&key, hash)?;
-            if !is_live {
-                self.rows
-                    .remove(tables::OWNERS, &tables::owner_bytes(hash, &key));
-            }
-        }
-        Ok(())
-    }
-
-    /// The record no longer retains those bytes, whatever they waited for.
-    fn drop_retained(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
-        for row in self.rows_retaining(key, hash)? {
-            self.rows.remove(tables::RETAINED, &row);
-            self.rows
-                .remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
-        }
-        Ok(())
-    }
-
-    /// Removes the bytes of a condemned block: a small one in this commit, and a file after it.
+    /// Deletes the bytes of a condemned block. A small block is deleted in this commit, and a file
+    /// after it.
     fn remove_bytes(&mut self, disk: DiskId, removal: Removal) -> Result<(), Error> {
-        self.outcome.collected.push(removal.hash);
+        self.outcome.deleted.push(removal.hash);
         match removal.size {
             Some(size) if size <= INLINE_MAX as u64 => {
                 inline::remove(&mut self.rows, removal.hash)?;
@@ -701,109 +365,102 @@ impl<'guards> Batch<'guards> {
         Ok(())
     }
 
-    /// Removes the rows that list a block as here. Its bytes on the disk stay.
+    /// Removes the rows that list a block as here, and queues the deletion of its object in the
+    /// remote tier. Its bytes on the disk stay.
     fn unlist_block(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         if size > INLINE_MAX as u64 {
-            self.unlocate(hash, size)?;
+            self.remove_location(hash, size)?;
         }
         self.rows.remove(tables::BLOCKS, &hash.0);
         self.rows.remove(tables::UNOWNED, &hash.0);
         self.outcome.usage.blocks = self.outcome.usage.blocks.saturating_sub(1);
         self.outcome.usage.block_bytes = self.outcome.usage.block_bytes.saturating_sub(size);
-        self.withdraw(hash, size)
+        self.withdraw_from_remote(hash, size)
     }
 
-    fn reason_to_collect(&self, hash: ContentHash) -> Reason {
-        if self.handed_off.contains(&hash) {
+    /// Describes the removal of a block that garbage collection deletes.
+    fn garbage_removal(&self, hash: ContentHash, size: u64) -> Removal {
+        let reason = if self.handed_off.contains(&hash) {
             Reason::HandedOff
         } else {
             Reason::Unnamed
+        };
+        Removal {
+            hash,
+            size: Some(size),
+            reason,
         }
     }
 
-    /// Collects blocks that no record claims, and writes the counters. Returns the rows for the
-    /// journal.
+    /// Deletes a block that is here, unless something refers to it or still uses it.
+    ///
+    /// An unreferenced block that has to stay for now is noted in [`tables::UNOWNED`], so that the
+    /// next start deletes it if nothing else does.
+    fn delete_block_if_garbage(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        if self.references(hash)?.are_durable() {
+            return Ok(());
+        }
+        // Another thread may guard the block at any time, so `condemn` checks for guards under its
+        // lock.
+        let must_stay = self.keep_covered(hash)? || !self.guards.condemn(hash);
+        if must_stay {
+            self.rows.insert(tables::UNOWNED, &hash.0, ());
+            return Ok(());
+        }
+
+        self.unmark_cache(hash)?;
+        self.remove_bytes(self.disk_of(hash)?, self.garbage_removal(hash, size))?;
+        self.unlist_block(hash, size)?;
+        // Shards of the block may be left, which readers still need.
+        if self.has_piece(hash)? {
+            self.rows.insert(tables::UNOWNED, &hash.0, ());
+        }
+        Ok(())
+    }
+
+    /// Ends the commit: deletes the blocks that have become garbage, and writes the counters.
+    /// Returns the outcome, and the rows for the journal.
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
-        self.collect_shards()?;
+        // Shards come first, because their files become candidates too.
+        self.unlist_garbage_shards()?;
         for hash in std::mem::take(&mut self.candidates) {
-            let Some(size) = self
-                .rows
-                .get(tables::BLOCKS, &hash.0)?
-                .map(|row| row.value())
-            else {
-                self.collect_suspect(hash)?;
-                continue;
-            };
-            if self.references(hash)?.are_durable() {
-                continue;
-            }
-            // Another thread may begin to use the block at any time, so `condemn` checks that
-            // under its lock.
-            if self.keep_covered(hash)? || !self.guards.condemn(hash) {
-                self.rows.insert(tables::UNOWNED, &hash.0, ());
-                continue;
-            }
-            self.unmark_cache(hash)?;
-            self.remove_bytes(
-                self.disk_of(hash)?,
-                Removal {
-                    hash,
-                    size: Some(size),
-                    reason: self.reason_to_collect(hash),
-                },
-            )?;
-            self.unlist_block(hash, size)?;
-            if self.has_piece(hash)? {
-                self.rows.insert(tables::UNOWNED, &hash.0, ());
+            match self.rows.number(tables::BLOCKS, &hash.0)? {
+                Some(size) => self.delete_block_if_garbage(hash, size)?,
+                None => self.delete_suspect_if_garbage(hash)?,
             }
         }
         self.queue_newly_kept()?;
+
         if let Some(mut log) = self.log.take() {
             log.close(&mut self.rows)?;
         }
         self.buckets.apply(&mut self.rows)?;
-        if self.outcome.usage != self.known {
-            self.rows.insert(
-                tables::META,
-                tables::USAGE,
-                tables::to_json(&[], &self.outcome.usage)?.as_slice(),
-            );
+        if self.outcome.usage != self.stored_usage {
+            let json = tables::to_json(&[], &self.outcome.usage)?;
+            self.rows
+                .insert(tables::META, tables::USAGE, json.as_slice());
         }
         Ok((self.outcome, self.rows.into_body()))
     }
 }
 
-/// Stands for an archived record in the rows that name the block for which a covered version
-/// waits.
-fn archive_token(archived: BlobId) -> ContentHash {
-    ContentHash(blake3::derive_key(
-        "gossip-cdn 2026 an awaited archived record",
-        archived.0.as_bytes(),
-    ))
-}
-
-/// The blocks that live versions name, with their sizes.
-fn named(record: &Record) -> BTreeMap<ContentHash, u64> {
-    record
-        .blocks()
-        .map(|block| (block.hash, block.size))
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use gossip_cdn_protocol::model::item::ItemHasher;
     use gossip_cdn_protocol::model::object::Object;
-    use gossip_cdn_protocol::model::object::archive::ArchiveLink;
+    use gossip_cdn_protocol::model::object::archive::{ArchiveLink, ObjectVersionId};
     use gossip_cdn_protocol::model::owner::OwnerId;
-    use gossip_cdn_protocol::{Content, Payload, Stamp, Store as _};
+    use gossip_cdn_protocol::{BlobId, Content, Payload, Stamp, Store as _, Version};
     use proptest::prelude::*;
     use redb::backends::InMemoryBackend;
     use redb::{Database, ReadableDatabase};
 
+    use super::references::named_blocks;
     use super::*;
     use crate::fixture::{CLUSTER, Fixture, blob, content, noise, write};
-    use crate::tables::StoreTable;
+    use crate::tables::{StoreTable, retained};
     use crate::view::{Memtables, View};
 
     fn hash_of(version: &Version) -> Option<ContentHash> {
@@ -1228,7 +885,7 @@ mod tests {
         heard.versions.push((at, version));
         let hasher = ItemHasher::new(CLUSTER);
         batch
-            .record(hasher.key(blob(at)), old, hasher.state(old).0)
+            .write_record(hasher.key(blob(at)), old, hasher.state(old).0)
             .unwrap();
     }
 
@@ -1293,14 +950,14 @@ mod tests {
         let named: BTreeSet<ContentHash> = heard
             .records
             .values()
-            .flat_map(|record| named(record).into_keys())
+            .flat_map(|record| named_blocks(record).into_keys())
             .collect();
         let missing = hashes(rows, tables::MISSING);
         assert_eq!(missing, named.difference(&here).copied().collect());
         let damaged = hashes(rows, tables::DAMAGED);
         assert!(damaged.is_subset(&missing) && usage.damaged == damaged.len() as u64);
 
-        let mut claimed: BTreeSet<ContentHash> = named.clone();
+        let mut referenced: BTreeSet<ContentHash> = named.clone();
         let mut described = BTreeSet::new();
         for row in rows.range(tables::RETAINED, ..).unwrap() {
             let row = row.unwrap().0;
@@ -1321,7 +978,7 @@ mod tests {
                 here.contains(&hash) && missing.contains(&wait),
                 "it waits for what is missing"
             );
-            claimed.insert(hash);
+            referenced.insert(hash);
             described.insert(retained::key_of(key, hash));
         }
         assert_eq!(
@@ -1332,8 +989,8 @@ mod tests {
                 .collect()
         );
         assert!(
-            here.is_subset(&claimed),
-            "nothing is here that nobody claims"
+            here.is_subset(&referenced),
+            "nothing is here that no record refers to"
         );
         assert!(hashes(rows, tables::UNOWNED).is_empty() && hashes(rows, tables::INLINE) == here);
         for row in rows.range(tables::OWNERS, ..).unwrap() {
@@ -1343,7 +1000,7 @@ mod tests {
                 .blob
                 .0
                 .as_u128()];
-            assert_eq!(live.value(), super::named(record).contains_key(&hash));
+            assert_eq!(live.value(), named_blocks(record).contains_key(&hash));
             assert!(live.value() || here.contains(&hash));
         }
     }
@@ -1371,7 +1028,7 @@ mod tests {
     proptest! {
             #![proptest_config(crate::fixture::cases(4000))]
             #[test]
-            fn indexes_claims_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
+            fn indexes_references_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
                 let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
                 let put = |change: &dyn Fn(&redb::WriteTransaction)| {
                     let transaction = database.begin_write().unwrap();
@@ -1387,14 +1044,14 @@ mod tests {
                 for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
                     let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
                     let hasher = ItemHasher::new("test");
-    let mut batch = Batch::new(rows, (&guards, &hasher), usage, BTreeSet::new());
+    let mut batch = Batch::new(rows, &guards, &hasher, usage, BTreeSet::new());
                     // Like the writer, remove damaged copies before anything else in a commit.
                     for step in commit {
                         let Step::Damage(bytes) = *step else { continue };
                         let hash = ContentHash::of(&[bytes]);
                         if here(&batch.rows).contains(&hash) {
                             inline::remove(&mut batch.rows, hash).unwrap();
-                            batch.damaged(hash, &crate::blocks::damage::Evidence::Inline, false).unwrap();
+                            batch.on_damage_report(hash, &crate::blocks::damage::Evidence::Inline, false).unwrap();
                             before.remove(&hash);
                             // Versions with these bytes, and versions that they cover, need not
                             // stay readable.
@@ -1408,7 +1065,7 @@ mod tests {
                     for step in commit {
                         match *step {
                             Step::Hear { at, writer, bytes, apart } => hear(&mut heard, &mut batch, at, writer, bytes, apart),
-                            Step::Arrive(bytes) => batch.block(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
+                            Step::Arrive(bytes) => batch.add_block(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
                             Step::Damage(_) | Step::Commit => (),
                         }
                         heard.note_readable(&here(&batch.rows));
@@ -1416,8 +1073,8 @@ mod tests {
                     }
                     let (outcome, _) = batch.finish().unwrap();
                     usage = outcome.usage;
-                    guards.end_deletions(&outcome.collected);
-                    recent.show(number + 1);
+                    guards.end_deletions(&outcome.deleted);
+                    recent.publish(number + 1);
                     // Now and then the tables take the rows in memory.
                     if number % 3 == 2 {
                         let rows = recent.freeze(number + 1);

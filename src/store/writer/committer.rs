@@ -40,7 +40,7 @@ pub(crate) struct Committer {
 }
 
 impl Committer {
-    /// Continues at the end of the journal.
+    /// Creates a committer that continues at the end of `journal`.
     pub(crate) fn new(shared: Arc<Shared>, journal: Journal) -> Self {
         Self {
             shared,
@@ -50,66 +50,73 @@ impl Committer {
         }
     }
 
-    /// Makes the first commit of a generation, with the identity of this node. No record claims the
-    /// blocks in `released`. `rows` replace those of the same name in the table of metadata.
+    /// Makes the first commit of a generation, which stores the node's `identity` and the
+    /// `meta_rows` for [`crate::tables::META`]. The blocks in `released` are deleted unless
+    /// something refers to them.
     pub(crate) fn begin_generation(
         &mut self,
         identity: Identity,
         released: BTreeSet<ContentHash>,
-        rows: Vec<(&str, Vec<u8>)>,
+        meta_rows: Vec<(&str, Vec<u8>)>,
     ) -> Result<(), Error> {
         let mut changes = self.begin(released)?;
-        changes.identify(identity.clone())?;
-        for (name, value) in rows {
-            changes.note(name, &value);
+        changes.set_identity(identity.clone())?;
+        for (name, value) in meta_rows {
+            changes.set_meta(name, &value);
         }
         let (outcome, rows) = changes.finish()?;
-        self.log(&rows, &outcome)?;
-        self.shared.guards.end_deletions(&outcome.collected);
-        self.shared
+        self.make_durable(&rows, &outcome)?;
+
+        let shared = &self.shared;
+        shared.guards.end_deletions(&outcome.deleted);
+        shared
             .space
             .has_cache
             .store(outcome.usage.has_evictable(), Ordering::Relaxed);
-        (*self.shared.usage.lock(), *self.shared.identity.lock()) = (outcome.usage, identity);
+        *shared.usage.lock() = outcome.usage;
+        *shared.identity.lock() = identity;
         Ok(())
     }
 
+    /// Begins the next commit. The blocks in `released` are candidates for its garbage collection.
     fn begin(&self, released: BTreeSet<ContentHash>) -> Result<Batch<'_>, Error> {
-        let Shared {
-            recent,
-            database,
-            guards,
-            usage,
-            ..
-        } = &*self.shared;
-        let rows = recent.change(self.journal.sequence(), || database.begin_read())?;
+        let shared = &self.shared;
+        let commit = self.journal.sequence();
+        let rows = shared
+            .recent
+            .change(commit, || shared.database.begin_read())?;
+        let usage = shared.usage.lock().clone();
         Ok(Batch::new(
             rows,
-            (guards, &self.shared.hasher),
-            usage.lock().clone(),
+            &shared.guards,
+            &shared.hasher,
+            usage,
             released,
         ))
     }
 
-    /// Stops writing after an error. The last commit can still be read.
+    /// Degrades the store after an error: nothing more is written until it is reopened, but the
+    /// last commit can still be read.
     pub(crate) fn fail(&mut self, error: &Error) {
         if let Err(error) = self.await_checkpoint() {
             tracing::debug!(%error, "the background checkpoint also failed after the write error");
         }
         let shared = &self.shared;
         shared.database.health.degrade(Degraded::of(error));
-        // Condemned blocks are not collected any more. Uploads that wait for that continue, and
-        // are refused.
+        // The condemned blocks will not be removed now. Release the uploads that wait for their
+        // removal, so that they can be refused.
         shared.guards.end_all_deletions();
         shared.database.open_read_only(shared.folder.database());
-        let why = shared
-            .database
-            .health
-            .degraded()
-            .map_or_else(|| error.to_string(), |degraded| degraded.why);
-        self.error = Some(StoreError(why));
+
+        let reason = match shared.database.health.degraded() {
+            Some(degraded) => degraded.why,
+            None => error.to_string(),
+        };
+        self.error = Some(StoreError(reason));
     }
 
+    /// Closes the database and opens it again, which begins a new generation. If that fails, the
+    /// store stays degraded.
     pub(crate) fn reopen(&mut self) -> Result<(), StoreError> {
         if let Err(error) = self.await_checkpoint() {
             self.fail(&error);
@@ -128,6 +135,8 @@ impl Committer {
         }
     }
 
+    /// Reopens the journal and the database, makes the first commit of the new generation, and
+    /// cleans up.
     fn open_again(&mut self) -> Result<(), Error> {
         self.journal = opening::reopen(&self.shared)?;
         unless_damaged(|| {
@@ -137,8 +146,11 @@ impl Committer {
         })
     }
 
-    /// Makes a batch durable, with released blocks and noted damage, and answers it. The caller
-    /// has to unlink the files in the outcome.
+    /// Commits a batch of requests, and answers them. The same commit deletes the `released` blocks
+    /// that nothing refers to, and acts on the `noted` damage.
+    ///
+    /// Returns `None` if the commit has failed. Otherwise the caller must pass the outcome to
+    /// [`unlink`].
     pub(crate) fn write(
         &mut self,
         batch: Vec<Request>,
@@ -150,37 +162,16 @@ impl Committer {
             answer_all(batch, &Err(error));
             return None;
         }
-        let commit = || {
-            let (outcome, rows) = self.change(&batch, released, noted)?;
-            if !rows.is_empty() {
-                drop(self.shared.counted.lock().take());
-            }
-            self.log(&rows, &outcome)?;
-            Ok(outcome)
-        };
-        match unless_damaged(commit) {
+        match unless_damaged(|| self.commit(&batch, released, noted)) {
             Ok(outcome) => {
-                self.shared.usage.lock().clone_from(&outcome.usage);
-                self.shared
-                    .space
-                    .has_cache
-                    .store(outcome.usage.has_evictable(), Ordering::Relaxed);
-                if let Some(identity) = &outcome.identity {
-                    self.shared.identity.lock().clone_from(identity);
-                }
-                outcome
-                    .resolved
-                    .iter()
-                    .for_each(|hash| self.shared.arrivals.forget(*hash));
-                self.note_chores(&outcome);
-                self.count_damage(&outcome);
-                log_damage(&outcome);
+                self.on_committed(&outcome);
                 self.shared.damages.clear(noted);
                 answer_all(batch, &Ok(()));
                 Some(outcome)
             }
             Err(error) => {
-                // Do this first, so that a client can read when it gets its answer.
+                // Switch to read-only mode first, so that a client can read as soon as it has its
+                // answer.
                 self.fail(&error);
                 answer_all(batch, &Err(store_error(error)));
                 None
@@ -188,42 +179,81 @@ impl Committer {
         }
     }
 
-    /// Applies the changes of a batch. Returns the rows for the journal.
-    fn change(
+    /// Computes the rows of a batch, and makes them durable.
+    fn commit(
+        &mut self,
+        batch: &[Request],
+        released: BTreeSet<ContentHash>,
+        noted: &Noted,
+    ) -> Result<Outcome, Error> {
+        let (outcome, rows) = self.apply(batch, released, noted)?;
+        if !rows.is_empty() {
+            // The summary that was computed at the opening may be outdated now.
+            drop(self.shared.counted.lock().take());
+        }
+        self.make_durable(&rows, &outcome)?;
+        Ok(outcome)
+    }
+
+    /// Brings the store's state in memory up to date with a commit that is durable.
+    fn on_committed(&self, outcome: &Outcome) {
+        let shared = &self.shared;
+        shared.usage.lock().clone_from(&outcome.usage);
+        shared
+            .space
+            .has_cache
+            .store(outcome.usage.has_evictable(), Ordering::Relaxed);
+        if let Some(identity) = &outcome.identity {
+            shared.identity.lock().clone_from(identity);
+        }
+        for hash in &outcome.resolved {
+            shared.arrivals.forget(*hash);
+        }
+        self.note_chores(outcome);
+        self.count_damage(outcome);
+        log_damage(outcome);
+    }
+
+    /// Applies a batch to the memtable, where readers do not see it yet. Returns its outcome, and
+    /// its rows for the journal.
+    fn apply(
         &self,
         batch: &[Request],
         released: BTreeSet<ContentHash>,
         noted: &Noted,
     ) -> Result<(Outcome, Vec<u8>), Error> {
         let mut changes = self.begin(released)?;
-        // Damaged copies go before new ones are added.
+        // Set damaged copies aside first, because this batch may bring their replacements.
         for (hash, evidence) in noted {
-            changes.damaged(*hash, evidence, self.shared.may_shed())?;
+            changes.on_damage_report(*hash, evidence, self.shared.may_shed())?;
         }
-        let mut key = None;
-        // Everything becomes durable at once, so blocks can come first. Then no record of this
-        // commit lacks them.
+        // Add the blocks before the records, so that no record of this commit finds them missing.
+        // The order does not affect durability: the whole commit is atomic.
         for row in batch.iter().flat_map(Request::blocks) {
             if row.is_cache {
-                changes.cached_block(row)
+                changes.add_cached_block(row)?;
             } else {
-                changes.block(row.hash, row.size, row.inline.as_ref(), row.location)
-            }?;
+                changes.add_block(row.hash, row.size, row.inline.as_ref(), row.location)?;
+            }
         }
+
+        let mut new_secret = None;
         for request in batch {
             match request {
                 Request::Persist(persist, ..) => changes.persist(persist)?,
                 Request::Shard(row, _) => changes.list_shard(row)?,
-                Request::Key(secret, _) => key = Some(*secret),
+                Request::Key(secret, _) => new_secret = Some(*secret),
                 Request::RemoteTier(change, _) => changes.change_remote(*change)?,
-                Request::Schedule(rows, _) => changes.reschedule(rows),
+                Request::Schedule(change, _) => changes.reschedule(change),
                 Request::Strays(disk, hashes, _) => {
                     changes.delete_strays(*disk, hashes, &self.shared)?
                 }
-                Request::ForgetDropped(keys, _) => keys
-                    .iter()
-                    .try_for_each(|key| changes.forget_dropped(key))?,
-                Request::Meta(name, value, _) => changes.note(name, value),
+                Request::ForgetDropped(keys, _) => {
+                    for key in keys {
+                        changes.forget_dropped(key)?;
+                    }
+                }
+                Request::Meta(name, value, _) => changes.set_meta(name, value),
                 Request::Block(..)
                 | Request::Reopen(_)
                 | Request::Checkpoint(_)
@@ -232,76 +262,97 @@ impl Committer {
             }
         }
         changes.evict(&self.shared.excess_of_blocks(), &self.shared)?;
-        // An incarnation that was raised before belongs to the old key.
-        if let Some(secret) = key {
+
+        // A new key begins with incarnation 1. It is written last, because any incarnation that
+        // this batch has stored belongs to the old key.
+        if let Some(secret) = new_secret {
             let node_credentials = self.shared.identity.lock().node_credentials.clone();
-            changes.identify(Identity::new(secret, 1, node_credentials.as_ref(), None))?;
+            changes.set_identity(Identity::new(secret, 1, node_credentials.as_ref(), None))?;
         }
         changes.finish()
     }
 
-    /// Makes the rows of a commit durable, and shows them to readers.
-    fn log(&mut self, rows: &[u8], outcome: &Outcome) -> Result<(), Error> {
-        if !rows.is_empty() {
-            if !self.append(rows)? {
-                return self.checkpoint_all();
-            }
-            self.shared.commits.fetch_add(1, Ordering::Relaxed);
-            self.shared
-                .journal_backlog
-                .fetch_add(rows.len() as u64, Ordering::Relaxed);
-            self.shared.owed.fetch_add(
-                reserve::growth(rows.len() as u64, outcome.inline_added),
-                Ordering::Relaxed,
-            );
-            let freed =
-                |before: u64| Some((before + outcome.removed).saturating_sub(outcome.inline_added));
-            self.shared
-                .freed
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, freed)
-                .ok();
-            self.shared.recent.show(self.journal.sequence());
+    /// Makes the rows of a commit durable and visible to readers, and starts a checkpoint if one is
+    /// due.
+    fn make_durable(&mut self, rows: &[u8], outcome: &Outcome) -> Result<(), Error> {
+        if rows.is_empty() {
+            return self.checkpoint_if_due();
         }
+        if !self.append(rows)? {
+            // The rows do not fit into the journal, so they go directly to the tables.
+            return self.checkpoint_all();
+        }
+        self.count_appended(rows.len() as u64, outcome);
+        self.shared.recent.publish(self.journal.sequence());
         self.checkpoint_if_due()
     }
 
-    /// Appends to the journal. Continues in its other half if the current one is full.
+    /// Updates the store's counters after a commit of `bytes` was appended to the journal.
+    fn count_appended(&self, bytes: u64, outcome: &Outcome) {
+        let shared = &self.shared;
+        shared.commits.fetch_add(1, Ordering::Relaxed);
+        shared.journal_backlog.fetch_add(bytes, Ordering::Relaxed);
+        let table_growth = reserve::growth(bytes, outcome.inline_added);
+        shared.owed.fetch_add(table_growth, Ordering::Relaxed);
+
+        // New small blocks reuse the pages that removed rows have freed.
+        let update =
+            |freed: u64| Some((freed + outcome.removed).saturating_sub(outcome.inline_added));
+        shared
+            .freed
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, update)
+            .ok();
+    }
+
+    /// Appends a record to the journal, in its other half if the current half is full. Returns
+    /// false if the record could not be placed in either half.
     fn append(&mut self, body: &[u8]) -> Result<bool, Error> {
         if self.journal.append(body)? {
             return Ok(true);
         }
+        // The other half can be reused only after its checkpoint has ended.
         self.await_checkpoint()?;
-        Ok(self.journal.turn() && self.journal.append(body)?)
+        if !self.journal.switch_half() {
+            return Ok(false);
+        }
+        Ok(self.journal.append(body)?)
     }
 
     /// Starts a background checkpoint if half of the journal is full, or if the disk is nearly
     /// full.
     fn checkpoint_if_due(&mut self) -> Result<(), Error> {
+        // Take the result of a checkpoint that has ended meanwhile.
         if !self.shared.is_checkpointing.load(Ordering::Acquire) {
             self.await_checkpoint()?;
         }
+        // On a nearly full disk, rows go to the tables early, so that the free space accounts for
+        // them.
         let is_due = self.journal.has_full_half()
-            || !self.journal.is_empty() && self.shared.is_nearly_full();
+            || (!self.journal.is_empty() && self.shared.is_nearly_full());
         if is_due && self.checkpoint.is_none() {
             self.checkpoint = Some(Checkpoint::begin(&self.shared, self.journal.sequence())?);
         }
         Ok(())
     }
 
-    /// Waits for the background checkpoint, if one is running.
+    /// Waits for the background checkpoint, if there is one, and frees its records in the journal.
     pub(crate) fn await_checkpoint(&mut self) -> Result<(), Error> {
         if let Some(checkpoint) = self.checkpoint.take() {
-            let Checkpointed { until, bytes, owed } = checkpoint.wait()?;
+            let Checkpointed {
+                until,
+                bytes,
+                table_growth,
+            } = checkpoint.wait()?;
             self.journal.release(until);
             self.shared
                 .journal_backlog
                 .fetch_sub(bytes, Ordering::Relaxed);
-            self.shared.owed.fetch_sub(owed, Ordering::Relaxed);
+            self.shared.owed.fetch_sub(table_growth, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Checkpoints the whole journal, and waits for the end.
+    /// Checkpoints the whole journal unless it is empty, and waits until that has ended.
     pub(crate) fn checkpoint(&mut self) -> Result<(), Error> {
         self.await_checkpoint()?;
         if self.journal.is_empty() {
@@ -311,37 +362,35 @@ impl Committer {
         }
     }
 
-    /// Puts all rows in memory into the tables, including those that did not fit into the journal.
+    /// Writes all rows in memory to the tables in one durable commit, including rows that did not
+    /// fit into the journal. The journal is empty afterwards.
     pub(crate) fn checkpoint_all(&mut self) -> Result<(), Error> {
         self.await_checkpoint()?;
         let until = self.journal.sequence();
-        checkpoint::put(
-            &self.shared,
-            &self.shared.recent.freeze(until),
-            until,
-            usize::MAX,
-        )?;
+        let rows = self.shared.recent.freeze(until);
+        checkpoint::put(&self.shared, &rows, until, usize::MAX)?;
         self.journal.restart();
         self.shared.journal_backlog.store(0, Ordering::Relaxed);
         self.shared.owed.store(0, Ordering::Relaxed);
         Ok(())
     }
 
+    /// Leaves notes for the upkeep of each online disk: its new strays, and whether it has received
+    /// files.
     fn note_chores(&self, outcome: &Outcome) {
         for (disk, hash) in &outcome.strays {
-            self.shared
-                .online_disk(*disk)
-                .inspect(|disk| _ = disk.chores.lock().strays.insert(*hash));
+            if let Some(disk) = self.shared.online_disk(*disk) {
+                disk.chores.lock().strays.insert(*hash);
+            }
         }
-        for disk in outcome
-            .filled
-            .iter()
-            .filter_map(|disk| self.shared.online_disk(*disk))
-        {
-            disk.chores.lock().has_files = true;
+        for disk in &outcome.filled {
+            if let Some(disk) = self.shared.online_disk(*disk) {
+                disk.chores.lock().has_files = true;
+            }
         }
     }
 
+    /// Adds the damage that a commit has found or repaired to the store's counts.
     fn count_damage(&self, outcome: &Outcome) {
         self.shared.damages.count(|counts| {
             counts.blocks += outcome.damaged.len() as u64;
@@ -351,8 +400,9 @@ impl Committer {
     }
 }
 
+/// Logs the copies that a commit has found to be damaged or gone.
 fn log_damage(outcome: &Outcome) {
-    let mut gone = 0;
+    let mut gone_files = 0;
     for (hash, cause) in &outcome.damaged {
         match cause {
             Some(SuspectCause::Mismatch) => {
@@ -363,31 +413,31 @@ fn log_damage(outcome: &Outcome) {
             }
             // The disk has logged that it is offline.
             Some(SuspectCause::Offline) => {}
-            None => gone += 1,
+            None => gone_files += 1,
         }
     }
-    if gone > 0 {
+    if gone_files > 0 {
         tracing::error!(
-            files = gone,
-            "block files are gone from their disk; they will be fetched again if another node \
-             has a copy"
+            files = gone_files,
+            "block files are gone from their disk; they will be fetched again if another node has \
+             a copy"
         );
     }
 }
 
-/// Removes the files that a commit has released. Those on an offline disk are strays when it
-/// returns.
+/// Unlinks the block files that a commit has removed, and ends the garbage collection of its
+/// blocks. Files on an offline disk become strays when that disk returns.
 pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
     for (disk, removal) in &outcome.removals {
         if let Some(disk) = shared.online_disk(*disk) {
             disk.remove(*removal);
         }
     }
-    shared.guards.end_deletions(&outcome.collected);
+    shared.guards.end_deletions(&outcome.deleted);
 }
 
 fn answer_all(batch: Vec<Request>, result: &Result<(), StoreError>) {
-    batch
-        .into_iter()
-        .for_each(|request| answer(request, result.clone()));
+    for request in batch {
+        answer(request, result.clone());
+    }
 }

@@ -15,31 +15,33 @@ use tokio::sync::{mpsc, oneshot};
 use crate::blocks::guards::BlockGuard;
 use crate::disks::file::{TempFile, Unlisted};
 use crate::disks::{DiskId, Location};
+use crate::objects::schedule::ScheduleChange;
 use crate::remote::RemoteChange;
 use crate::shards::ShardRow;
 use crate::tables::KeyBytes;
 use crate::{Booking, Shared, Store, log};
 
-/// Most requests in the queue. Callers wait while it is full. Two full batches: one is being
-/// committed, one waits.
+/// The capacity of the queue: two full batches, one that is being committed and one that waits.
+/// Callers wait while the queue is full.
 const QUEUE: usize = 2048;
-/// With more bytes in unanswered requests, a client's write might soon wait. About what one message
-/// of a peer brings.
+/// If the unanswered requests have more bytes than this, a client's write might soon wait. It is
+/// about the size of one message from a peer.
 const BEHIND: usize = 1 << 20;
-/// Weight of a member in a batch, in bytes: about its row.
+/// The approximate size of a member's row in bytes.
 const MEMBER_BYTES: usize = 1024;
 
-/// Gets the result of a change.
+/// The channel on which the writer reports the result of a request.
 pub type Reply = oneshot::Sender<Result<(), StoreError>>;
 
-/// A block whose bytes are here: in this value if it is small, else durably in its file.
+/// A block that is to be added to the database. A small block brings its bytes, and a large block
+/// is already durable in its file.
 pub(crate) struct BlockRow {
     pub(crate) hash: ContentHash,
     pub(crate) size: u64,
     pub(crate) inline: Option<Bytes>,
     /// Where its file is, if it has one.
     pub(crate) location: Location,
-    /// Only readers want it.
+    /// Whether the block was fetched only for readers, and so becomes a cached copy.
     pub(crate) is_cache: bool,
     /// Keeps an earlier garbage collection from unlinking the file before the row is committed.
     pub(crate) _guard: BlockGuard,
@@ -47,7 +49,7 @@ pub(crate) struct BlockRow {
 }
 
 impl BlockRow {
-    /// A kept block that goes into the database.
+    /// Returns the row for a kept block that is stored inside the database.
     pub(crate) fn small(shared: &Arc<Shared>, hash: ContentHash, bytes: Bytes) -> Self {
         let size = bytes.len() as u64;
         Self {
@@ -56,7 +58,7 @@ impl BlockRow {
         }
     }
 
-    /// A kept block whose file has its final name.
+    /// Returns the row for a kept block whose file has its final name.
     pub(crate) fn of_file(
         shared: &Arc<Shared>,
         hash: ContentHash,
@@ -74,7 +76,7 @@ impl BlockRow {
         }
     }
 
-    /// Keeps the space of an upload booked until the row counts it.
+    /// Attaches the space reservation of an upload, which then lasts until the row is committed.
     pub(crate) fn with(self, booking: Booking) -> Self {
         Self {
             _guard: self._guard.with(booking),
@@ -84,8 +86,8 @@ impl BlockRow {
 }
 
 impl Shared {
-    /// Makes the file of a block durable under its name, with its tree if it has one. The caller
-    /// queues the row.
+    /// Durably gives the temporary file of a block, and that of its Merkle tree if it has one,
+    /// their final names. Returns the block's row, which the caller must queue.
     pub(crate) fn place(
         self: &Arc<Self>,
         hash: ContentHash,
@@ -93,6 +95,8 @@ impl Shared {
         data: &TempFile,
         tree: Option<&TempFile>,
     ) -> io::Result<BlockRow> {
+        // The row guards the block, so no new garbage collection can begin. One that is under way
+        // must end first, or it would unlink the new file.
         let row = BlockRow::of_file(self, hash, size, self.disks.locate(data.disk()));
         self.guards.wait_for_deletion(hash);
         data.disk().place(hash, data, tree)?;
@@ -103,24 +107,26 @@ impl Shared {
     }
 }
 
+/// A request to the writer.
 pub(crate) enum Request {
     /// A change, with the blocks that waited for its records.
     Persist(Persist, Vec<BlockRow>, Reply),
+    /// Adds a block.
     Block(BlockRow, Option<Reply>),
-    /// Lists a block as a shard.
+    /// Lists a stored file as a shard of a block.
     Shard(ShardRow, Reply),
-    /// Makes that Ed25519 seed the key of this node. Its incarnations begin anew.
+    /// Makes this Ed25519 seed the key of the node. Its incarnations begin again at 1.
     Key([u8; 32], Reply),
     /// Stores a single value under its name.
     Meta(&'static str, Vec<u8>, Reply),
-    /// Adds (true) or removes (false) rows of the schedule.
-    Schedule(Vec<(Vec<u8>, bool)>, Reply),
+    /// Removes and adds rows of the schedule of expiry.
+    Schedule(ScheduleChange, Reply),
     /// Notes what happened in the remote tier.
     RemoteTier(RemoteChange, Reply),
     /// Deletes those files on a disk that the database does not list there, and that nothing waits
     /// for.
     Strays(DiskId, Vec<ContentHash>, Reply),
-    /// Gives up the dropped objects of these records.
+    /// Deletes the dropped objects of these records for good.
     ForgetDropped(Vec<KeyBytes>, Reply),
     /// Opens the store again.
     Reopen(Reply),
@@ -134,25 +140,23 @@ pub(crate) enum Request {
 }
 
 impl Request {
+    /// Estimates how many bytes the request adds to a commit.
     pub(crate) fn weight(&self) -> usize {
-        let bytes = self
-            .blocks()
-            .iter()
-            .filter_map(|row| row.inline.as_ref())
-            .map(Bytes::len)
-            .sum::<usize>();
-        let Self::Persist(persist, ..) = self else {
-            return bytes;
-        };
-        let records = persist
-            .records
-            .iter()
-            .map(|change| record_size(&change.record))
-            .sum::<usize>();
-        records + persist.members.len() * MEMBER_BYTES + log::weight(&persist.log) + bytes
+        let mut bytes = 0;
+        for row in self.blocks() {
+            bytes += row.inline.as_ref().map_or(0, Bytes::len);
+        }
+        if let Self::Persist(persist, ..) = self {
+            for change in &persist.records {
+                bytes += record_size(&change.record);
+            }
+            bytes += persist.members.len() * MEMBER_BYTES;
+            bytes += log::weight(&persist.log);
+        }
+        bytes
     }
 
-    /// The blocks that come with the request.
+    /// Returns the blocks that come with the request.
     pub(crate) fn blocks(&self) -> &[BlockRow] {
         match self {
             Self::Persist(_, rows, _) => rows,
@@ -171,6 +175,7 @@ impl Request {
         }
     }
 
+    /// Consumes the request, and returns the channel for its result if it has one.
     fn reply(self) -> Option<Reply> {
         match self {
             Self::Persist(.., reply)
@@ -219,16 +224,13 @@ impl Store {
         }
     }
 
-    /// The same without waiting; `None` if the queue is full.
+    /// Reserves room for one more change without waiting. Returns `None` if the queue is full.
     pub fn try_room(&self) -> Option<Room> {
-        let permit = match self
-            .shared
-            .queue
-            .sender()
-            .map(mpsc::Sender::try_reserve_owned)
-        {
+        let sender = self.shared.queue.sender();
+        let permit = match sender.map(mpsc::Sender::try_reserve_owned) {
             Some(Ok(permit)) => Some(permit),
             Some(Err(TrySendError::Full(_))) => return None,
+            // The queue is closed. The change is refused when the caller submits it.
             Some(Err(TrySendError::Closed(_))) | None => None,
         };
         Some(Room {
@@ -237,8 +239,8 @@ impl Store {
         })
     }
 
-    /// Calls `listener` after every commit, on the writer's thread, when all its requests are
-    /// answered. There is one listener, the first.
+    /// Registers a `listener` that the writer's thread calls after every commit, once its requests
+    /// are answered. Only the first listener is kept.
     pub fn on_commit(&self, listener: impl Fn() + Send + Sync + 'static) {
         self.shared
             .queue
@@ -248,8 +250,8 @@ impl Store {
 }
 
 impl Room {
-    /// Queues one atomic change behind all earlier ones, with the bytes that waited for its
-    /// records. `reply` gets the result when the change is on disk or has failed.
+    /// Queues one atomic change behind all earlier changes, together with the small uploaded blocks
+    /// that its records refer to. `reply` gets the result when the change is durable or has failed.
     pub fn persist(self, persist: Persist, reply: Reply) {
         let blocks = self.store.shared.take_waiting(&persist);
         let request = Request::Persist(persist, blocks, reply);
@@ -264,37 +266,38 @@ impl Room {
 impl Queue {
     pub(crate) fn new() -> (Self, mpsc::Receiver<Request>) {
         let (sender, receiver) = mpsc::channel(QUEUE);
-        (
-            Self {
-                sender: Mutex::new(Some(sender)),
-                weight: AtomicUsize::new(0),
-                listener: OnceLock::new(),
-            },
-            receiver,
-        )
+        let queue = Self {
+            sender: Mutex::new(Some(sender)),
+            weight: AtomicUsize::new(0),
+            listener: OnceLock::new(),
+        };
+        (queue, receiver)
     }
 
+    /// Adds a request to the weight of the unanswered requests.
     fn count(&self, request: &Request) {
         self.weight.fetch_add(request.weight(), Ordering::Relaxed);
     }
 
-    /// Whether the writer has so much to do that a client's write might soon wait.
+    /// Returns whether the writer has so much to do that a client's write might soon wait.
     pub(crate) fn is_behind(&self) -> bool {
         self.weight() > BEHIND
     }
 
-    /// About how many bytes the unanswered requests have.
+    /// Returns the approximate size of the unanswered requests in bytes.
     pub(crate) fn weight(&self) -> usize {
         self.weight.load(Ordering::Relaxed)
     }
 
-    /// Notes that requests of that weight are answered, and calls the listener.
+    /// Notes that requests of this total `weight` have been answered, and calls the listener.
     pub(crate) fn on_answered(&self, weight: usize) {
         self.weight.fetch_sub(weight, Ordering::Relaxed);
-        self.listener.get().iter().for_each(|listener| listener());
+        if let Some(listener) = self.listener.get() {
+            listener();
+        }
     }
 
-    /// Queues a request. Waits for room.
+    /// Queues a request, and waits for room if necessary. Fails if the queue is closed.
     pub(crate) async fn send(&self, request: Request) -> Result<(), StoreError> {
         let Some(sender) = self.sender() else {
             return Err(refuse(request));
@@ -308,13 +311,14 @@ impl Queue {
         Ok(())
     }
 
-    /// Queues a request, and waits until it is done.
+    /// Queues the request that `make_request` builds around a reply channel, and waits for its
+    /// result.
     pub(crate) async fn ask(
         &self,
-        request: impl FnOnce(Reply) -> Request,
+        make_request: impl FnOnce(Reply) -> Request,
     ) -> Result<(), StoreError> {
         let (reply, done) = oneshot::channel();
-        self.send(request(reply)).await?;
+        self.send(make_request(reply)).await?;
         done.await.unwrap_or_else(|_| {
             Err(StoreError(
                 "the store's writer thread has stopped".to_owned(),
@@ -348,13 +352,14 @@ impl Queue {
     }
 }
 
-/// Refuses a request, because the queue is closed.
+/// Answers a request with the error that the store is closed, and returns that error.
 fn refuse(request: Request) -> StoreError {
     let error = StoreError("the store is closed".to_owned());
     answer(request, Err(error.clone()));
     error
 }
 
+/// Sends `result` to the caller that made `request`, if it wants one.
 pub(crate) fn answer(request: Request, result: Result<(), StoreError>) {
     if let Some(reply) = request.reply()
         && reply.send(result).is_err()

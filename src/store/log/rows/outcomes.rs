@@ -1,8 +1,10 @@
 //! The on-disk encoding of a slot of ordered writes. Numbers in parentheses are sizes in bytes.
 //!
 //! ```text
-//! outcomes   period, the floor as a list of at most one stamp (8) and log (16), count, then each outcome
-//! outcome    blob (16), name of the request (16), requester (16), kind of verdict (1), the fields of the verdict
+//! outcomes   period, the floor as a list of at most one stamp (8) and log (16), count,
+//!            then each outcome
+//! outcome    blob (16), name of the request (16), requester (16), kind of verdict (1),
+//!            the fields of the verdict
 //! ```
 //!
 //! A version is encoded as in a record ([`crate::tables::encoding`]). The id of a version is its
@@ -16,8 +18,9 @@ use redb::Error;
 use uuid::Uuid;
 
 use super::damaged;
-use crate::tables::encoding::{Rest, write_number, write_version};
+use crate::tables::encoding::{RowReader, write_number, write_version};
 
+// The kinds of verdict. All after the first two are rejections.
 const WRITTEN: u8 = 0;
 const REPEATED: u8 = 1;
 const UNEXPECTED_ABSENCE: u8 = 2;
@@ -36,11 +39,14 @@ const ARCHIVED: u8 = 14;
 const METADATA_TOO_LARGE: u8 = 15;
 const SOURCE_GONE: u8 = 16;
 
+/// Appends the encoding of `outcomes` to `bytes`.
 pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
     write_number(bytes, outcomes.period);
     match outcomes.floor {
         Some(Floor { log, stamp }) => {
-            write_version_id(bytes, &[1], VersionId { stamp, writer: log })
+            bytes.push(1);
+            bytes.extend_from_slice(&stamp.0.to_be_bytes());
+            bytes.extend_from_slice(log.0.as_bytes());
         }
         None => bytes.push(0),
     }
@@ -51,19 +57,24 @@ pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
         verdict,
     } in &outcomes.list
     {
-        [request.blob.0, request.name, requester.0]
-            .iter()
-            .for_each(|id| bytes.extend_from_slice(id.as_bytes()));
-        match verdict {
-            Verdict::Written { version, replaced } => {
-                bytes.extend([WRITTEN, u8::from(*replaced)]);
-                write_version(bytes, version);
-            }
-            Verdict::Repeated { version, replaced } => {
-                write_version_id(bytes, &[REPEATED, u8::from(*replaced)], *version)
-            }
-            Verdict::Rejected(rejection) => write_rejection(bytes, *rejection),
+        bytes.extend_from_slice(request.blob.0.as_bytes());
+        bytes.extend_from_slice(request.name.as_bytes());
+        bytes.extend_from_slice(requester.0.as_bytes());
+        write_verdict(bytes, verdict);
+    }
+}
+
+fn write_verdict(bytes: &mut Vec<u8>, verdict: &Verdict) {
+    match verdict {
+        Verdict::Written { version, replaced } => {
+            bytes.extend([WRITTEN, u8::from(*replaced)]);
+            write_version(bytes, version);
         }
+        Verdict::Repeated { version, replaced } => {
+            bytes.extend([REPEATED, u8::from(*replaced)]);
+            write_version_id(bytes, *version);
+        }
+        Verdict::Rejected(rejection) => write_rejection(bytes, *rejection),
     }
 }
 
@@ -71,10 +82,14 @@ fn write_rejection(bytes: &mut Vec<u8>, rejection: Rejection) {
     match rejection {
         Rejection::Unexpected(None) => bytes.push(UNEXPECTED_ABSENCE),
         Rejection::Unexpected(Some(hash)) => {
-            bytes.extend([UNEXPECTED_PAYLOAD].into_iter().chain(hash.0))
+            bytes.push(UNEXPECTED_PAYLOAD);
+            bytes.extend_from_slice(&hash.0);
         }
         Rejection::Unknown => bytes.push(UNKNOWN),
-        Rejection::Deleted(version) => write_version_id(bytes, &[DELETED], version),
+        Rejection::Deleted(version) => {
+            bytes.push(DELETED);
+            write_version_id(bytes, version);
+        }
         Rejection::NoSuchVersion => bytes.push(NO_SUCH_VERSION),
         Rejection::Exists => bytes.push(EXISTS),
         Rejection::NoBucket => bytes.push(NO_BUCKET),
@@ -89,59 +104,68 @@ fn write_rejection(bytes: &mut Vec<u8>, rejection: Rejection) {
     }
 }
 
-fn write_version_id(bytes: &mut Vec<u8>, head: &[u8], id: VersionId) {
-    bytes.extend_from_slice(head);
+fn write_version_id(bytes: &mut Vec<u8>, id: VersionId) {
     bytes.extend_from_slice(&id.stamp.0.to_be_bytes());
     bytes.extend_from_slice(id.writer.0.as_bytes());
 }
 
-pub(super) fn read(rest: &mut Rest<'_>) -> Result<Outcomes, Error> {
-    let period = rest.number()?;
-    let floor = if rest.array()? == [0] {
-        None
-    } else {
+/// Decodes what [`write()`] has encoded.
+pub(super) fn read(reader: &mut RowReader<'_>) -> Result<Outcomes, Error> {
+    let period = reader.number()?;
+    let has_floor = reader.boolean()?;
+    let floor = if has_floor {
         Some(Floor {
-            stamp: rest.stamp()?,
-            log: rest.node()?,
+            stamp: reader.stamp()?,
+            log: reader.node()?,
         })
+    } else {
+        None
     };
-    let list = (0..rest.number()?).map(|_| {
-        let request = RequestId {
-            blob: BlobId(Uuid::from_bytes(rest.array()?)),
-            name: Uuid::from_bytes(rest.array()?),
-        };
-        Ok(Outcome {
-            request,
-            requester: rest.node()?,
-            verdict: read_verdict(rest)?,
-        })
-    });
+    let count = reader.number()?;
+    let list = (0..count)
+        .map(|_| read_outcome(reader))
+        .collect::<Result<_, Error>>()?;
     Ok(Outcomes {
         period,
         floor,
-        list: list.collect::<Result<_, Error>>()?,
+        list,
     })
 }
 
-fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
-    let [kind] = rest.array()?;
-    Ok(Verdict::Rejected(match kind {
-        WRITTEN => {
-            return Ok(Verdict::Written {
-                replaced: rest.array()? != [0],
-                version: Box::new(rest.version()?),
-            });
-        }
-        REPEATED => {
-            return Ok(Verdict::Repeated {
-                replaced: rest.array()? != [0],
-                version: read_version_id(rest)?,
-            });
-        }
+fn read_outcome(reader: &mut RowReader<'_>) -> Result<Outcome, Error> {
+    let request = RequestId {
+        blob: BlobId(Uuid::from_bytes(reader.array()?)),
+        name: Uuid::from_bytes(reader.array()?),
+    };
+    Ok(Outcome {
+        request,
+        requester: reader.node()?,
+        verdict: read_verdict(reader)?,
+    })
+}
+
+fn read_verdict(reader: &mut RowReader<'_>) -> Result<Verdict, Error> {
+    let [kind] = reader.array()?;
+    Ok(match kind {
+        WRITTEN => Verdict::Written {
+            replaced: reader.boolean()?,
+            version: Box::new(reader.version()?),
+        },
+        REPEATED => Verdict::Repeated {
+            replaced: reader.boolean()?,
+            version: read_version_id(reader)?,
+        },
+        _ => Verdict::Rejected(read_rejection(reader, kind)?),
+    })
+}
+
+/// Reads the fields of a rejection, whose `kind` has been read already.
+fn read_rejection(reader: &mut RowReader<'_>, kind: u8) -> Result<Rejection, Error> {
+    Ok(match kind {
         UNEXPECTED_ABSENCE => Rejection::Unexpected(None),
-        UNEXPECTED_PAYLOAD => Rejection::Unexpected(Some(ContentHash(rest.array()?))),
+        UNEXPECTED_PAYLOAD => Rejection::Unexpected(Some(ContentHash(reader.array()?))),
         UNKNOWN => Rejection::Unknown,
-        DELETED => Rejection::Deleted(read_version_id(rest)?),
+        DELETED => Rejection::Deleted(read_version_id(reader)?),
         NO_SUCH_VERSION => Rejection::NoSuchVersion,
         EXISTS => Rejection::Exists,
         NO_BUCKET => Rejection::NoBucket,
@@ -154,12 +178,12 @@ fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
         METADATA_TOO_LARGE => Rejection::MetadataTooLarge,
         SOURCE_GONE => Rejection::SourceGone,
         _ => return Err(damaged("a log slot contains an outcome of an unknown type")),
-    }))
+    })
 }
 
-fn read_version_id(rest: &mut Rest<'_>) -> Result<VersionId, Error> {
+fn read_version_id(reader: &mut RowReader<'_>) -> Result<VersionId, Error> {
     Ok(VersionId {
-        stamp: rest.stamp()?,
-        writer: rest.node()?,
+        stamp: reader.stamp()?,
+        writer: reader.node()?,
     })
 }

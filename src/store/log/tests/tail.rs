@@ -75,9 +75,9 @@ pub(super) fn verdicts(count: usize) -> Batch {
 #[test]
 fn every_verdict_reads_back_and_a_truncated_slot_is_an_error() {
     let batch = verdicts(usize::MAX);
-    let row = rows::slot_row(&batch, None);
-    assert_eq!(rows::batch_of(&row).unwrap(), batch);
-    assert!((0..row.len()).all(|end| rows::batch_of(&row[..end]).is_err()));
+    let row = rows::encode_slot(&batch, None);
+    assert_eq!(rows::decode_batch(&row).unwrap(), batch);
+    assert!((0..row.len()).all(|end| rows::decode_batch(&row[..end]).is_err()));
 }
 
 #[tokio::test]
@@ -99,7 +99,7 @@ async fn outcomes_that_were_accepted_are_not_written_again_when_they_are_decided
     let journaled = || fixture.store.shared.journal_backlog.load(Ordering::Relaxed);
     let before = journaled();
     change(&fixture, vec![LogChange::Decide(1, batch.clone(), epoch())]).await;
-    assert!(journaled() - before < rows::slot_row(&batch, None).len() as u64);
+    assert!(journaled() - before < rows::encode_slot(&batch, None).len() as u64);
     assert_eq!(
         fixture.after_a_crash().store.slots(1, 9).unwrap(),
         [(1, batch)]

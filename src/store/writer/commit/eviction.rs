@@ -18,43 +18,49 @@ use crate::disks::removal::{Reason, Removal};
 use crate::space::{Excess, SpaceState};
 use crate::{Shared, tables};
 
-/// The hand passes at most so many blocks in a commit. In the second half of them it spares none.
+/// The most blocks that the hand passes in one sweep. In the second half of them, recently read
+/// blocks get no second chance.
 const MAX_PASSED: usize = 2048;
 
 impl Batch<'_> {
-    /// Removes about as much cache as is in the way, and then spare files.
+    /// Evicts about the `excess` bytes from each disk: first cached copies, and then spare files of
+    /// offloaded blocks.
     pub(crate) fn evict(&mut self, excess: &Excess, shared: &Shared) -> Result<(), Error> {
+        let space = &shared.space;
         for &(disk, bytes) in excess {
-            let left = self.turn_hand(
-                (tables::CACHE, disk),
-                bytes,
-                &shared.space,
-                Self::remove_cache,
-            )?;
+            let remaining = self.sweep(tables::CACHE, disk, bytes, space, Self::remove_cache)?;
             if shared.may_shed() {
-                self.turn_hand((tables::SPARE, disk), left, &shared.space, Self::shed)?;
+                self.sweep(
+                    tables::SPARE,
+                    disk,
+                    remaining,
+                    space,
+                    Self::remove_spare_file,
+                )?;
             }
         }
         Ok(())
     }
 
+    /// Deletes a cached copy. The caller must have condemned the block.
     pub(super) fn remove_cache(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
-        self.remove_bytes(
-            self.disk_of(hash)?,
-            Removal {
-                hash,
-                size: Some(size),
-                reason: Reason::HandedOff,
-            },
-        )?;
-        self.lose(hash, size)
+        let removal = Removal {
+            hash,
+            size: Some(size),
+            reason: Reason::HandedOff,
+        };
+        self.remove_bytes(self.disk_of(hash)?, removal)?;
+        self.lose_copy(hash, size)
     }
 
-    /// Condemns and removes blocks of a table of sizes, on one disk or on any. Returns how many
-    /// of the bytes it did not find.
-    fn turn_hand(
+    /// Moves the clock's hand through the blocks in `table`, and evicts them with `remove` until
+    /// `bytes` are freed. If `disk` is given, only its blocks are evicted.
+    ///
+    /// Returns how many of the bytes could not be freed.
+    fn sweep(
         &mut self,
-        (table, disk): (ByHash, Option<DiskId>),
+        table: ByHash,
+        disk: Option<DiskId>,
         mut bytes: u64,
         space: &SpaceState,
         remove: impl Fn(&mut Self, ContentHash, u64) -> Result<(), Error>,
@@ -64,28 +70,42 @@ impl Batch<'_> {
                 break;
             }
             let mut hand = space.hand.lock();
-            let ahead = self
-                .rows
-                .range(table, (Bound::Excluded(&*hand), Bound::Unbounded))?;
-            let Some((hash, size)) = ahead
-                .chain(self.rows.range(table, ..)?)
-                .next()
-                .transpose()?
-            else {
+            let Some((hash, size)) = self.next_in_cycle(table, &hand)? else {
                 break;
             };
-            let hash = ContentHash(*hash.value());
-            let size = size.value();
             *hand = hash.0;
-            if disk.is_some() && disk != Some(self.disk_of(hash)?) {
+            if let Some(disk) = disk
+                && self.disk_of(hash)? != disk
+            {
                 continue;
             }
-            let is_spared = space.read.remove(&hash).is_some() && passed < MAX_PASSED / 2;
-            if !is_spared && self.guards.condemn_files(hash) {
+
+            let was_read = space.read.remove(&hash).is_some();
+            let gets_second_chance = was_read && passed < MAX_PASSED / 2;
+            // A guarded block cannot be condemned, and stays.
+            if !gets_second_chance && self.guards.condemn_files(hash) {
                 remove(self, hash, size)?;
                 bytes = bytes.saturating_sub(size);
             }
         }
         Ok(bytes)
+    }
+
+    /// Returns the hash and the size of the first block in `table` after `hand`, wrapping around at
+    /// the end. Returns `None` if the table is empty.
+    fn next_in_cycle(
+        &self,
+        table: ByHash,
+        hand: &[u8; 32],
+    ) -> Result<Option<(ContentHash, u64)>, Error> {
+        let after_hand = self
+            .rows
+            .range(table, (Bound::Excluded(hand), Bound::Unbounded))?;
+        let from_start = self.rows.range(table, ..)?;
+        let Some(row) = after_hand.chain(from_start).next() else {
+            return Ok(None);
+        };
+        let (hash, size) = row?;
+        Ok(Some((ContentHash(*hash.value()), size.value())))
     }
 }

@@ -7,20 +7,22 @@ use gossip_cdn_protocol::model::layout::retention;
 use gossip_cdn_protocol::{ContentHash, Persist, WallTime};
 use redb::Error;
 
-use super::{Batch, archive_token};
+use super::Batch;
+use super::references::archive_token;
 use crate::tables::{self, KeyBytes, retained};
 
-/// About what a tombstone takes with its indexes.
+/// The approximate size of a tombstone with its index rows, in bytes.
 pub(super) const TOMBSTONE_BYTES: u64 = 400;
-/// Stands for the expiry of a dropped object in the rows that name the block for which a version
-/// waits.
+/// The token that stands for the expiry of a dropped object in [`tables::RETAINED`], in the place
+/// of an awaited block's hash.
 const EXPIRY: ContentHash = ContentHash([0; 32]);
 
 impl Batch<'_> {
-    /// Keeps the floors of a persist, and ends the waits for archived records that will never come.
-    pub(super) fn follow_floors(&mut self, persist: &Persist) -> Result<(), Error> {
+    /// Stores the floors in `persist`, and logs if it drops records. If it ends a catch-up,
+    /// releases the blocks that wait for archived records which will never come.
+    pub(super) fn apply_floors(&mut self, persist: &Persist) -> Result<(), Error> {
         if let Some(floors) = &persist.floors {
-            self.note(tables::FLOORS, &tables::to_json(&[], floors)?);
+            self.set_meta_json(tables::FLOORS, floors)?;
         }
         if persist.dropped_at.is_some() {
             tracing::info!(
@@ -28,33 +30,40 @@ impl Batch<'_> {
                 "dropping records that were deleted while this node was away"
             );
         }
-        if !persist
+        let ends_catch_up = persist
             .log
             .iter()
-            .any(|change| matches!(change, LogChange::CaughtUp(_)))
-        {
-            return Ok(());
+            .any(|change| matches!(change, LogChange::CaughtUp(_)));
+        if ends_catch_up {
+            self.release_after_catch_up()?;
         }
-        let floors = self.rows.meta(tables::FLOORS)?.unwrap_or_default();
-        let mut ended = Vec::new();
-        for row in self.rows.range(tables::RETAINED_VERSIONS, ..)? {
-            let (key, covered) = row.map(|(key, row)| {
-                (
-                    tables::halves::<24, 32>(key.value()).0,
-                    retained::version_of(row.value()),
-                )
-            })?;
-            let archived = covered.and_then(|covered| {
-                retention::awaited_until_caught_up(tables::key_of(&key).blob, &covered, &floors)
-            });
-            ended.extend(archived.map(|archived| (key, archive_token(archived))));
-        }
-        ended
-            .into_iter()
-            .try_for_each(|(key, token)| self.release(&key, token))
+        Ok(())
     }
 
-    /// Keeps the object that a record is about to lose, with its bytes.
+    /// Releases the retained blocks of versions below the floors that still wait for their archived
+    /// records. After a catch-up, such a record is either here or was deleted for good.
+    fn release_after_catch_up(&mut self) -> Result<(), Error> {
+        let floors = self.rows.meta(tables::FLOORS)?.unwrap_or_default();
+        let mut ended_waits = Vec::new();
+        for row in self.rows.range(tables::RETAINED_VERSIONS, ..)? {
+            let (row_key, value) = row?;
+            let Some(covered) = retained::version_of(value.value()) else {
+                continue;
+            };
+            let (key, _hash) = tables::halves::<24, 32>(row_key.value());
+            let blob = tables::key_of(&key).blob;
+            if let Some(archived) = retention::awaited_until_caught_up(blob, &covered, &floors) {
+                ended_waits.push((key, archive_token(archived)));
+            }
+        }
+        for (key, token) in ended_waits {
+            self.release(&key, token)?;
+        }
+        Ok(())
+    }
+
+    /// Saves the object that a catch-up is about to drop with `change`, and retains its blocks
+    /// until it expires. Does nothing if the record loses no object.
     pub(super) fn keep_dropped(
         &mut self,
         change: &RecordChange,
@@ -62,12 +71,13 @@ impl Batch<'_> {
     ) -> Result<(), Error> {
         let key = tables::key_bytes(change.key);
         let old = self.rows.record(change.key)?.unwrap_or_default();
-        let Some(version) = retention::removed_versions(&old, &change.record)
-            .find(|version| version.object().is_some())
-        else {
+        let mut removed = retention::removed_versions(&old, &change.record);
+        let Some(version) = removed.find(|version| version.object().is_some()) else {
             return Ok(());
         };
-        self.outcome.usage.dropped += u64::from(!self.rows.has(tables::DROPPED, &key)?);
+        if !self.rows.has(tables::DROPPED, &key)? {
+            self.outcome.usage.dropped += 1;
+        }
         self.rows.insert(
             tables::DROPPED,
             &key,
@@ -76,13 +86,11 @@ impl Batch<'_> {
         self.retain(&key, version, EXPIRY)
     }
 
-    /// Gives up a dropped object.
+    /// Deletes a dropped object for good, and releases its blocks.
     pub(crate) fn forget_dropped(&mut self, key: &KeyBytes) -> Result<(), Error> {
-        self.outcome.usage.dropped = self
-            .outcome
-            .usage
-            .dropped
-            .saturating_sub(self.rows.has(tables::DROPPED, key)?.into());
+        if self.rows.has(tables::DROPPED, key)? {
+            self.outcome.usage.dropped = self.outcome.usage.dropped.saturating_sub(1);
+        }
         self.rows.remove(tables::DROPPED, key);
         self.release(key, EXPIRY)
     }

@@ -1,10 +1,10 @@
 //! Demotes a replica to a cached copy, or promotes a cached copy to a replica, when replica
-//! placement changes. Only cached copies can be evicted. This file also defers the collection of a
-//! block. The rules are in [`retention`].
+//! placement changes. Only cached copies can be evicted. This file also defers the garbage
+//! collection of a block. The rules are in [`retention`].
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::code::Piece;
-use gossip_cdn_protocol::model::layout::retention::{self, KeepingChange, LocalCopy};
+use gossip_cdn_protocol::model::layout::retention::{self, KeepingChange, LocalCopy, Names};
 use redb::Error;
 
 use super::Batch;
@@ -12,29 +12,17 @@ use crate::tables;
 use crate::writer::queue::BlockRow;
 
 impl Batch<'_> {
+    /// Applies the core's decision about what this node keeps of a block.
     pub(super) fn change_keeping(
         &mut self,
         hash: ContentHash,
         change: KeepingChange,
     ) -> Result<(), Error> {
         match change {
-            KeepingChange::Keep => _ = self.unmark_cache(hash)?,
-            KeepingChange::HandOff(piece, names) => {
-                let references = retention::References {
-                    is_in_use: self.guards.forbid_handoff(hash),
-                    ..self.references(hash)?
-                };
-                if references.allow_handoff(piece, names, self.rows.names(hash)?) {
-                    match piece {
-                        Piece::Whole => self.let_go(hash)?,
-                        Piece::Shard(shard) => {
-                            self.handed_off
-                                .extend(self.rows.possible_pieces(hash)?.remove(&piece));
-                            self.unlist_shard(hash, shard)?;
-                        }
-                    }
-                }
+            KeepingChange::Keep => {
+                self.unmark_cache(hash)?;
             }
+            KeepingChange::HandOff(piece, names) => self.hand_off(hash, piece, names)?,
             KeepingChange::Defer => {
                 if self.has_piece(hash)? {
                     self.rows.insert(tables::DEFERRED, &hash.0, ());
@@ -44,36 +32,58 @@ impl Batch<'_> {
                 self.rows.remove(tables::DEFERRED, &hash.0);
                 self.candidates.insert(hash);
             }
+            // Other nodes keep the block, so stop waiting for it.
             KeepingChange::Waive => {
                 self.forget_damage(hash)?;
                 self.stop_awaiting(hash)?;
-                self.claimants(hash)?
-                    .iter()
-                    .try_for_each(|(key, _)| self.release(key, hash))?;
+                self.release_in_all_records(hash)?;
             }
         }
         Ok(())
     }
 
-    /// Makes a copy cache. The remote tier holds no cache, so a copy that is only there goes at
-    /// once.
-    fn let_go(&mut self, hash: ContentHash) -> Result<(), Error> {
+    /// Gives up a piece of a block that other nodes now keep: a whole copy becomes cache, and a
+    /// shard is deleted.
+    ///
+    /// Does nothing if the piece is still needed here, or if the records that name the block have
+    /// changed since the replicas `confirmed` their pieces.
+    fn hand_off(&mut self, hash: ContentHash, piece: Piece, confirmed: Names) -> Result<(), Error> {
+        // A cache guard does not prevent a handoff.
+        let references = retention::References {
+            is_in_use: self.guards.forbid_handoff(hash),
+            ..self.references(hash)?
+        };
+        if !references.allow_handoff(piece, confirmed, self.rows.names(hash)?) {
+            return Ok(());
+        }
+        match piece {
+            Piece::Whole => self.demote_to_cache(hash),
+            Piece::Shard(shard) => {
+                if let Some(file) = self.rows.possible_pieces(hash)?.remove(&piece) {
+                    self.handed_off.insert(file);
+                }
+                self.unlist_shard(hash, shard)
+            }
+        }
+    }
+
+    /// Turns a kept copy into cache. The remote tier holds no cache, so a copy that exists only
+    /// there is deleted at once, unless it is guarded.
+    fn demote_to_cache(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.is_only_offloaded(hash)? {
             return self.mark_cache(hash);
         }
-        let Some(copy) = self
-            .rows
-            .copy(hash)?
-            .filter(|_| self.guards.condemn_files(hash))
-        else {
-            return Ok(());
-        };
-        self.mark_cache(hash)?;
-        self.remove_cache(hash, copy.size)
+        if let Some(copy) = self.rows.copy(hash)?
+            && self.guards.condemn_files(hash)
+        {
+            self.mark_cache(hash)?;
+            self.remove_cache(hash, copy.size)?;
+        }
+        Ok(())
     }
 
-    /// Makes an unclaimed block cache, if readers at other nodes may still need it. Returns
-    /// whether it did.
+    /// Turns the unreferenced block of an overwritten version into cache, if readers at other nodes
+    /// may still need it. Returns whether the block stays.
     pub(super) fn keep_covered(&mut self, hash: ContentHash) -> Result<bool, Error> {
         let stays = self.guards.stays_as_cache(hash) && !self.is_only_offloaded(hash)?;
         if stays {
@@ -82,51 +92,53 @@ impl Batch<'_> {
         Ok(stays)
     }
 
-    /// Adds a block that only readers want. It is kept if it replaces a kept copy or suspect, or
-    /// if it is pinned.
-    pub(crate) fn cached_block(&mut self, row: &BlockRow) -> Result<(), Error> {
+    /// Adds a block that was fetched only for readers. It becomes cache, unless it is pinned or
+    /// replaces a kept copy or a kept suspect.
+    pub(crate) fn add_cached_block(&mut self, row: &BlockRow) -> Result<(), Error> {
         let hash = row.hash;
         let suspect = self.suspect(hash)?.map(|suspect| LocalCopy {
             size: suspect.size,
             is_kept: !suspect.is_cache,
         });
-        let before = self.rows.copy(hash)?.or(suspect);
-        self.block(hash, row.size, row.inline.as_ref(), row.location)?;
-        if retention::arrives_as_cache(before, self.is_pinned(hash)?) {
-            self.mark_cache(hash)
-        } else {
-            Ok(())
-        }
-    }
+        let replaced_copy = self.rows.copy(hash)?.or(suspect);
 
-    fn mark_cache(&mut self, hash: ContentHash) -> Result<(), Error> {
-        if let Some(copy) = self.rows.copy(hash)?.filter(|copy| copy.is_kept) {
-            self.withdraw(hash, copy.size)?;
-            self.rows.insert(tables::CACHE, &hash.0, copy.size);
-            self.outcome.usage.cached += 1;
-            self.outcome.usage.cached_bytes += copy.size;
-            self.count_on(self.disk_of(hash)?, |usage| usage.cached_bytes += copy.size);
+        self.add_block(hash, row.size, row.inline.as_ref(), row.location)?;
+        if retention::arrives_as_cache(replaced_copy, self.is_pinned(hash)?) {
+            self.mark_cache(hash)?;
         }
         Ok(())
     }
 
-    /// A copy is no longer cache: it is kept, or about to be removed. Returns whether it was cache.
+    /// Marks a kept copy as cache, and withdraws it from the remote tier. Does nothing if the block
+    /// is not here or is cache already.
+    fn mark_cache(&mut self, hash: ContentHash) -> Result<(), Error> {
+        if let Some(copy) = self.rows.copy(hash)?
+            && copy.is_kept
+        {
+            self.withdraw_from_remote(hash, copy.size)?;
+            self.rows.insert(tables::CACHE, &hash.0, copy.size);
+            self.outcome.usage.cached += 1;
+            self.outcome.usage.cached_bytes += copy.size;
+            self.update_disk_usage(self.disk_of(hash)?, |usage| usage.cached_bytes += copy.size);
+        }
+        Ok(())
+    }
+
+    /// Removes a block from the list of cached copies, because it becomes kept or is about to be
+    /// deleted. Returns whether it was cache.
     pub(super) fn unmark_cache(&mut self, hash: ContentHash) -> Result<bool, Error> {
         let usage = &mut self.outcome.usage;
         if usage.cached == 0 {
             return Ok(false);
         }
-        let Some(size) = self
-            .rows
-            .get(tables::CACHE, &hash.0)?
-            .map(|row| row.value())
-        else {
+        let Some(size) = self.rows.number(tables::CACHE, &hash.0)? else {
             return Ok(false);
         };
+
         self.rows.remove(tables::CACHE, &hash.0);
-        (usage.cached, usage.cached_bytes) =
-            (usage.cached - 1, usage.cached_bytes.saturating_sub(size));
-        self.count_on(self.disk_of(hash)?, |usage| {
+        usage.cached -= 1;
+        usage.cached_bytes = usage.cached_bytes.saturating_sub(size);
+        self.update_disk_usage(self.disk_of(hash)?, |usage| {
             usage.cached_bytes = usage.cached_bytes.saturating_sub(size)
         });
         self.newly_kept.push(hash);

@@ -1,7 +1,7 @@
 //! Keeps the [`Location`] of each block file, and the usage of each further disk.
 //!
 //! A block has one location. If it gets a file on another disk, the earlier file becomes a stray.
-//! That is deleted in a later commit, when no write guards the block, because such a write
+//! A stray is deleted in a later commit, when no write guards the block, because such a write
 //! may be giving a new file the same name.
 
 use gossip_cdn_protocol::ContentHash;
@@ -13,18 +13,21 @@ use crate::disks::{DiskId, DiskUsage, Location};
 use crate::{Shared, tables};
 
 impl Batch<'_> {
-    /// Notes where the new file of a block is. If it was here before, it must not be cache.
-    pub(super) fn locate(
+    /// Stores the location of a block's new file. An earlier file on another disk becomes a stray.
+    ///
+    /// The block must not be marked as cache, because its cached bytes would stay counted on the
+    /// old disk.
+    pub(super) fn set_location(
         &mut self,
         hash: ContentHash,
         size: u64,
         location: Location,
     ) -> Result<(), Error> {
-        if let Some((_, old)) = self.rows.file(hash)? {
-            self.unlocate(hash, size)?;
-            self.outcome
-                .strays
-                .extend((old.disk != location.disk).then_some((old.disk, hash)));
+        if let Some((_, old_location)) = self.rows.file(hash)? {
+            self.remove_location(hash, size)?;
+            if old_location.disk != location.disk {
+                self.outcome.strays.push((old_location.disk, hash));
+            }
         }
         self.outcome.filled.insert(location.disk);
         self.rows.insert(
@@ -32,26 +35,26 @@ impl Batch<'_> {
             &hash.0,
             (location.disk.0, location.serial),
         );
-        self.count_on(location.disk, |usage| {
-            (usage.files, usage.bytes) = (usage.files + 1, usage.bytes + size)
+        self.update_disk_usage(location.disk, |usage| {
+            usage.files += 1;
+            usage.bytes += size;
         });
         Ok(())
     }
 
-    /// Forgets where the file of a block is.
-    pub(super) fn unlocate(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+    /// Removes the location of a block's file, and subtracts the file from the usage of its disk.
+    pub(super) fn remove_location(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let disk = self.disk_of(hash)?;
         self.rows.remove(tables::LOCATIONS, &hash.0);
-        self.count_on(disk, |usage| {
-            (usage.files, usage.bytes) = (
-                usage.files.saturating_sub(1),
-                usage.bytes.saturating_sub(size),
-            )
+        self.update_disk_usage(disk, |usage| {
+            usage.files = usage.files.saturating_sub(1);
+            usage.bytes = usage.bytes.saturating_sub(size);
         });
         Ok(())
     }
 
-    /// The disk that has a block. A small one is in the data folder.
+    /// Returns the disk that has a block. A small block is in the data folder, and so is every
+    /// block while no further disk has any.
     pub(super) fn disk_of(&self, hash: ContentHash) -> Result<DiskId, Error> {
         if self.outcome.usage.disks.is_empty() {
             Ok(DiskId::FOLDER)
@@ -60,14 +63,17 @@ impl Batch<'_> {
         }
     }
 
-    pub(super) fn count_on(&mut self, disk: DiskId, change: impl FnOnce(&mut DiskUsage)) {
+    /// Applies `change` to the usage of a further disk. The data folder has no such entry, and
+    /// neither has a disk without files.
+    pub(super) fn update_disk_usage(&mut self, disk: DiskId, change: impl FnOnce(&mut DiskUsage)) {
         if disk != DiskId::FOLDER {
             change(self.outcome.usage.disks.entry(disk).or_default());
             self.outcome.usage.disks.retain(|_, usage| usage.files > 0);
         }
     }
 
-    /// Deletes those files on a disk that are still strays.
+    /// Deletes the files of these blocks from `disk`, if they are still strays: files that the
+    /// database does not list on that disk, and that nothing needs.
     pub(crate) fn delete_strays(
         &mut self,
         disk: DiskId,
@@ -78,18 +84,27 @@ impl Batch<'_> {
             return Ok(());
         };
         for &hash in hashes {
-            let reason = match self.rows.file(hash)? {
-                Some((_, location)) if shared.online_disk(location.disk).is_none() => {
-                    // The block is about to be missing, and a check then finds this file.
+            let reason = if let Some((_, listed)) = self.rows.file(hash)? {
+                if shared.online_disk(listed.disk).is_none() {
+                    // The listed file is on an offline disk, so the block is about to be missing. A
+                    // check of this disk then finds this file.
                     online.chores.lock().needs_check = true;
                     continue;
                 }
-                Some((_, location)) if location.disk == disk => continue,
-                Some(_) => Reason::Replaced,
-                None if self.rows.lacks(hash)? || self.rows.is_pinned(hash)? => continue,
-                None if online.is_taken_over() => Reason::GivenUp,
-                None => Reason::Unnamed,
+                if listed.disk == disk {
+                    // The database lists this very file.
+                    continue;
+                }
+                Reason::Replaced
+            } else if self.rows.lacks(hash)? || self.rows.is_pinned(hash)? {
+                // The node needs this block, and has no other copy of it.
+                continue;
+            } else if online.is_taken_over() {
+                Reason::GivenUp
+            } else {
+                Reason::Unnamed
             };
+
             if self.guards.condemn_files(hash) {
                 self.remove_bytes(
                     disk,
@@ -100,6 +115,8 @@ impl Batch<'_> {
                     },
                 )?;
             } else {
+                // A write guards the block, and may be giving a new file this name. Try again
+                // later.
                 self.outcome.strays.push((disk, hash));
             }
         }

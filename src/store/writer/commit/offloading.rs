@@ -17,42 +17,19 @@ use crate::disks::removal::{Reason, Removal};
 use crate::remote::{ObjectName, RemoteChange, RemoteUsage};
 use crate::tables::{self, StoreTable};
 
-/// How many blocks from before the remote tier one commit looks at.
+/// How many blocks from before the remote tier one commit checks for offloading.
 const ADOPTED: usize = 512;
 
 impl Batch<'_> {
+    /// Records what the offloader has done.
     pub(crate) fn change_remote(&mut self, change: RemoteChange) -> Result<(), Error> {
         match change {
             RemoteChange::Attach(serial) => self.remote().serial = serial,
-            RemoteChange::Adopt => {
-                let Some(from) = self.remote().unseen else {
-                    return Ok(());
-                };
-                let page = self
-                    .rows
-                    .range(tables::BLOCKS, &from.0..)?
-                    .take(ADOPTED + 1);
-                let page: Vec<_> = page
-                    .map(|row| Ok(ContentHash(*row?.0.value())))
-                    .collect::<Result<_, Error>>()?;
-                self.remote().unseen = page.get(ADOPTED).copied();
-                self.newly_kept.extend(page);
-            }
-            // If the copy has ended meanwhile, the object waits for its deletion already. The
-            // offloader deletes it after this.
-            RemoteChange::Sent(ObjectName { hash, serial }) => {
-                if let Some(size) =
-                    self.size_if_named(tables::UNSENT, ObjectName { hash, serial })?
-                {
-                    self.rows.remove(tables::UNSENT, &hash.0);
-                    self.rows.insert(tables::OFFLOADED, &hash.0, serial);
-                    self.remote().unsent_bytes -= size;
-                    self.remote().bytes += size;
-                    self.mark_spare(hash, size)?;
-                }
-            }
+            RemoteChange::Adopt => self.adopt_existing_blocks()?,
+            RemoteChange::Sent(name) => self.on_sent(name)?,
+            // The block has a local file again, if this is still its object.
             RemoteChange::Recalled(name) => {
-                if let Some(size) = self.size_if_named(tables::OFFLOADED, name)? {
+                if let Some(size) = self.size_if_current(tables::OFFLOADED, name)? {
                     self.mark_spare(name.hash, size)?;
                 }
             }
@@ -61,56 +38,102 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Queues the files that this commit made kept copies.
+    /// Passes the next page of the blocks from before the remote tier to
+    /// [`Self::queue_newly_kept`].
+    fn adopt_existing_blocks(&mut self) -> Result<(), Error> {
+        let Some(start) = self.remote().unseen else {
+            return Ok(());
+        };
+        // Read one more block, at which the next page begins.
+        let mut page = Vec::new();
+        for row in self
+            .rows
+            .range(tables::BLOCKS, &start.0..)?
+            .take(ADOPTED + 1)
+        {
+            let (hash, _) = row?;
+            page.push(ContentHash(*hash.value()));
+        }
+        self.remote().unseen = page.get(ADOPTED).copied();
+        self.newly_kept.extend(page);
+        Ok(())
+    }
+
+    /// Marks a block as offloaded after its upload as the object `name`. Its local file becomes
+    /// spare.
+    fn on_sent(&mut self, name: ObjectName) -> Result<(), Error> {
+        let Some(size) = self.size_if_current(tables::UNSENT, name)? else {
+            // The copy was given up during the upload, so the object is already queued for
+            // deletion.
+            return Ok(());
+        };
+        self.rows.remove(tables::UNSENT, &name.hash.0);
+        self.rows
+            .insert(tables::OFFLOADED, &name.hash.0, name.serial);
+        self.remote().unsent_bytes -= size;
+        self.remote().bytes += size;
+        self.mark_spare(name.hash, size)
+    }
+
+    /// Queues for upload to the remote tier the block files that this commit has made kept copies.
+    /// Each gets a new serial.
     pub(super) fn queue_newly_kept(&mut self) -> Result<(), Error> {
         if self.outcome.usage.remote.is_none() {
             return Ok(());
         }
         for hash in std::mem::take(&mut self.newly_kept) {
-            let Some(copy) = self
-                .rows
-                .copy(hash)?
-                .filter(|copy| copy.is_kept && copy.size > INLINE_MAX as u64)
-            else {
+            // The copy may have been deleted or become cache later in this commit.
+            let Some(copy) = self.rows.copy(hash)? else {
                 continue;
             };
-            if !self.rows.has(tables::UNSENT, &hash.0)?
-                && !self.rows.has(tables::OFFLOADED, &hash.0)?
-            {
+            let is_kept_file = copy.is_kept && copy.size > INLINE_MAX as u64;
+            if !is_kept_file {
+                continue;
+            }
+            let has_object = self.rows.has(tables::UNSENT, &hash.0)?
+                || self.rows.has(tables::OFFLOADED, &hash.0)?;
+            if !has_object {
                 let serial = self.remote().serial.wrapping_add(1);
                 self.remote().serial = serial;
-                self.queue_as(ObjectName { hash, serial }, copy.size);
+                self.queue_upload(ObjectName { hash, serial }, copy.size);
             }
         }
         Ok(())
     }
 
-    /// Queues an offloaded block again. Its object keeps its name, because backups of the data
-    /// folder have that name.
+    /// Queues an offloaded block to be uploaded again. Does nothing if the block is not offloaded.
+    /// Its object keeps its name, because backups of the data folder refer to that name.
     pub(super) fn send_again(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let Some(serial) = self.take(tables::OFFLOADED, hash)? else {
             return Ok(());
         };
         self.remote().bytes -= size;
-        self.queue_as(ObjectName { hash, serial }, size);
+        self.queue_upload(ObjectName { hash, serial }, size);
         self.unmark_spare(hash)
     }
 
-    /// Queues a block of that size, to be sent under that name.
-    pub(super) fn queue_as(&mut self, name: ObjectName, size: u64) {
+    /// Queues a block of `size` bytes to be uploaded as the object `name`.
+    pub(super) fn queue_upload(&mut self, name: ObjectName, size: u64) {
         self.remote().unsent_bytes += size;
         self.rows.insert(tables::UNSENT, &name.hash.0, name.serial);
     }
 
+    /// Queues an object for deletion from the remote tier.
     pub(super) fn queue_deletion(&mut self, name: ObjectName) {
         self.rows
             .insert(tables::UNDELETED, &tables::undeleted_key(name), ());
         self.remote().undeleted += 1;
     }
 
-    /// Schedules the deletion of a block's object. An unsent one may exist too, if a crash came
-    /// before its commit.
-    pub(super) fn withdraw(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+    /// Takes a block out of the remote tier, and queues its object for deletion.
+    ///
+    /// It does so even for a block that counts as unsent, because a crash may have come between the
+    /// upload and its commit.
+    pub(super) fn withdraw_from_remote(
+        &mut self,
+        hash: ContentHash,
+        size: u64,
+    ) -> Result<(), Error> {
         let serial = if let Some(serial) = self.take(tables::UNSENT, hash)? {
             self.remote().unsent_bytes -= size;
             serial
@@ -125,81 +148,95 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Removes the file of an offloaded block. The caller has condemned it.
-    pub(super) fn shed(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
-        self.remove_bytes(
-            DiskId::FOLDER,
-            Removal {
-                hash,
-                size: Some(size),
-                reason: Reason::Offloaded,
-            },
-        )?;
+    /// Deletes the local file of an offloaded block. The caller must have condemned the block.
+    pub(super) fn remove_spare_file(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        let removal = Removal {
+            hash,
+            size: Some(size),
+            reason: Reason::Offloaded,
+        };
+        self.remove_bytes(DiskId::FOLDER, removal)?;
         self.unmark_spare(hash)
     }
 
-    /// Whether the remote tier has a block, and the disk does not.
+    /// Returns whether the remote tier has a block, and this node has no file of it.
     pub(super) fn is_only_offloaded(&self, hash: ContentHash) -> Result<bool, Error> {
-        Ok(self.value(tables::OFFLOADED, hash)?.is_some()
+        Ok(self.lookup(tables::OFFLOADED, hash)?.is_some()
             && !self.rows.has(tables::SPARE, &hash.0)?)
     }
 
-    /// Stops using the damaged one of file and object. Returns whether the block is still here.
-    /// `may_shed` says whether the remote tier can be relied on.
-    pub(super) fn survives(
+    /// Handles damage to an offloaded block, which may exist both as a local file and as an object:
+    /// stops using the damaged one. `may_shed` says whether the remote tier can be relied on.
+    ///
+    /// Returns true if the block can still be read from the other one, and false if it cannot or is
+    /// not offloaded.
+    pub(super) fn fail_over(
         &mut self,
         hash: ContentHash,
         size: u64,
         evidence: &Evidence,
         may_shed: bool,
     ) -> Result<bool, Error> {
-        let Some(serial) = self.value(tables::OFFLOADED, hash)? else {
+        let Some(serial) = self.lookup(tables::OFFLOADED, hash)? else {
             return Ok(false);
         };
-        let name = ObjectName { hash, serial };
         let has_file = !self.is_only_offloaded(hash)?;
-        let is_about_object = matches!(evidence, Evidence::Object(_));
-        // A spare file is cache, so this is an eviction, and follows the same rule.
-        if !is_about_object && (may_shed || !has_file || matches!(evidence, Evidence::NoFile(_))) {
+        let is_object_damaged = matches!(evidence, Evidence::Object(_));
+        let is_file_gone = !has_file || matches!(evidence, Evidence::NoFile(_));
+
+        // Deleting a damaged spare file is an eviction, and so needs a reliable remote tier. If the
+        // file is gone already, there is nothing to lose.
+        let uses_object = !is_object_damaged && (may_shed || is_file_gone);
+        if uses_object {
             if self.guards.condemn_files(hash) {
-                tracing::error!(%hash, "cannot use a block file; reading the block from the object store instead");
-                self.shed(hash, size)?;
+                tracing::error!(
+                    %hash,
+                    "cannot use a block file; reading the block from the object store instead"
+                );
+                self.remove_spare_file(hash, size)?;
             }
             return Ok(true);
         }
-        tracing::error!(%name, "an object in the object store is missing, corrupt or out of reach; the node will not delete it");
-        self.withdraw(hash, size)?;
-        // The error may lie in the tree on the disk.
+
+        let name = ObjectName { hash, serial };
+        tracing::error!(
+            %name,
+            "an object in the object store is missing, corrupt or out of reach; the node will not \
+             delete it"
+        );
+        self.withdraw_from_remote(hash, size)?;
+        // Keep the object, which may be intact: the damage may be in the Merkle tree on this disk,
+        // against which it was verified.
         self.cancel_deletion(name)?;
         self.newly_kept.push(hash);
-        Ok(is_about_object && has_file)
+        Ok(is_object_damaged && has_file)
     }
 
-    /// The size of a block, if that table gives its object that name.
-    pub(super) fn size_if_named(
+    /// Returns the size of the block `name.hash`, if `table` lists it with the serial of `name`.
+    /// Returns `None` if the block is not listed, or has another object by now.
+    pub(super) fn size_if_current(
         &self,
         table: ByHash,
         name: ObjectName,
     ) -> Result<Option<u64>, Error> {
-        if self.value(table, name.hash)? == Some(name.serial) {
-            self.value(tables::BLOCKS, name.hash)
+        if self.lookup(table, name.hash)? == Some(name.serial) {
+            self.lookup(tables::BLOCKS, name.hash)
         } else {
             Ok(None)
         }
     }
 
+    /// Removes an object from the queue of deletions, if it is there.
     fn cancel_deletion(&mut self, name: ObjectName) -> Result<(), Error> {
-        if self
-            .rows
-            .has(tables::UNDELETED, &tables::undeleted_key(name))?
-        {
-            self.rows
-                .remove(tables::UNDELETED, &tables::undeleted_key(name));
+        let key = tables::undeleted_key(name);
+        if self.rows.has(tables::UNDELETED, &key)? {
+            self.rows.remove(tables::UNDELETED, &key);
             self.remote().undeleted -= 1;
         }
         Ok(())
     }
 
+    /// Marks the local file of an offloaded block as spare, so that it may be evicted.
     fn mark_spare(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         if !self.rows.has(tables::SPARE, &hash.0)? {
             self.rows.insert(tables::SPARE, &hash.0, size);
@@ -208,6 +245,7 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Removes a block from the list of spare files, if it is there.
     fn unmark_spare(&mut self, hash: ContentHash) -> Result<(), Error> {
         if let Some(size) = self.take(tables::SPARE, hash)? {
             self.remote().spare_bytes -= size;
@@ -215,6 +253,8 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Returns the counters of the remote tier. On first use they are created, with all existing
+    /// blocks still to be checked for offloading.
     fn remote(&mut self) -> &mut RemoteUsage {
         self.outcome.usage.remote.get_or_insert(RemoteUsage {
             unseen: Some(ContentHash([0; 32])),
@@ -222,20 +262,24 @@ impl Batch<'_> {
         })
     }
 
-    fn value(&self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {
+    /// Returns the number that `table` has for a block. Without a remote tier, returns `None`
+    /// without reading.
+    fn lookup(&self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {
         if self.outcome.usage.remote.is_none() {
-            Ok(None)
-        } else {
-            Ok(self.rows.get(table, &hash.0)?.map(|row| row.value()))
+            return Ok(None);
         }
+        self.rows.number(table, &hash.0)
     }
 
+    /// Removes a block's row from a table of the remote tier, and returns its number.
     fn take(&mut self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {
-        Ok(self
-            .value(table, hash)?
-            .inspect(|_| self.rows.remove(table, &hash.0)))
+        let number = self.lookup(table, hash)?;
+        if number.is_some() {
+            self.rows.remove(table, &hash.0);
+        }
+        Ok(number)
     }
 }
 
-/// A table with a number for each block.
+/// A table that maps the hash of a block to a number: a size or a serial.
 pub(super) type ByHash = StoreTable<&'static [u8; 32], u64>;

@@ -1,7 +1,7 @@
 //! Stores the pins of ordered writes that are not decided yet ([`Pin`]). Unlike the guards in
 //! memory ([`crate::blocks::guards`]), these survive a restart.
 //!
-//! 1. A pinned block is never collected and never cache, although no record may name it.
+//! 1. A pinned block is never garbage-collected and never cache, although no record may name it.
 //! 2. A pin may come before its block. The transfer then continues, whatever happens to records
 //!    with the same bytes.
 
@@ -13,7 +13,8 @@ use super::Batch;
 use crate::tables;
 
 impl Batch<'_> {
-    pub(super) fn change_pin(&mut self, change: PinChange) -> Result<(), Error> {
+    /// Stores or removes the pin of an undecided write.
+    pub(super) fn change_guard(&mut self, change: PinChange) -> Result<(), Error> {
         match change {
             PinChange::Add(Pin {
                 hash,
@@ -26,25 +27,24 @@ impl Batch<'_> {
                     &tables::pin_bytes(hash, request),
                     (log.as_bytes(), period),
                 );
-                self.unmark_cache(hash).map(drop)
+                self.unmark_cache(hash)?;
             }
             PinChange::Remove(hash, request) => {
                 self.rows
                     .remove(tables::PINS, &tables::pin_bytes(hash, request));
                 self.candidates.insert(hash);
-                let is_abandoned =
-                    !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)?;
-                if is_abandoned {
-                    self.stop_awaiting(hash)
-                } else {
-                    Ok(())
+                // If the block has not arrived and no record needs it, it was fetched only for this
+                // write.
+                if !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)? {
+                    self.stop_awaiting(hash)?;
                 }
             }
         }
+        Ok(())
     }
 
-    /// Ends the transfers of a block, and discards what they brought, unless a pin still needs
-    /// it.
+    /// Ends the transfers of a block after this commit, and discards the bytes that they have
+    /// received. Does nothing if an undecided write has pinned the block.
     pub(super) fn stop_awaiting(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.rows.is_pinned(hash)? {
             self.outcome.resolved.push(hash);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_partial_transfer_lasts_as_long_as_its_pin() {
+    async fn a_partial_transfer_lasts_as_long_as_its_guard() {
         let fixture = Fixture::new();
         let source = Fixture::new();
         let bytes = noise(300_000, 1);

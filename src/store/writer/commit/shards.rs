@@ -1,7 +1,7 @@
 //! Keeps the rows that tie shards to their blocks ([`crate::shards`]).
 //!
-//! 1. The file of a listed shard counts as pinned. So it is neither collected nor cache, even if a
-//!    record names the same bytes.
+//! 1. The file of a listed shard counts as pinned. So it is neither garbage-collected nor cache,
+//!    even if a record names the same bytes.
 //! 2. The shards of a block stay for as long as a whole copy would, and are then no longer listed.
 //! 3. The loss of a shard marks its block as damaged, so that a repair round looks at it.
 
@@ -14,24 +14,23 @@ use crate::shards::{ShardRow, key_of};
 use crate::tables;
 
 impl Batch<'_> {
-    pub(crate) fn list_shard(
-        &mut self,
-        &ShardRow {
-            block,
-            shard,
-            file,
-            ref hashes,
-        }: &ShardRow,
-    ) -> Result<(), Error> {
+    /// Lists a file as this node's shard of a block, in the place of any earlier file of that
+    /// shard.
+    pub(crate) fn list_shard(&mut self, row: &ShardRow) -> Result<(), Error> {
+        let ShardRow {
+            block, shard, file, ..
+        } = *row;
         self.unlist_shard(block, shard)?;
-        let hashes = Vec::from_iter(hashes.iter().flat_map(|hash| hash.0));
+        let hashes = Vec::from_iter(row.hashes.iter().flat_map(|hash| hash.0));
         self.rows
             .insert(tables::SHARDS, &key_of(block, shard), &file.0);
         self.rows
             .insert(tables::SHARD_FILES, &file.0, (&block.0, hashes.as_slice()));
-        self.outcome.usage.lost_shards += 1;
-        // The last record that named the block may have gone meanwhile.
+        // The last record that named the block may have been deleted meanwhile.
         self.candidates.insert(block);
+
+        // The shard counts as lost until its file is found to be here.
+        self.outcome.usage.lost_shards += 1;
         if self.is_here(file)? {
             self.unmark_cache(file)?;
             self.rows.remove(tables::UNOWNED, &file.0);
@@ -41,16 +40,14 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Gives up a shard. Its file is collected, unless something else refers to it.
+    /// Removes a shard from this node's list. Its file becomes a candidate for garbage collection.
     pub(super) fn unlist_shard(&mut self, block: ContentHash, shard: Shard) -> Result<(), Error> {
-        let Some(file) = self
-            .rows
-            .get(tables::SHARDS, &key_of(block, shard))?
-            .map(|row| ContentHash(*row.value()))
-        else {
+        let key = key_of(block, shard);
+        let Some(row) = self.rows.get(tables::SHARDS, &key)? else {
             return Ok(());
         };
-        self.rows.remove(tables::SHARDS, &key_of(block, shard));
+        let file = ContentHash(*row.value());
+        self.rows.remove(tables::SHARDS, &key);
         self.rows.remove(tables::SHARD_FILES, &file.0);
         let count = if self.is_here(file)? {
             &mut self.outcome.usage.shards
@@ -62,55 +59,64 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// A block has arrived, which may be a listed shard.
+    /// If the `file` that has arrived is a listed shard, counts that shard as present, and its
+    /// block as no longer damaged.
     pub(super) fn on_shard_found(&mut self, file: ContentHash) -> Result<(), Error> {
         let Some(block) = self.block_of_shard(file)? else {
             return Ok(());
         };
         self.outcome.usage.shards += 1;
         self.outcome.usage.lost_shards = self.outcome.usage.lost_shards.saturating_sub(1);
-        self.outcome.replaced += u64::from(self.forget_damage(block)?);
+        if self.forget_damage(block)? {
+            self.outcome.replaced += 1;
+        }
         Ok(())
     }
 
-    /// A block is lost, which may be a listed shard.
+    /// If the lost `file` is a listed shard, counts that shard as lost. Marks its block as damaged
+    /// if it is still needed, so that it is repaired.
     pub(super) fn on_shard_lost(&mut self, file: ContentHash) -> Result<(), Error> {
         let Some(block) = self.block_of_shard(file)? else {
             return Ok(());
         };
         self.outcome.usage.shards = self.outcome.usage.shards.saturating_sub(1);
         self.outcome.usage.lost_shards += 1;
-        if self.rows.names(block)?.is_some() {
-            self.note_damage(block)
-        } else {
-            Ok(())
+        let is_named_by_live_version = self.rows.names(block)?.is_some();
+        if is_named_by_live_version {
+            self.note_damage(block)?;
         }
+        Ok(())
     }
 
-    /// The block of which a block is a listed shard.
+    /// Returns the block of which `file` is a listed shard, or `None` if `file` is no shard.
     pub(super) fn block_of_shard(&self, file: ContentHash) -> Result<Option<ContentHash>, Error> {
         if !self.lists_shards() {
             return Ok(None);
         }
-        Ok(self
-            .rows
-            .get(tables::SHARD_FILES, &file.0)?
-            .map(|row| ContentHash(*row.value().0)))
+        let Some(row) = self.rows.get(tables::SHARD_FILES, &file.0)? else {
+            return Ok(None);
+        };
+        let (block, _shard_hashes) = row.value();
+        Ok(Some(ContentHash(*block)))
     }
 
-    /// Whether a whole copy of a block is here or is a suspect, or a shard is listed.
+    /// Returns whether this node has any piece of a block: a whole copy, a suspect copy, or a
+    /// listed shard.
     pub(super) fn has_piece(&self, block: ContentHash) -> Result<bool, Error> {
-        Ok(self.is_here(block)?
-            || self.suspect(block)?.is_some()
-            || self.lists_shards() && !self.rows.listed_shards(block)?.is_empty())
+        if self.is_here(block)? || self.suspect(block)?.is_some() {
+            return Ok(true);
+        }
+        Ok(self.lists_shards() && !self.rows.listed_shards(block)?.is_empty())
     }
 
+    /// Returns whether this node lists any shard, present or lost.
     fn lists_shards(&self) -> bool {
         self.outcome.usage.shards + self.outcome.usage.lost_shards > 0
     }
 
-    /// Gives up the shards of those candidates that nothing refers to any more.
-    pub(super) fn collect_shards(&mut self) -> Result<(), Error> {
+    /// Unlists the shards of each candidate for garbage collection that nothing refers to any more,
+    /// so that their files are deleted.
+    pub(super) fn unlist_garbage_shards(&mut self) -> Result<(), Error> {
         if !self.lists_shards() {
             return Ok(());
         }
@@ -121,6 +127,7 @@ impl Batch<'_> {
             }
             self.forget_damage(block)?;
             if self.guards.is_still_read(block) {
+                // The shards stay until the readers are done, or until the next start.
                 self.rows.insert(tables::UNOWNED, &block.0, ());
                 continue;
             }

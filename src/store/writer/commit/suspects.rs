@@ -2,7 +2,8 @@
 //!
 //! 1. No report of damage removes a byte that this node has to keep.
 //! 2. A block is never both here and a suspect.
-//! 3. A suspect has the same claims as a block that is here, and is collected by the same rule.
+//! 3. A suspect has the same references as a block that is here, and is garbage-collected by the
+//!    same rule.
 
 use gossip_cdn_protocol::ContentHash;
 use redb::Error;
@@ -11,15 +12,16 @@ use super::Batch;
 use crate::INLINE_MAX;
 use crate::blocks::damage::Evidence;
 use crate::disks::Location;
-use crate::disks::removal::Removal;
 use crate::remote::ObjectName;
 use crate::suspects::SuspectRow;
 use crate::tables::{self, inline};
 
 impl Batch<'_> {
-    /// Acts on a report of damage, unless another copy has taken the place of the reported one.
+    /// Acts on a report that the copy of a block is damaged. The copy no longer counts as here, and
+    /// whatever is left of its bytes stays as a suspect.
+    ///
     /// `may_shed` says whether the remote tier can be relied on.
-    pub(crate) fn damaged(
+    pub(crate) fn on_damage_report(
         &mut self,
         hash: ContentHash,
         evidence: &Evidence,
@@ -28,68 +30,86 @@ impl Batch<'_> {
         let Some(copy) = self.rows.copy(hash)? else {
             return self.update_suspect(hash, evidence);
         };
-        let location = self.rows.location(hash)?;
-        let is_inline = self.rows.has(tables::INLINE, &hash.0)?;
-        let is_current = match evidence {
-            Evidence::Inline => {
-                inline::get(&self.rows, hash)?.is_none_or(|bytes| ContentHash::of(&bytes) != hash)
-            }
-            Evidence::Object(name) => self.size_if_named(tables::OFFLOADED, *name)?.is_some(),
-            Evidence::File(reported, _) | Evidence::NoFile(reported) => {
-                !is_inline && *reported == location
-            }
-            Evidence::Unlisted(_) => false,
-        };
-        if !is_current || self.survives(hash, copy.size, evidence, may_shed)? {
+        if !self.is_about_current_copy(hash, evidence)? {
             return Ok(());
         }
-        let has_bytes = is_inline || copy.size > INLINE_MAX as u64;
-        let cause = evidence.cause().filter(|_| has_bytes);
+        let location = self.rows.location(hash)?;
+        let is_still_readable = self.fail_over(hash, copy.size, evidence, may_shed)?;
+        if is_still_readable {
+            return Ok(());
+        }
+
+        let is_small = copy.size <= INLINE_MAX as u64;
+        let cause = if is_small && !self.rows.has(tables::INLINE, &hash.0)? {
+            // The block's last row is gone. Remove its slices, or they would become part of the
+            // next copy.
+            inline::remove(&mut self.rows, hash)?;
+            None
+        } else {
+            evidence.cause()
+        };
+        // Without a cause, no bytes are left to keep.
         if let Some(cause) = cause {
             let object = if let Evidence::Object(name) = evidence {
                 Some(name.serial)
             } else {
                 None
             };
-            self.write_suspect(
-                hash,
-                SuspectRow {
-                    size: copy.size,
-                    location,
-                    object,
-                    cause,
-                    is_cache: !copy.is_kept,
-                },
-            )?;
+            let suspect = SuspectRow {
+                size: copy.size,
+                location,
+                object,
+                cause,
+                is_cache: !copy.is_kept,
+            };
+            self.write_suspect(hash, suspect)?;
             self.outcome.usage.suspects += 1;
-        } else if !has_bytes {
-            // Slices without their rest would become part of the next copy.
-            inline::remove(&mut self.rows, hash)?;
         }
         self.outcome.damaged.push((hash, cause));
-        self.lose(hash, copy.size)
+        self.lose_copy(hash, copy.size)
     }
 
-    /// Notes what a check has found out about a block that does not count as here.
+    /// Returns whether `evidence` is about the copy that is stored now. A good copy may have
+    /// replaced the damaged copy since the report.
+    fn is_about_current_copy(&self, hash: ContentHash, evidence: &Evidence) -> Result<bool, Error> {
+        Ok(match evidence {
+            Evidence::Inline => match inline::get(&self.rows, hash)? {
+                Some(bytes) => ContentHash::of(&bytes) != hash,
+                None => true,
+            },
+            Evidence::Object(name) => self.size_if_current(tables::OFFLOADED, *name)?.is_some(),
+            Evidence::File(reported, _) | Evidence::NoFile(reported) => {
+                let is_inline = self.rows.has(tables::INLINE, &hash.0)?;
+                !is_inline && *reported == self.rows.location(hash)?
+            }
+            Evidence::Unlisted(_) => false,
+        })
+    }
+
+    /// Acts on a report about a block that does not count as here: adds, updates or removes its
+    /// suspect.
     fn update_suspect(&mut self, hash: ContentHash, evidence: &Evidence) -> Result<(), Error> {
         let Some(suspect) = self.suspect(hash)? else {
-            if let Evidence::Unlisted(found) = *evidence
+            // An unlisted file of a block that this node lacks becomes a suspect.
+            if let Evidence::Unlisted(unlisted) = *evidence
                 && self.rows.lacks(hash)?
             {
-                self.write_suspect(hash, found)?;
+                self.write_suspect(hash, unlisted)?;
                 self.outcome.usage.suspects += 1;
             }
             return Ok(());
         };
         match *evidence {
+            // The suspect's file has failed again, for a more serious cause.
             Evidence::File(location, cause)
                 if location == suspect.location && cause > suspect.cause =>
             {
                 self.write_suspect(hash, SuspectRow { cause, ..suspect })
             }
+            // The suspect's file is gone.
             Evidence::NoFile(location) if location == suspect.location => {
                 self.forget_suspect(hash);
-                self.drop_empty_claims(hash)
+                self.stop_retaining_if_gone(hash)
             }
             Evidence::File(..)
             | Evidence::NoFile(_)
@@ -99,7 +119,8 @@ impl Batch<'_> {
         }
     }
 
-    /// Ends a suspect, because verified bytes of its block are at that location now.
+    /// Removes a block's suspect, if it has one, because a verified copy has arrived at `location`.
+    /// Disposes of the suspect's bytes.
     pub(super) fn replace_suspect(
         &mut self,
         hash: ContentHash,
@@ -109,21 +130,28 @@ impl Batch<'_> {
             return Ok(());
         };
         self.forget_suspect(hash);
+
+        // If a kept piece's block is no longer marked as damaged, the repair has finished without
+        // this piece.
         let block = self.block_of_shard(hash)?.unwrap_or(hash);
-        self.outcome.late_returns +=
-            u64::from(!suspect.is_cache && !self.rows.has(tables::DAMAGED, &block.0)?);
+        if !suspect.is_cache && !self.rows.has(tables::DAMAGED, &block.0)? {
+            self.outcome.late_returns += 1;
+        }
+
         if suspect.size <= INLINE_MAX as u64 {
             inline::remove(&mut self.rows, hash)?;
         } else if let Some(serial) = suspect.object {
-            self.queue_as(ObjectName { hash, serial }, suspect.size);
+            // Overwrite the suspect object with the new copy.
+            self.queue_upload(ObjectName { hash, serial }, suspect.size);
         } else if suspect.location.disk != location.disk {
+            // On the same disk, the new file has replaced the old file already.
             self.outcome.strays.push((suspect.location.disk, hash));
         }
         Ok(())
     }
 
-    /// Removes a suspect if nothing refers to it any more.
-    pub(super) fn collect_suspect(&mut self, hash: ContentHash) -> Result<(), Error> {
+    /// Deletes a block's suspect with its bytes, unless something refers to the block or guards it.
+    pub(super) fn delete_suspect_if_garbage(&mut self, hash: ContentHash) -> Result<(), Error> {
         let Some(suspect) = self.suspect(hash)? else {
             return Ok(());
         };
@@ -132,18 +160,13 @@ impl Batch<'_> {
         }
         if self.guards.condemn(hash) {
             self.forget_suspect(hash);
-            self.remove_bytes(
-                suspect.location.disk,
-                Removal {
-                    hash,
-                    size: Some(suspect.size),
-                    reason: self.reason_to_collect(hash),
-                },
-            )?;
+            let removal = self.garbage_removal(hash, suspect.size);
+            self.remove_bytes(suspect.location.disk, removal)?;
             if let Some(serial) = suspect.object {
                 self.queue_deletion(ObjectName { hash, serial });
             }
         }
+        // Note whatever had to stay, so that the next start deletes it if nothing else does.
         if self.has_piece(hash)? {
             self.rows.insert(tables::UNOWNED, &hash.0, ());
         } else {
@@ -152,6 +175,7 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Returns a block's suspect, if it has one. Reads nothing while the store has no suspects.
     pub(super) fn suspect(&self, hash: ContentHash) -> Result<Option<SuspectRow>, Error> {
         if self.outcome.usage.suspects == 0 {
             Ok(None)
