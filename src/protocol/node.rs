@@ -226,6 +226,7 @@ struct StopReason<'a> {
 }
 
 impl StopReason<'_> {
+    /// Returns the error for a client that wanted to write a blob.
     fn write_error(self) -> WriteError {
         if self.is_key_taken {
             WriteError::KeyTaken
@@ -234,6 +235,7 @@ impl StopReason<'_> {
         }
     }
 
+    /// Returns the error for a client that wanted to add a message to the log.
     fn say_error(self) -> SayError {
         if self.is_key_taken {
             SayError::KeyTaken
@@ -242,6 +244,7 @@ impl StopReason<'_> {
         }
     }
 
+    /// Returns the error for an operator who wanted this node to switch to another log.
     fn adopt_error(self) -> AdoptError {
         if self.is_key_taken {
             AdoptError::KeyTaken
@@ -514,6 +517,7 @@ impl<S: Store> Node<S> {
     /// log.
     fn process(&mut self, own_time: Now, input: Input, out: &mut Outbox) -> Result<(), StoreError> {
         let mut now = self.update_network_time(own_time, out);
+        // A node renounces its key when it finds that another node uses the same one.
         if let Some(conflict) = &self.renounced {
             let error = key_change_error(conflict);
             self.dispatch_after_renouncing(now, input, &error, out)?;
@@ -558,6 +562,7 @@ impl<S: Store> Node<S> {
     /// Passes an input to its handler.
     fn dispatch(&mut self, now: Now, input: Input, out: &mut Outbox) -> Result<(), StoreError> {
         match input {
+            // A tick only makes the caller run the tasks that are due.
             Input::Tick => {}
             Input::Command(call, command) => self.on_command(now, call, command, out)?,
             Input::Request(call, request) => self.on_request(now, call, request, out)?,

@@ -519,6 +519,9 @@ impl Causal {
     }
 
     /// Sends a durable message, or this node's acknowledgement of it, to the nodes that need it.
+    ///
+    /// The report is requested both as a rumor and for the learners (the nodes without a vote). A
+    /// large network uses only the rumor, and a small one only the direct notification.
     fn broadcast(&self, message: Message, out: &mut Vec<CausalEffect>) {
         let id = message.id;
         let epoch = self.epoch().number;

@@ -185,6 +185,7 @@ impl LogChange {
             Self::Keep(message) => message.id.channel == Channel::Ordered,
             Self::Decide(_, batch, _) => batch.has_only_messages(),
             Self::Deliver(place, _) => place.order.is_some(),
+            // These only record the delivery of a slot, or delete old slots.
             Self::Reach(_) | Self::Cut(_) => true,
             Self::Skip(_) | Self::Lack(_) | Self::CaughtUp(_) => false,
             Self::Join(_) | Self::Withhold(_) | Self::Release | Self::Forget(_) => false,

@@ -259,6 +259,7 @@ impl LogFetcher {
             // Two useless pages in a row: this source might go on forever.
             self.on_page_failed(id, from);
         } else {
+            // One useless page: start again at the first entry that this node lacks.
             session.next_page = Some(FIRST_MISSING);
         }
     }
@@ -343,6 +344,7 @@ impl LogFetcher {
     /// Returns when to call [`Self::proceed`] or [`Self::take_due_target`].
     pub(super) fn deadline(&self) -> Option<Instant> {
         match &self.session {
+            // The session has all reports that it awaited, and now advances only on answers.
             Some(session) if session.awaiting.is_empty() => None,
             Some(session) => Some(session.awaiting_until),
             None => self.sync_at,

@@ -274,8 +274,10 @@ impl Message {
         if self.sent >= Stamp::END.wall() {
             return Err(MessageError::SentBeyondEnd);
         }
+        // Refuse numbers that no node can have reached yet.
         horizon.counts([self.id.sequence, self.frontier.slot])?;
         horizon.counts(self.frontier.newest.iter().map(|id| id.sequence))?;
+        // A body has only one encoding: valid UTF-8 must be sent as text.
         if matches!(&self.body, Body::Base64(bytes) if std::str::from_utf8(bytes).is_ok()) {
             return Err(MessageError::NotCanonical);
         }

@@ -442,6 +442,7 @@ impl Ordered {
         }
     }
 
+    /// Removes a message from those that wait to be ordered, and forgets that it was forwarded.
     fn drop_waiting(&mut self, id: MessageId) {
         self.handed_over_at.remove(&id);
         if let Some(message) = self.waiting.remove(&id) {
@@ -480,6 +481,7 @@ impl Ordered {
     ) {
         self.transaction.on_signal(Signal::CommitReceived, now);
         self.participates_until = None;
+        // `own_slots` counts consecutive slots that served only this node's clients.
         if batch.senders().any(|sender| sender != self.me) {
             self.own_slots = 0;
         }
@@ -491,6 +493,7 @@ impl Ordered {
     fn record_decision(&mut self, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
         debug_assert_eq!(slot, self.decided + 1, "log slots must be decided in order");
         self.decided = slot;
+        // Slots of messages and slots of ordered writes take turns, so that neither starves.
         self.is_turn_of_writes = batch.outcomes().is_none();
         if self.has_accepted_durably(slot, &batch) {
             self.last_accepted_early = slot;
@@ -583,11 +586,14 @@ impl Ordered {
         self.has_work() && self.leader.is_none()
     }
 
+    /// Returns when this node should check whether to start a ballot, or `None` if no leader is
+    /// needed or this node may not become one.
     fn election_deadline(&self) -> Option<Instant> {
         if !self.needs_leader() || !self.may_start_ballot() {
             return None;
         }
-        // Until the jitter has been drawn, the deadline is already due, so that it gets drawn.
+        // `election_at` is drawn at random by `on_deadline`. Until then, return a time that has
+        // passed, so that `on_deadline` is called.
         Some(self.election_at.unwrap_or(self.last_heard))
     }
 

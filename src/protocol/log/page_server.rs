@@ -175,6 +175,7 @@ fn first_missing_index(request: &UpdateMe, store: &dyn LogStore) -> Result<u64, 
 /// Builds the page that answers `request`, by scanning this node's message history for what the
 /// peer lacks.
 pub(super) fn page(request: &UpdateMe, store: &dyn LogStore) -> Result<Update, StoreError> {
+    // A `from` of 0 asks this node to find the first entry that the peer lacks.
     let start = if request.from > 0 {
         request.from
     } else {

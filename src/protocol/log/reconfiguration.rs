@@ -135,8 +135,11 @@ impl Reconfiguration {
         }
     }
 
-    /// Updates which voters are down and which candidates remain. For a voter that an operator has
-    /// removed, `vacated_after` returns how long it must be down to lose its vote.
+    /// Updates which voters are down, which of them may lose their votes, and which candidates for
+    /// a vote remain.
+    ///
+    /// `vacated_after` returns `None` for most voters. For one that an operator has removed
+    /// ("forgotten"), it returns how long the voter must be down to lose its vote.
     pub(super) fn observe(
         &mut self,
         epoch: &Epoch,
@@ -184,7 +187,8 @@ impl Reconfiguration {
             return Some(epoch.without(forgotten));
         }
 
-        // Then fill a vacancy, preferably with a candidate that is not hidden.
+        // Then fill a vacancy. A hidden candidate, which is reachable only through a relay, comes
+        // last.
         let best_candidate = self
             .candidates
             .iter()
@@ -262,7 +266,11 @@ impl Reconfiguration {
 
     /// Begins to seal `epoch`, unless that is in progress. Returns whether it is time to ask the
     /// voters what they have, and if so schedules the next request.
+    ///
+    /// An epoch (one configuration of voters) is sealed once a majority of its voters holds all
+    /// messages from earlier epochs. Only then may the next epoch begin.
     pub(super) fn poll_seal_request(&mut self, epoch: &Epoch, now: Instant) -> bool {
+        // Discard an attempt to seal another epoch.
         self.sealing
             .take_if(|sealing| sealing.epoch != epoch.number);
         let sealing = self.sealing.get_or_insert_with(|| Sealing {

@@ -293,8 +293,10 @@ impl Replica {
         let epoch = self.ordered.epoch();
         let is_lone = epoch.number == 1 && epoch.voters.len() == 1;
 
-        // A restored node that has founded a log of its own may meet the log that it left, which it
-        // cannot rejoin. So its new log must never look empty.
+        // A log is *young* if nothing is decided or delivered in it, and *mute* if only its founder
+        // has voted and it holds no message. Such a log yields to others. But a restored node that
+        // has founded its own log may meet the log that it left, which it cannot rejoin. So its new
+        // log must look neither young nor mute.
         let cannot_yield = is_founder && founding.descent.is_none() && !self.left_logs.is_empty();
         let seems_young = !cannot_yield && self.is_untouched();
         let seems_mute = !cannot_yield && is_lone && self.has_no_messages();

@@ -245,11 +245,14 @@ impl Head {
         other.founding.id < self.founding.id
     }
 
-    /// Returns whether this log goes on ordering writes while `other` exists too.
+    /// Returns whether this log takes precedence over `other`, and so goes on ordering writes while
+    /// both exist.
     ///
-    /// Of two active logs exactly one does. It is never the one that should yield, because that
-    /// log's nodes may be unable to leave it.
+    /// A log is active if a majority of its voters is alive. Of two active logs, the one with more
+    /// to lose (the greater `stake`) wins. The log that should yield never wins, because its nodes
+    /// may be unable to leave it.
     pub fn outranks(&self, other: &Self) -> bool {
+        // An inactive log never wins, and an active one beats an inactive one.
         if !self.active || !other.active {
             return self.active;
         }
@@ -265,6 +268,8 @@ impl Head {
 
     /// Returns what the nodes of this log would lose by leaving it.
     fn stake(&self) -> Stake {
+        // `young`: nothing is decided or delivered. `lone`: only the founder has ever voted.
+        // `mute`: the log holds no client's message.
         if self.young {
             Stake::Nothing
         } else if self.lone && self.mute {

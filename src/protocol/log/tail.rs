@@ -138,6 +138,9 @@ impl Tail {
 
     /// Returns the period of a slot that is proposed now: the next one if the present period has
     /// reached its limit of time or bytes.
+    ///
+    /// A period is a numbered stretch of the log. A request expires after the period that follows
+    /// its own.
     pub(crate) fn next_period(&self, now: Instant) -> u64 {
         let is_over = now.since(self.period_began) >= self.retention.period
             || self.period_bytes >= self.retention.period_bytes;
@@ -156,8 +159,9 @@ impl Tail {
         self.decided.get(&request)
     }
 
-    /// Returns the earlier outcome that also answers an attempt of `request` in `period`, or `None`
-    /// if the attempt has to be judged.
+    /// Returns the outcome that the log has already decided for `request`, so that a retry gets the
+    /// same answer. Returns `None` if the leader has to decide the request. `period` is the
+    /// numbered stretch of the log in which the retry is made.
     pub(crate) fn answer_to(&self, request: RequestId, period: u64) -> Option<&Decided> {
         let decided = self.outcome_of(request)?;
         // A lack of room is temporary, so an attempt in a later period is judged again.
@@ -168,6 +172,9 @@ impl Tail {
     }
 
     /// Appends the decided slot `number` to the tail, and indexes its outcomes by request.
+    ///
+    /// The tail is the decided outcomes of ordered writes that are still kept, so that a retried
+    /// request gets the same answer.
     pub(super) fn add(&mut self, number: u64, outcomes: &Outcomes, now: Instant) {
         if outcomes.period > self.period {
             self.period = outcomes.period;
@@ -228,6 +235,9 @@ impl Tail {
     }
 
     /// Returns whether the oldest slot exceeds the retention limits, and is safe to remove.
+    ///
+    /// The tail is the decided outcomes of ordered writes that are still kept, so that a retried
+    /// request gets the same answer.
     fn may_remove_oldest(&self, last_decided: u64, now: Instant) -> bool {
         let Some(slot) = self.slots.front() else {
             return false;
@@ -241,7 +251,8 @@ impl Tail {
             return true;
         }
 
-        // Requests of the present period and the one before may still be retried.
+        // A period is a numbered stretch of the log. Requests of the present period and the one
+        // before may still be retried.
         let may_be_retried = slot.period + 1 >= self.period;
         // A majority may not have applied the most recent slots yet.
         let is_recent = slot.number + self.retention.slots > last_decided;

@@ -171,7 +171,8 @@ impl Transaction {
         if let Some((role, state)) = signal.transition() {
             self.enter(role, state, now);
         }
-        // Another leader decided the slot that this node proposed a batch for, or had messages for.
+        // A Commit from another leader also makes this node's leader role idle, unless it is
+        // waiting for the promises of its own ballot.
         if signal == Signal::CommitReceived && self.leader != State::StartedTransaction {
             self.enter(Role::Leader, State::Connected, now);
         }

@@ -88,7 +88,8 @@ impl AccessSnapshot {
         self.members.generations.current
     }
 
-    /// Checks that a key from the ledger is valid at `now`. The caller checks the client's secret.
+    /// Checks that an access key from the ledger has not expired, and that no former member knows
+    /// its secret. The caller checks the secret that the client presents.
     pub fn check_key(&self, key: &IssuedKey, now: WallTime) -> Result<(), Invalid> {
         if now >= key.until {
             Err(Invalid::Expired(key.until))
@@ -226,7 +227,9 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Builds the part of a snapshot that follows from the member list.
+    /// Builds the part of an access snapshot that follows from the member list: the ids of the
+    /// owners by name, the rights of each calling node, and the public keys that may sign shared
+    /// links.
     fn member_access(&self) -> MemberAccess {
         let others = self.membership.others().map(|(member, _)| member);
         let members: Vec<&Member> = others.chain([self.membership.me()]).collect();

@@ -54,6 +54,8 @@ impl<S: Store> Node<S> {
             return Ok(());
         };
 
+        // Whether the node has applied every tombstone that this node may have removed, so that its
+        // old versions are not deleted ones.
         let is_up_to_floor = self.belief_in(checker, records.complete.as_ref()) == Belief::All;
         if is_up_to_floor && !is_planted(Bug::CrossCheckNotMerged) {
             // The node may have a later version than the one that is about to be dropped. Merging
@@ -67,6 +69,10 @@ impl<S: Store> Node<S> {
 
     /// Handles an answer of a catch-up's source: the roots of its partitions, a page of its
     /// digests, or records.
+    ///
+    /// A catch-up that `completes` this node fills a gap in its records. It also takes over the
+    /// source's floors, the timestamps up to which tombstones are removed. Any other catch-up only
+    /// copies records.
     fn on_source_answer(
         &mut self,
         now: Now,
@@ -124,8 +130,9 @@ impl<S: Store> Node<S> {
         records: &RecordsAnswer,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        // A complete node copies records only in a recovery, and knows better than the source what
-        // was deleted.
+        // `belief` says which of the source's versions to accept although their tombstones may have
+        // been removed. A node that lacks nothing copies records only in a recovery. It knows
+        // better than the source what was deleted, and accepts only those that it may have lost.
         let belief = if self.log.is_complete() {
             Belief::Doubted
         } else {
@@ -143,8 +150,12 @@ impl<S: Store> Node<S> {
         they_have_floors || !self.records.floors().stamps.is_empty()
     }
 
-    /// Replaces this node's floors with those of a catch-up's source. Returns false if the source
-    /// is not complete, or if one of the two nodes has yet to reach the floor of the other.
+    /// Replaces this node's floors (the timestamps up to which tombstones are removed) with those
+    /// of a catch-up's source.
+    ///
+    /// Returns `false`, and keeps the floors, if the source may lack versions (`theirs` is `None`),
+    /// if it has not applied all tombstones that this node may have removed, or if this node's log
+    /// is behind the source's floors.
     fn adopt_floors(
         &mut self,
         now: Now,

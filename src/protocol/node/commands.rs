@@ -74,12 +74,13 @@ impl<S: Store> Node<S> {
         let Change::Put(payload) = &write.change else {
             return None;
         };
+        // `sources` are the records whose blocks the write reuses. Without any, it needs new space.
         let Some(source) = write.sources.first() else {
             return self.lack_of_place(payload.size);
         };
 
-        // The write takes over existing blocks, so only a guest's quota can forbid it. The parts of
-        // an upload, which are hidden records, have already counted against that quota.
+        // The write needs no new space, so only a guest's quota can forbid it. A hidden source is a
+        // part of an upload, which has already counted against that quota.
         if source.is_hidden() {
             return None;
         }
@@ -113,8 +114,8 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Submits a write for ordering if it needs that, and otherwise performs it on this node. The
-    /// inner error is for the client.
+    /// Submits a write to the log if it must be ordered, and otherwise performs it on this node
+    /// alone (a *plain* write). The inner error is for the client.
     fn route_write(
         &mut self,
         now: Now,
@@ -139,7 +140,8 @@ impl<S: Store> Node<S> {
         };
         match path {
             WritePath::Plain => self.perform_plain_write(now, call, blob, &write, out),
-            // The leader cannot tell whether plain parts will outlast its decision.
+            // The write reuses parts that were uploaded without the log. The leader cannot tell
+            // whether they will still exist when it decides.
             WritePath::Ordered { .. } if write.has_plain_sources() => {
                 Ok(Err(Rejection::SourceGone.into()))
             }
@@ -149,8 +151,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Judges a write by this node's records alone, and persists its new version. The inner error
-    /// is for the client.
+    /// Performs a plain write, which is one that the log does not order: checks it against this
+    /// node's records alone, and persists its new version. The inner error is for the client.
     fn perform_plain_write(
         &mut self,
         now: Now,
@@ -159,7 +161,8 @@ impl<S: Store> Node<S> {
         write: &Write,
         out: &mut Outbox,
     ) -> Result<Result<(), WriteError>, StoreError> {
-        // A plain write can take over only the blocks of plain parts.
+        // The only blocks that a plain write may reuse are those of parts that were also written
+        // without the log.
         if !write
             .sources
             .iter()
@@ -219,8 +222,8 @@ impl<S: Store> Node<S> {
         Ok(Ok(()))
     }
 
-    /// Checks the preconditions of a plain write against the `old` record, and makes the version
-    /// that supersedes it.
+    /// Checks the preconditions of a plain write (one that the log does not order) against the
+    /// `old` record, and makes the version that supersedes that record.
     fn make_plain_version(
         &mut self,
         now: Now,

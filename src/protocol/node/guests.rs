@@ -74,6 +74,8 @@ impl<S: Store> Node<S> {
             return false;
         }
 
+        // An ordered write is signed by the log's leader, which must be a node that may vote. Any
+        // other write is signed by the node that has made it.
         let is_ordered = version.writer.is_log();
         let is_entitled = if is_ordered {
             signer.may_vote()
@@ -113,6 +115,8 @@ impl<S: Store> Node<S> {
             return None;
         }
 
+        // `seen` holds records that the sender has attached, because gossip may not have brought
+        // them to the leader yet.
         for entry in &mut request.seen {
             let versions = std::mem::take(&mut entry.versions);
             entry.versions =

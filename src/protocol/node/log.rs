@@ -117,7 +117,8 @@ impl LogClients {
         timers.into_iter().flatten().min()
     }
 
-    /// Adds one of the replica's persists to the persist of the current input.
+    /// Collects a disk write that the replica has requested. All writes of one input go out as one
+    /// persist, which is urgent if it delivers a message for which a client waits.
     fn add_changes(&mut self, changes: Vec<LogChange>) {
         for change in &changes {
             if let LogChange::Deliver(place, _) = change
@@ -359,7 +360,8 @@ impl<S: Store> Node<S> {
             return false;
         }
         if self.is_reader(node) {
-            // This node would not believe a reader's answer, so it only sends news there.
+            // A reader is an untrusted node. Its answers would not be believed, so it only gets
+            // news.
             return matches!(request, Ask::News(_));
         }
         // A guest's node never gets a vote, so it need not ask for one.
@@ -398,8 +400,8 @@ impl<S: Store> Node<S> {
 
         match result {
             Ok(id) => {
-                // The write to the disk may be delayed only if the client waits for the delivery
-                // anyway, and the message is already on its way to other nodes.
+                // The disk write is urgent if the client waits only for the disk, or if the message
+                // is not on its way to other nodes yet.
                 if until.is_none() || !self.log.is_published(id) {
                     self.log_clients.is_urgent = true;
                 }
@@ -463,6 +465,8 @@ impl<S: Store> Node<S> {
         request: LogCall,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
+        // A reader is an untrusted node, of whose request only the harmless part counts. A trusted
+        // peer's request may reveal that another node uses this node's key.
         let accepted = if self.is_reader(from) {
             self.filter_request_of_reader(from, request)
         } else {
@@ -505,6 +509,8 @@ impl<S: Store> Node<S> {
         answer: LogAnswer,
         out: &mut Outbox,
     ) {
+        // A reader is an untrusted node, of whose answer only the harmless part counts. A trusted
+        // peer's answer may reveal that another node uses this node's key.
         let mut accepted = if self.is_reader(from) {
             self.log.filter_reader_answer(answer)
         } else {
@@ -540,6 +546,7 @@ impl<S: Store> Node<S> {
         their_head: Option<Head>,
         out: &mut Outbox,
     ) {
+        // An untrusted node may only read the log.
         if self.is_reader(from) {
             return;
         }
@@ -654,6 +661,7 @@ impl<S: Store> Node<S> {
     /// Outputs one persist with everything that the current input has changed in the log, together
     /// with the records, pins and floors that follow from those changes.
     pub(super) fn persist_log(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+        // How many writes the replica has requested. It is told this number when they are durable.
         let replica_persists = std::mem::take(&mut self.log_clients.persists);
         let is_urgent = std::mem::take(&mut self.log_clients.is_urgent);
 

@@ -111,6 +111,7 @@ impl<S: Store> Node<S> {
                     self.sync.rumors().push_suspicion(from, suspicion);
                 }
             }
+            // The member is believed to be gone. Send it that claim, so that it refutes it.
             Heard::Mistaken => self.sync.rumors().push_member(from, from),
         }
     }
@@ -155,8 +156,8 @@ impl<S: Store> Node<S> {
             self.sync.rumors().spread_member(id, Some(from));
         }
 
-        // This node does not probe the suspects of other nodes. If every node did, there would be a
-        // storm of probes.
+        // Suspicions are recorded and forwarded, but start no probe here. If every node probed each
+        // suspect, there would be a storm of probes.
         for suspicion in suspicions {
             // This node refutes a suspicion of its present run whoever sends it, because the sender
             // needs the refutation to trust it again.

@@ -69,6 +69,9 @@ impl MissedRestrictions {
 
 impl<S: Store> Node<S> {
     /// Returns the records whose stored state may grant more access than their latest state does.
+    ///
+    /// The result `is_incomplete` if this node cannot know which changes it has missed. All records
+    /// then count as listed.
     pub fn missed_restrictions(&self) -> MissedRestrictions {
         let has_not_learned_yet = self.has_started_full && self.awaits_trusted_member();
         let cannot_learn = self.stopped.is_some() && self.has_other_members();
@@ -81,6 +84,9 @@ impl<S: Store> Node<S> {
 
     /// Updates the list of missed restrictions for a peer's verified `versions`, which the disk has
     /// no room to merge into the `stored` record.
+    ///
+    /// A missed restriction is a change that may take public access away, and that the disk had no
+    /// room to store.
     pub(super) fn note_unstored_versions(
         &mut self,
         blob: BlobId,
@@ -95,11 +101,13 @@ impl<S: Store> Node<S> {
 
         let restricts = self.may_restrict(blob, stored, &latest)?;
         match self.missed.is_covered_by(blob, &latest) {
-            // A peer that lags behind cannot undo what another peer has shown.
+            // The blob is listed for a version that this peer lacks. A peer that lags behind cannot
+            // undo what another peer has shown.
             Some(false) => {}
             Some(true) if restricts => self.missed.list(blob, &latest),
             // A later change has undone the restriction.
             Some(true) => self.missed.unlist(blob),
+            // The blob is not listed yet.
             None if restricts => self.list_new_restriction(blob, &latest),
             None => {}
         }
@@ -108,6 +116,9 @@ impl<S: Store> Node<S> {
 
     /// Adds a record to the list of missed restrictions. If the list is full, all records count as
     /// possibly restricted.
+    ///
+    /// A missed restriction is a change that may take public access away, and that the disk had no
+    /// room to store.
     fn list_new_restriction(&mut self, blob: BlobId, latest: &Record) {
         let listed = self.missed.records.len();
         let own_owner = self.membership.me().owner();
@@ -127,6 +138,9 @@ impl<S: Store> Node<S> {
 
     /// Removes records from the list of missed restrictions once the store has caught up on them.
     /// `keys` are the records that have just become durable.
+    ///
+    /// A missed restriction is a change that may take public access away, and that the disk had no
+    /// room to store.
     pub(super) fn unlist_stored_restrictions(
         &mut self,
         keys: &[RecordKey],
@@ -143,11 +157,11 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Treats all records as possibly restricted if this node's disk is full, and a trusted peer
-    /// has far more records.
+    /// Notes that any record here may grant outdated access, if this node's disk is full and a
+    /// trusted peer has far more records.
     ///
-    /// One reconciliation finds a limited number of differences. A full node stores none of them
-    /// and finds the same ones again, so it would never see the rest.
+    /// The node cannot list the changes that it misses: one reconciliation finds a limited number
+    /// of differences, and a full node stores none of them, so it finds the same ones again.
     pub(super) fn notice_backlog(&mut self, peer: NodeId, their_root: Root) {
         let our_count = self.records.summary().root().count;
         let lacking = their_root.count.saturating_sub(our_count);
@@ -159,9 +173,9 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Stops treating all records as possibly restricted, after a reconciliation with `peer`. If
-    /// the peer is trusted and the disk had room, this node has now stored the changes that it
-    /// could not list.
+    /// Clears the flag that this node has missed more changes of access than it could list, after a
+    /// reconciliation with `peer`. This requires a trusted peer and room on the disk: only then has
+    /// the reconciliation stored those changes.
     pub(super) fn end_backlog(&mut self, peer: NodeId) {
         if self.missed.is_incomplete
             && self.membership.trusts(peer)
@@ -179,6 +193,7 @@ impl<S: Store> Node<S> {
         stored: &Record,
         latest: &Record,
     ) -> Result<bool, StoreError> {
+        // The record holds either the settings of a bucket, or a file.
         if let Some(old) = BucketSettings::of(stored) {
             let Some(new) = BucketSettings::of(latest) else {
                 return Ok(true);
@@ -195,6 +210,7 @@ impl<S: Store> Node<S> {
         if let Some(owner) = blob.owner()
             && let Some(object) = old.object()
         {
+            // A bucket's settings are stored under the empty object key.
             let settings_key = self.records.key(BlobId::of_key(owner, &object.bucket, ""));
             let settings = self.records.record(settings_key)?;
             if BucketSettings::of(&settings).is_some_and(|settings| settings.config.has_releases())
@@ -218,7 +234,8 @@ fn keeps_access(old: &BucketConfig, new: BucketConfig) -> bool {
         .public
         .iter()
         .all(|prefix| new.has_public_prefix(prefix));
-    // Undo the changes that are known to be harmless. Any change that remains may take access away.
+    // Reset the harmless settings to their old values, so that any remaining difference may take
+    // access away. Turning listing on is harmless, but turning it off is not.
     let remaining = BucketConfig {
         public: old.public.clone(),
         is_listable: old.is_listable && new.is_listable,

@@ -88,6 +88,7 @@ impl<S: Store> Node<S> {
                 return Ok(Some(Err(BUSY)));
             }
             Request::Pin(_) if self.is_stopping() => return Ok(Some(Err(BUSY))),
+            // Only a node of the network's founder may stop the voting for a recovery.
             Request::Freeze(_) if self.membership.owner_of(from) != Some(OwnerId::FOUNDER) => {
                 return Ok(Some(Err(BUSY)));
             }
@@ -431,6 +432,7 @@ impl<S: Store> Node<S> {
             self.introduce(target.address, None, out);
             return;
         }
+        // This node may be behind NAT itself, as explained above.
         if self.has_relays(self.id()) {
             return;
         }
@@ -576,6 +578,7 @@ impl<S: Store> Node<S> {
             Purpose::Ping(ping) if is_silence(&error) => {
                 self.membership.pings.on_failed(ping, now.instant)
             }
+            // Any other error shows that the member is alive.
             Purpose::Ping(ping) => self.membership.pings.end(ping.to),
             Purpose::ProbeForPeer(_, call) => {
                 self.answer_probe_request(call, Probed { alive: false }, out)
@@ -597,6 +600,7 @@ impl<S: Store> Node<S> {
                     self.on_admission_refused(now, peer, reason, out);
                 }
             }
+            // Nothing waits for the results of these calls.
             Purpose::Members { .. }
             | Purpose::Time(_)
             | Purpose::Acks(_)
@@ -618,6 +622,7 @@ impl<S: Store> Node<S> {
         if let CallError::Incompatible(error) = error {
             self.on_incompatible(peer, *error, out);
         }
+        // An error that the peer has sent, such as a refusal, shows that it is alive.
         if !is_silence(error) {
             if let Some(lan) = &mut self.lan {
                 lan.on_sign_of_life(peer);
@@ -657,13 +662,12 @@ impl<S: Store> Node<S> {
             Purpose::Exchange(_) | Purpose::Admission(_) | Purpose::Probe(_) => {
                 self.probes.contains(peer)
             }
-            // The peer on whose behalf this node called judges the silence. Otherwise the nodes
-            // that probe a dead node for others would start probes of their own, and so on. If a
-            // helper does not answer, the cause may be the member that it was asked about, or a
-            // lossy path: where one call in ten gets no answer, each probe would cause the next
-            // one. An exchange finds whether the helper lives, as for every member.
+            // When probing for a peer, that peer judges the silence. When a helper is silent, the
+            // cause may be the member that it was asked about, or a lossy path. If either silence
+            // counted, each probe could cause further ones. The regular exchanges find out whether
+            // the helper is alive.
             Purpose::ProbeForPeer(..) | Purpose::IndirectProbe { .. } => false,
-            // These calls use no relay.
+            // These calls use no relay, so they can fail although the member is reachable.
             Purpose::CallbackRequest(_) | Purpose::Callback(..) => false,
             // These calls spread news about a member. If their failures counted, one suspicion that
             // is told to all would cause the next ones.

@@ -419,6 +419,8 @@ impl<S: Store> Node<S> {
     /// For a single block, the node must have a piece of it. For content of several blocks, it must
     /// have a piece of at least one block, and of every block for which it is a replica.
     pub(super) fn holds(&self, question: &Holds) -> Result<bool, StoreError> {
+        // A piece is a whole copy or a shard. `list` names the blob if its content has several
+        // blocks.
         let Some(blob) = question.list else {
             return self.has_piece_of(question.hash);
         };
@@ -470,7 +472,8 @@ impl<S: Store> Node<S> {
         };
 
         for missing in page {
-            // Wanting a block again would end the pause of a want whose holders are all away.
+            // Skip blocks that exceed their owner's quota, and those that are queued already.
+            // Queuing one again would end the pause that it is in while its holders are away.
             if self.transfers.wants(missing.hash) || self.exceeds_quota(missing.key, 0) {
                 continue;
             }
@@ -496,6 +499,7 @@ impl<S: Store> Node<S> {
         while let Some(missing) = self.transfers.due(now.instant) {
             let hash = missing.hash;
             match self.transfers.choose(hash, &self.membership, &mut self.rng) {
+                // The fetch waits until another transfer ends.
                 Choice::AllBusy => self.transfers.block(hash),
                 Choice::Nobody => self.on_no_holder(now, hash, out)?,
                 Choice::Holder(holder) => self.start_transfer(now, &missing, holder, out)?,
@@ -530,6 +534,7 @@ impl<S: Store> Node<S> {
                 self.counters.fetches += 1;
                 out.push(Output::Fetch(fetch));
             }
+            // The transfer could not start, so the fetch waits until another one ends.
             None => self.transfers.block(hash),
         }
         Ok(())
@@ -543,6 +548,8 @@ impl<S: Store> Node<S> {
         hash: ContentHash,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
+        // A node that stores only its share of the blocks gives the fetch up. A node that stores
+        // every block pauses the fetch, and tries again later.
         if !self.keeps_everything() {
             // A repair round wants the block again if this node still has to keep it.
             self.placement.on_no_holder(now.instant, hash);
@@ -589,6 +596,8 @@ impl<S: Store> Node<S> {
 
     /// Removes the owed acks whose records and blocks are durable, and returns them by recipient.
     /// An ack for a version that this node does not have is dropped.
+    ///
+    /// An ack tells a peer that this node has stored a version. Acks that are not ready stay owed.
     fn take_ready_acks(&mut self) -> Result<BTreeMap<NodeId, Vec<Ack>>, StoreError> {
         let mut ready: BTreeMap<NodeId, Vec<Ack>> = BTreeMap::new();
         for key in self.owed.take_due() {
@@ -661,8 +670,9 @@ impl<S: Store> Node<S> {
         updates: &[RecordUpdate],
         via: Via,
     ) -> Result<(), StoreError> {
-        // The bytes of each owner that the disk has not counted yet. The sums may be too large, so
-        // the node looks again when the disk has these records.
+        // For the quota, sum each owner's bytes in these updates, which the disk has not counted
+        // yet. The sums may be too large, so skipped blocks are considered again when the disk has
+        // the records.
         let mut uncounted = BTreeMap::<_, u64>::new();
         for update in updates {
             let key = update.key;
@@ -673,8 +683,8 @@ impl<S: Store> Node<S> {
                     if !self.exceeds_quota(key, *bytes)
                         && self.should_fetch_now(key, &update.new, block, via)?
                     {
-                        // The peer is asked first. If it does not have the bytes yet, the writer is
-                        // asked next.
+                        // The queue tries the last candidate first: the peer, and then the
+                        // version's writer.
                         let candidates = [version.writer, from];
                         self.transfers.want(
                             Missing::new(block, key),
@@ -689,7 +699,8 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Returns whether to fetch a block of a record that has just arrived.
+    /// Returns whether to fetch a block of a record that has just arrived. `via` says how the
+    /// record came.
     fn should_fetch_now(
         &self,
         key: RecordKey,
@@ -697,8 +708,8 @@ impl<S: Store> Node<S> {
         block: Block,
         via: Via,
     ) -> Result<bool, StoreError> {
-        // A newcomer takes its share by repair rounds, which know the holders and keep the repair
-        // rate.
+        // A new node, which gets its records as a snapshot, leaves its share of the blocks to the
+        // repair rounds. They know the holders and respect the rate limit.
         if via == Via::Snapshot && !self.keeps_everything() {
             return Ok(false);
         }

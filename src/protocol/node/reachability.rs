@@ -42,6 +42,8 @@ impl<S: Store> Node<S> {
 
     /// Continues the test of whether others can call this node, after an exchange with `peer`.
     /// `has_complained` says that the peer's last call to this node has failed.
+    ///
+    /// The test asks a member, the tester, to call this node back on a new connection.
     pub(super) fn check_reachability(
         &mut self,
         now: Now,

@@ -96,6 +96,7 @@ impl<S: Store> Node<S> {
     /// it was down.
     pub fn awaits_reconciliation(&self) -> bool {
         match self.readiness.reconciled {
+            // The first reconciliation is over, and `last` is the newest persist at that moment.
             Some(last) => !self.is_stored(last),
             None => self.has_other_members(),
         }
@@ -128,8 +129,9 @@ impl<S: Store> Node<S> {
             .is_some_and(|last| self.is_stored(last))
     }
 
-    /// Returns whether this node is complete, and has stored all records of a voter and of a
-    /// trusted member since its start. A node that has been alone since its start returns false.
+    /// Returns whether this node has caught up with the log, lacks none of its versions, and has
+    /// stored all records of a voter and of a trusted member since its start. A node that has been
+    /// alone since its start returns `false`.
     pub fn has_all_records(&self) -> bool {
         self.has_reconciled_with_voter()
             && self.readiness.has_compared_records
@@ -145,8 +147,8 @@ impl<S: Store> Node<S> {
         are_records_compared && self.has_compared_ledger()
     }
 
-    /// Returns whether this node has compared its ledger with that of another node of its owner
-    /// since its start, or no such node is alive.
+    /// Returns whether this node's ledger of access keys can be considered up to date: since its
+    /// start, it has compared the ledger with another node of its owner, or no such node is alive.
     pub fn has_compared_ledger(&self) -> bool {
         self.readiness.has_compared_ledger
             || !self

@@ -121,6 +121,7 @@ impl<S: Store> Node<S> {
             self.drop_versions(now, deleted, out)?;
         }
         match self.repair.catch_up.as_ref().map(CatchUp::progress) {
+            // A running catch-up only needs its next call, which is sent below.
             Some(Progress::Running) => {}
             Some(Progress::Done(slot)) => self.on_caught_up(now, slot, out),
             Some(Progress::Failed) => {
@@ -163,8 +164,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Begins a catch-up from `source`. With a `gap`, it makes this node complete. Without one, it
-    /// only copies the source's records.
+    /// Begins a catch-up from `source`. With a `gap`, it fetches the versions of the slots that
+    /// this node has missed. Without one, it only copies the source's records, as a recovery does.
     fn begin_catch_up(&mut self, source: NodeId, gap: Option<Gap>) {
         let needs = gap.map(|gap| (gap.log.id, gap.last_slot));
         let cross_checkers = self.cross_checkers_for(source);
@@ -183,16 +184,18 @@ impl<S: Store> Node<S> {
         Some(Gap { log, last_slot })
     }
 
-    /// Begins a catch-up from a random member if this node needs one. An only voter that finds no
-    /// source goes on with the records that it has.
+    /// Begins a catch-up from a random member if this node's records lack versions of the log. If
+    /// this node is the only voter and finds no usable source, it gives up and goes on with the
+    /// records that it has.
     fn catch_up_if_needed(&mut self, now: Now, out: &mut Outbox) {
         let Some(gap) = self.gap_to_fill() else {
             return;
         };
         let source = self.pick_source();
 
-        // A gap that ends at slot 0 stands for the records of the log's founder, which may still
-        // come from that node. Records that were damaged here may never come.
+        // A gap that ends at slot 0 stands for the records that the founder had before the log
+        // began. They may still come from the founder, so this node does not give up on them,
+        // unless it is the founder itself.
         let awaits_founder = gap.last_slot == 0 && gap.log.founder != self.id();
         let may_give_up = self.log.is_only_voter() && !awaits_founder;
         let is_hopeless = source.is_none() || self.repair.failures >= MAX_FAILURES;
@@ -208,7 +211,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Picks a random live, trusted member as the source of a catch-up. A voter is the likeliest to
-    /// be complete, so two of three attempts prefer voters.
+    /// have all records, so two of three attempts prefer voters.
     fn pick_source(&mut self) -> Option<NodeId> {
         let prefers_voter = self.repair.failures % 3 < 2;
         let voters = &self.log.voters().voters;
@@ -229,7 +232,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Ends the catch-up. If it has only copied a survivor's records, the recovery moves on to the
-    /// next survivor. Otherwise this node is now complete up to `slot`.
+    /// next survivor. Otherwise tells the log that the records now cover all slots up to `slot`.
     fn on_caught_up(&mut self, now: Now, mut slot: u64, out: &mut Outbox) {
         self.repair.failures = 0;
         if let Some(catch_up) = self.repair.catch_up.take()
@@ -328,6 +331,8 @@ impl<S: Store> Node<S> {
         });
     }
 
+    /// Checks that this node may begin a recovery: it belongs to the network's founder, runs no
+    /// other recovery, and is neither stopping nor switching logs.
     fn check_may_recover(&self) -> Result<(), RecoverError> {
         if self.membership.me().owner() != OwnerId::FOUNDER {
             Err(RecoverError::NotFounder)
@@ -385,8 +390,8 @@ impl<S: Store> Node<S> {
         });
     }
 
-    /// Handles the message that a node of the founder begins a recovery, or gives one up. Returns
-    /// this node's state, from which the recovery starts.
+    /// Handles a peer's request to stop voting for a recovery, or to vote again because the
+    /// recovery has failed. Returns this node's state, from which the recovery starts.
     pub(super) fn on_freeze(
         &mut self,
         now: Now,
@@ -434,8 +439,9 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Returns the most advanced of the complete survivors whose floors this node has not reached,
-    /// if there is any.
+    /// Returns the survivor from which a recovery should catch up first, if any. Such a survivor
+    /// lacks no versions, and has floors (timestamps up to which it has removed tombstones) that
+    /// this node has not reached.
     fn survivor_ahead(&self, survivors: &BTreeMap<NodeId, Frozen>) -> Option<NodeId> {
         if is_planted(Bug::RecoveryBelowFloor) {
             return None;
@@ -461,9 +467,11 @@ impl<S: Store> Node<S> {
         Some(id)
     }
 
-    /// Works towards making this node complete up to the greatest floor of any survivor, so that
-    /// the recovery brings no deleted object back. Returns true while the recovery has to wait for
-    /// that.
+    /// Catches up with the survivors that have removed more tombstones than this node (their
+    /// *floor* is greater), so that the recovery brings no deleted object back.
+    ///
+    /// Returns `true` while the recovery has to wait for that, and `false` once no survivor is
+    /// ahead or this node has given up for lack of progress.
     fn approach_floor(&mut self, now: Now, is_poll_due: bool, out: &mut Outbox) -> bool {
         let Some(recovery) = &self.repair.recovery else {
             return false;
@@ -486,6 +494,7 @@ impl<S: Store> Node<S> {
             self.survivor_ahead(&recovery.survivors)
         };
         if let Some(recovery) = &mut self.repair.recovery {
+            // Without a source, this phase of the recovery is over for good.
             recovery.approach = source.is_some().then_some(approach);
         }
         let Some(source) = source else {
@@ -494,6 +503,7 @@ impl<S: Store> Node<S> {
         };
 
         if is_poll_due {
+            // Fetch records if this node lacks some, and otherwise the next slots of the log.
             match self.gap_to_fill() {
                 Some(gap) => self.begin_catch_up(source, Some(gap)),
                 None => self.with_log(now, out, |replica, world, out| {
@@ -518,6 +528,7 @@ impl<S: Store> Node<S> {
         {
             return Ok(());
         }
+        // The floor is the timestamp up to which a survivor has removed tombstones.
         let is_below_floor = self.approach_floor(now, is_poll_due, out);
         let Some(recovery) = &mut self.repair.recovery else {
             return Ok(());
@@ -550,6 +561,9 @@ impl<S: Store> Node<S> {
 
     /// Ends a recovery: merges the versions that the lost majority may have acknowledged, and
     /// founds a new log with the `survivors` that want a vote.
+    ///
+    /// The new log gets the next timeline, which is its number among the logs that recoveries have
+    /// created from one ancestor.
     fn found_next_timeline(
         &mut self,
         now: Now,
@@ -569,7 +583,9 @@ impl<S: Store> Node<S> {
             .map(|(id, _)| *id)
             .collect();
 
-        // The new log continues this node's floor, but only if this node is complete.
+        // The floor is the timestamp up to which tombstones were removed. The new log continues
+        // this node's floor only if this node lacks no versions. A survivor's greater floor is
+        // lost, which is reported.
         let kept_floor = if self.log.is_complete() {
             own_state.floor
         } else {
@@ -672,13 +688,15 @@ fn undecided_batches(survivors: &BTreeMap<NodeId, Frozen>) -> Vec<&Accepted> {
     batches.into_values().collect()
 }
 
-/// Returns whether the survivors still have all blocks of an undecided version.
+/// Returns whether the survivors of a recovery still have all blocks of an undecided version.
+/// `pinned` holds the blocks that they keep for undecided writes.
 fn have_bytes_survived(
     version: &Version,
     pinned: &BTreeSet<ContentHash>,
     records: &Records<impl Store>,
 ) -> Result<bool, StoreError> {
-    // An archived version takes over the bytes that its key has held.
+    // An archived version (an earlier version of an object) reuses blocks that the object already
+    // had.
     if version.content.is_archived() {
         return Ok(true);
     }
@@ -686,8 +704,8 @@ fn have_bytes_survived(
         if pinned.contains(&block.hash) {
             continue;
         }
-        // A copy, a completion or an annotation has no pins. It takes over blocks that another
-        // record names.
+        // A write that copies an object, completes an upload or edits metadata pins nothing. It
+        // reuses blocks that another record references.
         if !records.is_named(block.hash)? || is_planted(Bug::CopyNotRecovered) {
             return Ok(false);
         }

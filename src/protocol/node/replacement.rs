@@ -56,8 +56,8 @@ impl<S: Store> Node<S> {
         !replacement.has_taken_over && self.unheard(&replacement.in_same_place).next().is_some()
     }
 
-    /// Returns whether this node has looked for its predecessors, and has nothing left to do about
-    /// them.
+    /// Returns whether this node has finished replacing its predecessors: the members whose name or
+    /// address it has, or from whose backup it was restored. Only a new node has any.
     pub fn has_replaced_predecessors(&self) -> bool {
         let Some(replacement) = &self.replacement else {
             return true;
@@ -88,6 +88,8 @@ impl<S: Store> Node<S> {
         let Some(mut replacement) = self.replacement.take() else {
             return;
         };
+        // Whenever the member list has changed, search it for members with this node's name or
+        // address.
         let fingerprint = Some(self.membership.fingerprint());
         if replacement.searched_members != fingerprint {
             replacement.searched_members = fingerprint;
@@ -99,6 +101,8 @@ impl<S: Store> Node<S> {
                 .collect();
         }
 
+        // `old_ids` are the nodes from whose backup this one was restored. A member from which this
+        // node has heard is still running, and stays.
         let mut predecessors: Vec<NodeId> = self.unheard(&replacement.old_ids).collect();
         // Until its reachability is known, this node may turn out to be behind NAT, where having
         // the same address proves nothing.
@@ -121,7 +125,8 @@ impl<S: Store> Node<S> {
         self.replacement = Some(replacement);
     }
 
-    /// Forgets a predecessor if it is dead or has left, and gossips that.
+    /// Forgets a predecessor (a member that this node replaces) if it is dead or has left, and
+    /// gossips that.
     fn retire_if_gone(&mut self, now: Now, id: NodeId, out: &mut Outbox) {
         let state = self.membership.member(id).map(|member| member.state);
         if matches!(state, Some(MemberState::Dead | MemberState::Left))
@@ -132,8 +137,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Returns whether this node has all records, the predecessors are retired, their votes have
-    /// moved, and no block remains to be fetched.
+    /// Returns whether this node has fully replaced the members `predecessors`: it has all records,
+    /// they are retired, their votes have moved, and no block remains to be fetched or repaired.
     fn has_taken_over_from(&self, predecessors: &[NodeId]) -> bool {
         if !self.has_records_of_voter() || !self.are_retired(predecessors) {
             return false;

@@ -25,8 +25,12 @@ pub(super) struct KeyGenerations {
 }
 
 impl KeyGenerations {
-    /// Returns whether a node that is no longer a member knows the secrets that were issued under
-    /// `owner_key`, at a time when `expulsions` nodes had been expelled.
+    /// Returns whether a former member may know a secret, such as an access key. The secret was
+    /// issued under the owner's key with the fingerprint `owner_key`, when `expulsions` nodes had
+    /// been expelled.
+    ///
+    /// It is exposed if a further node has been expelled since, or if that owner's key is no longer
+    /// configured.
     pub(super) fn is_exposed(&self, owner_key: u32, expulsions: usize) -> bool {
         let (current_key, current_expulsions) = self.current;
         if owner_key == current_key {
@@ -42,8 +46,8 @@ impl KeyGenerations {
     }
 }
 
-/// Returns the claim of a `stored` member if this node's `credentials` still admit it. The member
-/// may have been stored under another key of the network.
+/// Returns the claim of a member that was read from the disk, if the network's present key or its
+/// still configured old key has admitted that member. Returns `None` otherwise.
 pub(super) fn still_admitted(credentials: &NodeCredentials, stored: Member) -> Option<Member> {
     if stored.authority() == Some(credentials.admission.authority) {
         return Some(stored);
@@ -72,6 +76,9 @@ impl<S: Store> Node<S> {
 
     /// Returns whether all signatures of a claim are valid. The claim must have passed through
     /// [`Self::with_own_admission_first`].
+    ///
+    /// While the network's key is being replaced, a member is *outdated* if only the old key has
+    /// admitted it.
     pub(super) fn is_proven(&self, claim: &Member) -> bool {
         let Some(credentials) = &self.credentials else {
             return false;
@@ -119,8 +126,9 @@ impl<S: Store> Node<S> {
             .filter(|member| member.is_expelled())
     }
 
-    /// Returns the latest generation of access keys under the present secret, and under the old
-    /// secret if the configuration still has it.
+    /// Returns the generation that an access key must have to be valid, under the network's present
+    /// secret and under the old one if that is still configured. A generation is the fingerprint of
+    /// the owner's key together with the number of expelled nodes.
     pub(super) fn key_generations(&self) -> KeyGenerations {
         let mut generations = KeyGenerations {
             current: (self.owner_fingerprint(), self.expulsions()),

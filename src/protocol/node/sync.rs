@@ -212,6 +212,7 @@ impl<S: Store> Node<S> {
             self.with_placement(now, out, |placement, cx| placement.send_layout(cx, peer));
         }
 
+        // `grants` is the fingerprint of the peer's ledger of access keys.
         if theirs.grants != self.ledger_fingerprint(peer) {
             self.send_ledger(peer, out);
         } else if self.membership.shares_secrets(peer) {
@@ -357,6 +358,8 @@ impl<S: Store> Node<S> {
         self.merge_records(now, from, rumors.records, Via::Rumor, Belief::None, out)?;
         for ack in rumors.acks {
             let key = self.records.key(ack.id);
+            // The peer wants an ack once the version and its block are durable here. That may be
+            // the case already, so the record is also marked for a check.
             self.owed.owe(key, ack, from);
             self.with_placement(now, out, |placement, cx| {
                 placement.keep_for_ack(cx, from, key, ack)
@@ -440,6 +443,9 @@ impl<S: Store> Node<S> {
     }
 
     /// Returns whether the disk can store `count` records from a peer.
+    ///
+    /// If the disk merely lags behind its writes, it still accepts urgent records: those of a
+    /// snapshot or a catch-up, and those for which a trusted peer's client waits.
     fn disk_state(&self, from: NodeId, via: Via, count: usize) -> DiskState {
         let is_urgent = match via {
             Via::Snapshot | Via::CatchUp => true,
@@ -464,9 +470,10 @@ impl<S: Store> Node<S> {
 
     /// Determines the conditions for merging the records of one message.
     fn merge_context(&self, now: Now, from: NodeId, via: Via, belief: Belief) -> MergeContext {
-        // A listing must show the state after one slot, so it restarts whenever gossip brings an
-        // ordered version before its slot. Steady writes would starve it, and garbage collection
-        // too. So while either is under way, such versions are left to the log.
+        // A listing or a garbage collection must see the state after exactly one slot of the log.
+        // It restarts whenever gossip brings a version ahead of that version's slot, so steady
+        // writes would starve it. While one is under way, such versions are therefore left for the
+        // log to deliver.
         let needs_order = via != Via::CatchUp && self.writes.needs_order(now.instant);
         // A node that cannot apply the log would wait in vain, and keep serving deleted objects.
         let follows_log = self.log.is_complete() && !self.log.is_full();
@@ -498,8 +505,9 @@ impl<S: Store> Node<S> {
         self.note_unstored_versions(key.blob, &stored, &versions)
     }
 
-    /// Returns a peer's versions of a blob without those that may have been deleted below a floor,
-    /// and without those that fail verification.
+    /// Returns those of a peer's versions of a blob that this node may merge. Leaves out the ones
+    /// that fail verification, and old ones that may have been deleted by a tombstone which is now
+    /// removed.
     fn credible_versions(
         &mut self,
         now: Now,
@@ -522,11 +530,13 @@ impl<S: Store> Node<S> {
         old: &Record,
         versions: Record,
     ) -> Result<Option<Record>, StoreError> {
-        // The removal of a part must wait for the record that has taken over the part's blocks.
+        // A part of an upload may be removed only after its heir has arrived, the record that has
+        // taken over its blocks. Otherwise those blocks would be deleted.
         if precedes_heir(&self.records, &context.seen_below_floors, old, &versions)? {
             return Ok(None);
         }
 
+        // Gossip may bring the version of an ordered write before this node's log has delivered it.
         let is_ahead_of_log = versions
             .versions()
             .iter()
@@ -564,6 +574,8 @@ impl<S: Store> Node<S> {
 
         let should_gossip = match context.via {
             Via::Rumor => true,
+            // A peer has sent these unasked in its reconciliation. Only a small set is treated as
+            // news.
             Via::Given => keys.len() <= MAX_PUSHED_ON,
             Via::Requested | Via::Snapshot | Via::Shown | Via::CatchUp => false,
         };
@@ -678,8 +690,8 @@ impl<S: Store> Node<S> {
             .schedule_exchange(now.instant, is_about_to_found, &mut self.rng);
 
         if is_about_to_found {
-            // The founder of a log wants to meet two other voters. Until it has, at least one of
-            // two different members is new to it.
+            // The founder of a log wants to meet two other voters. It has met at most one so far,
+            // so calling two different members reaches at least one new one.
             for peer in self.membership.pick_some(2, &[], &mut self.rng) {
                 self.begin_exchange(now, peer, out);
             }

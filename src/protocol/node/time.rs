@@ -63,6 +63,7 @@ impl<S: Store> Node<S> {
     /// that time is not stored yet. It needs no persist of its own: a node that has stored nothing
     /// has nothing that could expire.
     pub(super) fn attach_first_time(&mut self, out: &mut Outbox) {
+        // `store` makes `has_first_time` false, so only the first persist that is found is changed.
         for output in out.iter_mut().rev() {
             if let Output::Persist(persist) = output
                 && self.clocks.doubts.has_first_time()
@@ -97,8 +98,9 @@ impl<S: Store> Node<S> {
         self.persist(persist, after, out);
     }
 
-    /// Returns the nodes whose clocks determine the network's time. The clocks of guests' other
-    /// nodes never count.
+    /// Returns the nodes whose clocks determine the network's time: the voters, and the observers
+    /// that can confirm or dispute the clock of a single voter. A guest's node counts only if it is
+    /// this node.
     fn timekeepers(&self) -> Timekeepers {
         let mut voters = BTreeSet::new();
         if self.log.founding().is_some() {
@@ -129,8 +131,8 @@ impl<S: Store> Node<S> {
             .filter(|id| matches!(self.membership.owner_of(*id), None | Some(OwnerId::FOUNDER)))
     }
 
-    /// Asks those of the `nodes` for their time whose clocks no exchange has shown recently. The
-    /// question is a barrier request, because every answer to that has the time.
+    /// Asks each of the `nodes` for its time, unless an exchange has shown its clock recently. The
+    /// question is a read barrier's request, because the answer to that includes the time.
     fn ask_for_time(&mut self, nodes: &BTreeSet<NodeId>, out: &mut Outbox) {
         let Some(founding) = self.log.founding() else {
             return;

@@ -63,8 +63,9 @@ impl Removal {
 }
 
 impl<S: Store> Node<S> {
-    /// Returns what this node tells peers about the completeness of its records, or `None` if it is
-    /// not complete up to its floors.
+    /// Returns this node's assurance to peers that its records reflect every slot of the log that
+    /// it has applied. Returns `None` if it lacks versions of such slots, or has not yet applied
+    /// the slot that set its floors (the timestamps up to which tombstones are removed).
     pub(super) fn completeness(&self) -> Option<Completeness> {
         let log = self.log.founding()?.id;
         let floors = self.records.floors();
@@ -89,8 +90,9 @@ impl<S: Store> Node<S> {
             && theirs.floors.slot >= self.records.floors().slot
     }
 
-    /// Returns a vector clock of the ordered writes below this node's floors, including those whose
-    /// tombstones have been removed. The clock is empty unless this node is complete.
+    /// Returns a vector clock that covers the ordered writes whose tombstones may have been
+    /// removed: those up to the floors. Returns an empty clock if this node lacks versions of the
+    /// log, and so may not have seen all those writes.
     pub(super) fn seen_below_floors(&self) -> VectorClock {
         if self.log.is_complete() {
             self.records.floors().clock()
@@ -99,8 +101,11 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Returns whether to accept the live versions below the floor in a peer's answer. They may
-    /// have been deleted, unless the peer is trusted and complete up to this node's floor.
+    /// Decides whether to accept a peer's versions that are older than this node's floor, the
+    /// timestamp up to which it removes tombstones.
+    ///
+    /// Such a version may have been deleted without leaving a trace here. So it is accepted only
+    /// from a trusted peer whose report `theirs` shows that it has applied all those tombstones.
     pub(super) fn belief_in(&self, peer: NodeId, theirs: Option<&Completeness>) -> Belief {
         let is_up_to_floor = theirs.is_some_and(|theirs| self.is_up_to_floor(theirs));
         if is_up_to_floor && self.membership.trusts(peer) {
@@ -111,6 +116,8 @@ impl<S: Store> Node<S> {
     }
 
     /// Adds to a persist the floors that follow from its changes of the log.
+    ///
+    /// A floor is the timestamp up to which a log's tombstones are removed.
     pub(super) fn follow_floors(&mut self, persist: &mut Persist) {
         let mut floors = self.records.floors().clone();
         for change in &persist.log {
@@ -127,8 +134,9 @@ impl<S: Store> Node<S> {
         self.records.set_floors(floors, persist);
     }
 
-    /// Returns what remains of this node's `floors` when it joins the log `joined`. A node that
-    /// keeps its floors does so until its catch-up replaces them.
+    /// Returns the floors (the timestamps up to which tombstones are removed) that this node has
+    /// after joining the log `joined`. It either resets them, or keeps them until its catch-up
+    /// replaces them.
     fn floors_after_joining(&self, joined: &Founding, floors: Floors) -> Floors {
         let was_complete = self.log.founding().is_some() && self.log.lacks().is_none();
         // A founder that lacks versions cannot vouch that they were deleted.
@@ -141,18 +149,23 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Replaces and persists the floors, for a change that does not come from the log.
+    /// Replaces the floors (the timestamps up to which tombstones are removed), and persists them
+    /// if they have changed. This is for changes that do not come from the log.
     pub(super) fn persist_floors(&mut self, floors: Floors, out: &mut Outbox) {
         let mut persist = Persist::default();
         self.records.set_floors(floors, &mut persist);
         if persist.floors.is_some() {
+            // Make the next removal of tombstones due at once.
             self.removal.next_at = Instant(0);
             self.persist(persist, AfterPersist::default(), out);
         }
     }
 
-    /// Notes in the floors that this node may lack live versions from before now, because it gives
-    /// up its catch-up. Other nodes then do not drop a version just because this node lacks it.
+    /// Records that this node may lack versions written before now, because it gives up its
+    /// catch-up. Other nodes then do not conclude that a version was deleted just because this node
+    /// lacks it.
+    ///
+    /// The mark is stored with the floors, the timestamps up to which tombstones are removed.
     pub(super) fn mark_records_as_doubted(&mut self, now: Now, out: &mut Outbox) {
         let is_alone = self.membership.others().next().is_none();
         if is_alone || is_planted(Bug::GiverUpVouches) {
@@ -169,6 +182,8 @@ impl<S: Store> Node<S> {
     }
 
     /// Removes the next batch of tombstones below the floors, once the previous batch is durable.
+    ///
+    /// A floor is the timestamp up to which a log's tombstones are removed.
     pub(super) fn remove_tombstones(
         &mut self,
         now: Now,
@@ -197,6 +212,8 @@ impl<S: Store> Node<S> {
 
     /// Returns the updates that remove the next tombstones below the floors, as many as there is
     /// room for.
+    ///
+    /// A floor is the timestamp up to which a log's tombstones are removed.
     fn next_tombstone_removals(&self) -> Result<Vec<RecordUpdate>, StoreError> {
         let floors = self.records.floors();
         let store = self.records.store();

@@ -71,8 +71,9 @@ impl<S: Store> Node<S> {
             .map(|credentials| credentials.node.network)
     }
 
-    /// Returns the id of the member whose current key is `key`. A key is named by the id made from
-    /// it. In an open network, every key belongs to a member.
+    /// Returns the id of the member that currently uses a public key. `key` is the id derived from
+    /// that public key, which differs from the member's id once the member has changed keys. An
+    /// open network admits every key.
     pub fn member_with(&self, key: NodeId) -> Result<NodeId, NotAdmitted> {
         if !self.is_closed_network() {
             return Ok(key);
@@ -309,10 +310,12 @@ impl<S: Store> Node<S> {
             .any(|entrance| entrance.is(node))
     }
 
-    /// Checks whether a node that is not a member yet may become one now. The caller checks the
-    /// signatures of its claim.
+    /// Checks whether the invitation of a node that is not a member yet lets it join now. `from` is
+    /// the source of its `claim`. The caller checks the claim's signatures.
     fn check_newcomer(&self, now: Now, from: Informant, claim: &Member) -> Result<(), NotAdmitted> {
         let proof = claim.proof.as_ref().ok_or(NotAdmitted::Uninvited)?;
+        // No limits apply if the source may introduce members, or if this node has itself entered
+        // the network through the newcomer.
         if self.may_introduce_members(from) || self.is_entrance(claim.id) {
             return Ok(());
         }
@@ -354,8 +357,8 @@ impl<S: Store> Node<S> {
         })
     }
 
-    /// Returns whether clients may write a blob on this node. In a closed network, the blob must be
-    /// common, or belong to this node's owner.
+    /// Returns whether clients may write a blob on this node. In a closed network, the blob must
+    /// have no owner, or belong to this node's owner.
     pub(super) fn may_write(&self, blob: BlobId) -> bool {
         let Some(blob_owner) = blob.owner() else {
             return true;
@@ -379,7 +382,8 @@ impl<S: Store> Node<S> {
         !self.is_closed_network() || blob.owner() == Some(self.membership.me().owner())
     }
 
-    /// Adds `price` to the debt of a node's owner, unless the node is trusted. See [`allowance`].
+    /// Counts `price`, an amount of this node's time, against the rate limit of the guest that owns
+    /// `node`. Trusted nodes have no limit. See [`allowance`].
     pub(super) fn charge(&mut self, now: Now, node: NodeId, price: Duration) {
         if !self.membership.trusts(node)
             && let Some(guest) = self.membership.owner_of(node)
@@ -449,7 +453,8 @@ impl<S: Store> Node<S> {
     }
 
     /// Completes the pending expulsions whose members have given up their votes, or whose time for
-    /// that is over. The remaining voters are marked, so that the log takes their votes away.
+    /// that is over. For the other expulsions, lists the affected voters in `vacating`, so that the
+    /// log takes their votes away.
     pub(super) fn complete_expulsions(&mut self, now: Now, out: &mut Outbox) {
         self.membership.vacating.clear();
         for pending in std::mem::take(&mut self.expelling) {
@@ -505,8 +510,9 @@ impl<S: Store> Node<S> {
         self.persist(persist, after, out);
     }
 
-    /// Extends the expulsion of a whole guest to all its nodes, for each guest that has a node in
-    /// `changed`. Appends the members that this changes to `changed`.
+    /// Applies an expulsion of a whole guest (an owner other than the founder) to every node of
+    /// that guest. Looks only at the guests that have a node in `changed`, and appends the newly
+    /// expelled members to that list.
     pub(super) fn expel_with_owners(
         &mut self,
         now: Now,
@@ -562,6 +568,7 @@ impl<S: Store> Node<S> {
             && let Some(member) = self.membership.caller(key)
         {
             self.next_proof = now.instant + PROOF_INTERVAL;
+            // Send the member its own claim, which contains the expulsion.
             self.sync.rumors().push_member(member.id, member.id);
         }
     }
@@ -571,8 +578,9 @@ impl<S: Store> Node<S> {
         &self.ledger
     }
 
-    /// Applies and persists a client's change of the ledger. A new key or a revocation is also sent
-    /// to the owner's other live nodes, and its reply waits for the disk.
+    /// Applies and persists a client's change of the ledger, the replicated list of access keys and
+    /// revocations. A new access key or a revocation is also sent to the owner's other live nodes,
+    /// and its reply waits for the disk.
     pub(super) fn on_ledger_change(
         &mut self,
         now: Now,
@@ -611,6 +619,7 @@ impl<S: Store> Node<S> {
             .filter(|(member, _)| member.state.is_live())
             .map(|(member, _)| member.id)
             .collect();
+        // `send_ledger` skips the peers that may not know the owner's secrets.
         for peer in live_members {
             self.send_ledger(peer, out);
         }
@@ -660,9 +669,9 @@ impl<S: Store> Node<S> {
         if !self.membership.shares_secrets(peer) {
             return;
         }
-        // An access key is not accepted until this node knows of all expulsions before it.
-        // Otherwise this node could pass the key on to an expelled node, and a node could plant a
-        // key that outlives its own expulsion.
+        // Drop the access keys that were issued after an expulsion of which this node has not heard
+        // yet. Otherwise this node could pass such a key on to the expelled node, and a node could
+        // plant a key that outlives its own expulsion.
         let known_expulsions = self.expulsions();
         let owner_key = self.owner_fingerprint();
         theirs.retain(|key| {

@@ -180,6 +180,8 @@ impl<S: Store> Node<S> {
             self.placement.reconsider(block.hash, now.instant);
         }
 
+        // `copies.count` is how many copies the client wants. Setting it to 1 makes `acknowledge`
+        // reply at once.
         if copies.count <= written.copies || self.copies.is_full() {
             // The write has enough copies, or there is no room to wait for more.
             copies.count = 1;
@@ -191,9 +193,12 @@ impl<S: Store> Node<S> {
         self.acknowledge(now, call, written, copies, out);
     }
 
-    /// Decides whether the log must order a write to `blob`.
+    /// Decides whether the log must order a write to `blob`, or this node can decide it alone (a
+    /// *plain* write). For an ordered write, `settings` names the bucket's settings if they must
+    /// exist.
     pub(super) fn path_of(&self, blob: BlobId, write: &Write) -> Result<WritePath, StoreError> {
-        // Uploads, parts and system records have no bucket settings. Their GUID shows the path.
+        // Hidden records (uploads, their parts and system records) have no bucket settings. They
+        // are ordered, unless their GUID marks them as belonging to a plain upload.
         if blob.is_of_plain_upload() {
             return Ok(WritePath::Plain);
         }
@@ -204,7 +209,8 @@ impl<S: Store> Node<S> {
         let owner = self.membership.me().owner();
         let read_record = |blob| self.records.record(self.records.key(blob));
         if consistency::is_strong(owner, blob, write.bucket(), read_record)? {
-            // A write of the settings themselves does not need them to be live.
+            // A bucket's settings are stored under the empty object key. A write of the settings
+            // themselves does not need them to exist.
             let settings = write
                 .bucket()
                 .map(|bucket| BlobId::of_key(owner, bucket, ""))
@@ -220,7 +226,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Lets a client's read wait at a barrier, unless this node is leaving.
+    /// Lets a client's read wait until this node has applied the ordered writes that precede it (a
+    /// read barrier). A node that is leaving refuses the read.
     pub(super) fn on_barrier(
         &mut self,
         now: Now,
@@ -345,8 +352,8 @@ impl<S: Store> Node<S> {
         met_count <= 2 && self.unforgotten_members().count() == met_count
     }
 
-    /// Adds to a persist the changes of records and pins that follow from the slots which it
-    /// decides.
+    /// Extends `persist` with the effects of the slots that it decides: the changed records, and
+    /// the changed pins. A pin keeps a block until its ordered write is decided.
     pub(super) fn apply_outcomes(
         &mut self,
         now: Now,
@@ -429,6 +436,8 @@ impl<S: Store> Node<S> {
                         .put(key, &before, record.clone(), persist_id, is_own_decision);
                 self.on_merged(now, key.blob, &before, &record, out);
 
+                // If an earlier outcome has changed the same record, keep the state from before
+                // that one.
                 let old = match decided.remove(&key) {
                     Some(earlier) if !is_planted(Bug::FirstRemovalMissed) => earlier.old,
                     Some(_) | None => before,
@@ -450,8 +459,9 @@ impl<S: Store> Node<S> {
 
     /// Fails all ordered writes, barriers and recoveries for which clients wait.
     pub(super) fn stop_writes(&mut self, error: &WriteError, out: &mut Outbox) {
-        // An only voter decides writes without pins. The upload of such a write keeps its bytes
-        // only until the reply, so the reply waits until the last persist is durable.
+        // A sole voter decides writes without pinning their blocks. Only the upload then protects
+        // the blocks from garbage collection, and only until the reply. So these replies wait until
+        // the last persist is durable.
         if let Some(last_persist) = self.pending_persists.values_mut().next_back() {
             for call in self.writes.take_unpinned() {
                 let reply = Reply::Write(Err(WriteError::Undecided));

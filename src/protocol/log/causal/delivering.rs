@@ -41,7 +41,9 @@ impl Causal {
         out.push(CausalEffect::Deliver(message));
     }
 
-    /// Adds a delivered message to `newest`, in place of the messages that it depends on.
+    /// Updates `newest` for a delivered message. That set holds the messages on which this node's
+    /// next message will depend, at most one for each sender. The delivered message replaces its
+    /// own dependencies there.
     fn update_newest(&mut self, message: &Message) {
         let sender = message.id.sender;
 

@@ -169,6 +169,7 @@ impl Causal {
             .pending
             .len()
             .saturating_sub(self.own_pending_count() + self.placeholders);
+        // The other half of the limit is reserved for this node's own messages.
         if peer_messages < MAX_PENDING / 2 && self.peer_bytes < MAX_PENDING_BYTES {
             return true;
         }
@@ -186,6 +187,7 @@ impl Causal {
         if self.is_delivered(id) {
             return false;
         }
+        // A message that is new here needs its causal dependencies, and counts against the limits.
         if self.pending_message(id).is_none() {
             if self.missing_predecessor(&message).is_some() || !self.has_room_for(&message) {
                 return false;
@@ -244,6 +246,8 @@ impl Causal {
     }
 
     /// Stops counting the placeholder for `id`, if there is one, because its message has arrived.
+    ///
+    /// A placeholder is a pending entry for a message of which this node knows only the id.
     pub(super) fn uncount_placeholder(&mut self, id: MessageId) {
         if self
             .pending
@@ -255,6 +259,8 @@ impl Causal {
     }
 
     /// Removes the placeholders whose messages have not arrived within `PLACEHOLDER_TTL`.
+    ///
+    /// A placeholder is a pending entry for a message of which this node knows only the id.
     pub(super) fn expire_placeholders(&mut self, now: Instant) {
         if self.placeholders == 0 {
             return;

@@ -74,6 +74,8 @@ impl Causal {
                 .get(&epoch)
                 .is_some_and(|holders| holders.contains(&voter));
 
+            // This node knows only the id. It asks for the message if the voter is known to have
+            // it.
             let Some(message) = &pending.message else {
                 let has_mentioned = pending.mention.is_some_and(|mention| mention.peer == voter);
                 if has_acked || has_mentioned {

@@ -112,6 +112,7 @@ impl Ordered {
             Vote::Ahead { decided } if decided > self.decided => {
                 out.push(OrderedEffect::Behind(from, decided))
             }
+            // The voter cannot vote yet, so the step is repeated to it after a pause.
             Vote::Behind => {
                 if let Some(leader) = &mut self.leader
                     && self.epoch.voters.contains(&from)
@@ -119,6 +120,7 @@ impl Ordered {
                     leader.lagging.insert(from, now + LAGGING_RETRY_DELAY);
                 }
             }
+            // Neither tells this node anything new.
             Vote::Ahead { .. } | Vote::Taken => {}
         }
     }
@@ -189,6 +191,7 @@ impl Ordered {
         accepted: BTreeMap<u64, Accepted>,
         decided: u64,
     ) {
+        // A promise accepts no batch, so its slot is 0.
         self.record_vote(from, BallotSlot { ballot, slot: 0 });
         let Some(leader) = &mut self.leader else {
             return;

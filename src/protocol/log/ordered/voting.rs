@@ -185,14 +185,15 @@ impl Ordered {
 
     /// Decides the accepted batches that are known to be committed.
     ///
-    /// Then takes over as leader if the recent slots held only this node's messages or writes.
-    /// Slots that were fetched during catch-up do not count for that.
+    /// Then takes over as leader if the last `TAKEOVER_SLOTS` slots served only this node's own
+    /// clients, which saves forwarding their requests. Slots fetched during catch-up do not count.
     pub(super) fn decide_committed(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
         while let Some(batch) = self.next_committed_batch() {
             let has_clients = batch.senders().next().is_some();
             let could_have_proposed = self.has_writes || batch.outcomes().is_none();
             if has_clients && could_have_proposed {
-                // `learn_decision` resets the count if any of the clients is another node's.
+                // Count the slot as this node's own for now. `learn_decision` resets the count if
+                // the slot has served a client of another node.
                 self.own_slots += 1;
             }
             self.learn_decision(now, self.decided + 1, batch, out);

@@ -102,6 +102,9 @@ pub(super) struct Fence {
 impl Fence {
     /// Creates the fence of a node that has just started. Also returns those of the undelivered
     /// messages on disk that go to the channels; the fence keeps the others.
+    ///
+    /// The startup fence keeps a restarted node from voting and from sending new messages (they are
+    /// *withheld*) until a quorum has confirmed that its disk is up to date.
     pub(super) fn new(me: NodeId, remembered: &Remembered) -> (Self, Vec<Message>) {
         let mut fence = Self {
             state: FenceState::Fenced,
@@ -237,9 +240,9 @@ impl Replica {
 
     /// Returns whether an ordered message may be sent before it is durable.
     ///
-    /// It may not while this node is fenced, while the disk still has the message under an old id,
-    /// when a crash could make this node reuse its id, or when it depends on a causal message that
-    /// a crash could lose.
+    /// That requires that the startup fence is lifted, that the disk does not still hold the
+    /// message under an old id, that no crash could make this node reuse the id, and that no crash
+    /// could lose a causal message on which it depends.
     fn may_send_early(&self, id: MessageId) -> bool {
         !self.is_silent()
             && self.fence.resubmitting.is_none()
@@ -282,6 +285,8 @@ impl Replica {
 
     /// Submits a withheld message under a new id, or deletes it if it has been delivered under its
     /// old id. Returns `false` if neither is possible yet.
+    ///
+    /// A withheld message was accepted after a restart, and has not been sent to any peer.
     fn try_resubmit(
         &mut self,
         world: &mut World<'_>,
@@ -305,6 +310,7 @@ impl Replica {
             }
         }
 
+        // This makes the write that stores the new message also delete the old one.
         self.fence.resubmitting = Some(old_id);
         let media_type = message.media_type.clone();
         let body = message.body.clone();
@@ -317,6 +323,9 @@ impl Replica {
 
     /// Lifts the startup fence if this node has caught up with a quorum. If messages are withheld,
     /// their release is written to disk first, and the fence is lifted when that write completes.
+    ///
+    /// The startup fence keeps a restarted node from voting and from sending new messages (they are
+    /// *withheld*) until a quorum has confirmed that its disk is up to date.
     pub(super) fn try_lift_fence(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         if self.fence.state != FenceState::Fenced || !self.is_synchronised() {
             return;
@@ -324,8 +333,8 @@ impl Replica {
         if self.fence.withheld.is_empty() {
             return self.lift_fence(world, out);
         }
-        // The release deletes a withheld message if a message with the same id has been delivered.
-        // So the two must be compared first.
+        // Wait while a delivered message has the id of the next one to resubmit. The release would
+        // delete the withheld message before `try_resubmit` has compared the two.
         if let Some(message) = self.fence.to_resubmit.front()
             && self.is_delivered(message.id)
         {
@@ -394,6 +403,8 @@ impl Replica {
     }
 
     /// Checks that this node remembers whatever a field from a peer attributes to it.
+    ///
+    /// A conflict means that this node's disk has lost state, or that another node uses its key.
     fn check_remembered(&self, field: Field<'_>) -> Result<(), Conflict> {
         match field {
             Field::Message(_, message) => self.check_message(message),

@@ -59,8 +59,9 @@ impl Bisection {
         self.span() == 1
     }
 
-    /// Narrows the search by the result of comparing the links at `slot`. Returns `None` if that
-    /// result contradicts the earlier ones.
+    /// Narrows the binary search for the first slot in which two logs differ. `are_links_equal`
+    /// says whether their hash chains agree at `slot`. Returns `None` if that contradicts earlier
+    /// results.
     fn narrowed(mut self, slot: u64, are_links_equal: bool) -> Option<Self> {
         if are_links_equal {
             if slot >= self.differing {
@@ -118,7 +119,8 @@ impl Forks {
         self.searches.remove(&node);
     }
 
-    /// Returns this node's link of `slot`, if the slot is decided here and has not been deleted.
+    /// Returns the link of `slot`, which is the hash of this node's log up to there. Returns `None`
+    /// if the slot is not decided here, or has been deleted.
     pub(super) fn link(&self, slot: u64, store: &dyn LogStore) -> Option<Link> {
         if let Some(link) = self.unwritten.get(&slot) {
             return Some(*link);
@@ -130,6 +132,9 @@ impl Forks {
     /// Compares a peer's link with this node's link of the same slot, and starts, narrows or ends
     /// the search for a fork. Reports the fork when it is first noticed, and when its slot is
     /// found.
+    ///
+    /// A link is the hash of all decided slots up to one slot. A fork is the first slot in which
+    /// two logs differ, and is found by binary search.
     pub(super) fn compare(
         &mut self,
         world: &World<'_>,
@@ -183,6 +188,9 @@ impl Replica {
 
     /// Checks the link that came with a peer's position in the log. If it shows a fork whose slot
     /// was not yet known, this node sends its own link, so that the peer notices the fork too.
+    ///
+    /// A link is the hash of all decided slots up to one slot. A fork is the first slot in which
+    /// two logs differ, and is found by binary search.
     pub(super) fn on_first_link(
         &mut self,
         world: &World<'_>,

@@ -61,7 +61,8 @@ impl Replica {
             Ask::Step(Step::Start { slot, .. } | Step::Update { slot, .. })
                 if self.abstains() || self.is_disk_overloaded() =>
             {
-                // A fenced node is catching up anyway.
+                // This node does not vote now, but catches up if the leader is ahead. A silent
+                // node, which is one that has just restarted, is catching up anyway.
                 if slot > self.ordered.decided() + 1 && !self.is_silent() {
                     self.fetcher.on_ahead(from);
                 }
@@ -112,8 +113,9 @@ impl Replica {
         news: News,
         out: &mut Vec<Effect>,
     ) -> LogAnswer {
-        // What was queued for the peer earlier is kept out of the answer. In a call of its own, the
-        // peer can react in its answer; otherwise the reaction would cost another call.
+        // The answer should hold only the reaction to this news, so set aside what was queued
+        // earlier and queue it again afterwards. It then goes out in a call of its own, to which
+        // the peer can react without making another call.
         let queued_earlier = self.send_queue.take_report(from);
         self.on_news(world, from, news, out);
         let mut reaction = self.send_queue.take_report(from);
@@ -231,6 +233,7 @@ impl Replica {
             (LogPurpose::Link(max_span), Some(LogAnswer::Link(Some(link)))) => {
                 self.on_next_link(world, from, link, max_span, out)
             }
+            // These calls have failed, or their answers are outdated or of the wrong kind.
             (LogPurpose::Step | LogPurpose::Holdings(_) | LogPurpose::Link(_), _) => {}
         }
         self.advance(world, out);

@@ -274,7 +274,8 @@ impl Replica {
         if first_epoch.voters.contains(&peer) {
             self.departed_voters.insert(peer);
         }
-        // A peer that is unsure may yet find that its own log has to yield.
+        // The peer is `unsure` if it has not caught up, and so cannot tell whether its own log is
+        // the one that has to yield.
         let should_yield = ours.yields_to(theirs) && !theirs.unsure;
         LogComparison {
             should_switch: should_yield || self.is_abandoned(&first_epoch),

@@ -12,8 +12,9 @@ use crate::log::rpc::{Ask, LogAnswer};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
-/// Returns all peers if the leader notifies them of a decided slot directly, which it does for
-/// outcomes in a small network. Returns `None` if the slot spreads as a rumor.
+/// Returns the peers that the leader tells directly of a decided slot: all of them, if the slot
+/// holds outcomes of ordered writes and the network is small. Returns `None` if the slot spreads as
+/// a rumor instead.
 pub(super) fn direct_recipients(world: &World<'_>, batch: &Batch) -> Option<Vec<NodeId>> {
     if batch.outcomes().is_some() {
         world.network.all(MAX_NOTIFIED)

@@ -79,6 +79,7 @@ impl Replica {
         if !self.wants_vote || self.fitness == Fitness::Unreachable {
             return true;
         }
+        // The only other reason is that this node is hidden: reachable only through a relay.
         if !network.is_hidden(self.me) {
             return false;
         }
@@ -133,9 +134,9 @@ impl Replica {
 
     /// Begins to give up this node's vote before a shutdown, if the number of voters is even.
     ///
-    /// With an even number, any majority without this node is also a majority of the others alone,
-    /// and of two voters the other one can go on. With an odd number, the others would need as many
-    /// votes as before, and could not count on this node when it comes back.
+    /// Going from an even number to the odd one below lowers the majority by one, so the others can
+    /// go on more easily: of two voters, the remaining one can decide alone. Going down from an odd
+    /// number leaves the majority as it is, and only loses this node's vote for when it comes back.
     pub fn retire(&mut self, world: &World<'_>) {
         let epoch = self.causal.epoch();
         let is_even = epoch.voters.len().is_multiple_of(2);
@@ -177,8 +178,9 @@ impl Replica {
             .reconfiguration
             .has_vacancy(epoch, network.is_hidden(self.me));
 
-        // If there is no vacancy, one opens in a minute at the earliest. A zone that has a vote may
-        // never get another.
+        // Ask again soon only if a promotion is likely. It is unlikely without a vacancy, which
+        // takes a minute or more to open, and if this node's zone has a vote while there are enough
+        // voters.
         let zone_has_vote = network
             .zone(self.me)
             .is_some_and(|zone| votes_in_zone(epoch, zone, network) > 0);
@@ -235,6 +237,7 @@ impl Replica {
         }
 
         self.observe_voters(world, &epoch);
+        // A node that has just restarted is silent until a quorum has confirmed its disk.
         if !self.is_silent() {
             self.prepare_next_epoch(world, &epoch, out);
         }
@@ -281,6 +284,9 @@ impl Replica {
 
     /// Works towards the next epoch, if one is needed: first seals the current `epoch`, and then
     /// proposes the next one.
+    ///
+    /// An epoch (one configuration of voters) is sealed once a majority of its voters holds all
+    /// messages from earlier epochs. Only then may the next epoch begin.
     fn prepare_next_epoch(&mut self, world: &World<'_>, epoch: &Epoch, out: &mut Vec<Effect>) {
         let Some(next) = self.desired_epoch(world, epoch) else {
             self.ordered.propose_epoch(None);

@@ -84,7 +84,7 @@ impl Replica {
         !self.joining && self.voters().is_only(self.me) && self.epoch().is_only(self.me)
     }
 
-    /// Returns the last slot applied.
+    /// Returns the last slot whose decision, with the versions that it writes, is durable here.
     pub fn applied(&self) -> u64 {
         if is_planted(Bug::AppliedBeforeDurable) {
             self.decided()
@@ -169,6 +169,8 @@ impl Replica {
     /// Returns this node's answer to a read barrier: the highest slot that it has accepted or
     /// decided. Returns `None` if it may have forgotten a vote, or is about to leave the log.
     pub(crate) fn last_vote(&self) -> Option<u64> {
+        // A node is silent after a restart, until a quorum has confirmed that its disk is up to
+        // date.
         if self.is_silent() && !is_planted(Bug::SilentVoterAnswers) {
             return None;
         }
@@ -182,8 +184,9 @@ impl Replica {
         }
     }
 
-    /// Tells the replica whether writes wait to be judged, and whether the disk is too full to
-    /// apply them. Also refreshes the other conditions under which this node may lead.
+    /// Tells the replica whether ordered writes wait for the leader's decision, and whether the
+    /// disk is too full to apply them. Also refreshes the other conditions under which this node
+    /// may lead.
     pub(crate) fn on_writes(
         &mut self,
         world: &mut World<'_>,
@@ -192,11 +195,13 @@ impl Replica {
         out: &mut Vec<Effect>,
     ) {
         let now = world.now.instant;
+        // Rivals are trusted nodes whose log takes precedence over this one.
         self.progress
             .rivals
             .retain(|_, met_at| now.since(*met_at) < RIVAL_TTL);
         self.progress.sees_majority = self.sees_majority_of(self.voters(), world.network);
 
+        // A recovery freezes voting, but only for a limited time.
         let has_thawed = self.progress.frozen_until.is_some_and(|until| until <= now);
         if has_thawed {
             self.progress.frozen_until = None;
@@ -207,6 +212,7 @@ impl Replica {
             self.update_candidacy(world, out);
         }
 
+        // `may_judge` says whether this node could decide the writes if it were the leader.
         let would_propose = has_writes && self.may_judge();
         let has_changed = self.ordered.set_has_writes(would_propose, now);
         if has_changed && !would_propose {
@@ -245,8 +251,8 @@ impl Replica {
         self.update_candidacy(world, out);
     }
 
-    /// Records that the records cover all slots up to `slot`. This takes effect when the disk
-    /// writes in flight are durable.
+    /// Persists that this node's records reflect all slots up to `slot`. This takes effect when the
+    /// disk writes in flight are durable.
     pub(crate) fn on_caught_up(&mut self, slot: u64, out: &mut Vec<Effect>) {
         self.persist(
             vec![LogChange::CaughtUp(slot)],
@@ -302,8 +308,9 @@ impl Replica {
         }
     }
 
-    /// Handles the skipping of the deleted slots up to `slot`. Unless the records already cover
-    /// them, this node now lacks their versions, and stops voting until it has caught up.
+    /// Handles this node's jump over the slots up to `slot`, which its peers have already deleted.
+    /// Unless its records already reflect those slots, it now lacks their versions, and stops
+    /// voting until it has caught up.
     pub(super) fn on_skipping(&mut self, world: &mut World<'_>, slot: u64, out: &mut Vec<Effect>) {
         self.forks.on_skipped(slot);
         self.delivery.on_decided(slot, Batch::default());

@@ -219,6 +219,7 @@ impl<S: Store> Node<S> {
         let mut have_contacts_changed =
             self.contacts
                 .on_introduction_ended(address, !should_retry, now.instant, &mut self.rng);
+        // Remember an address that an operator has named, so that it is called again later.
         if operator.is_some() && should_retry {
             have_contacts_changed |=
                 self.contacts

@@ -36,8 +36,9 @@ impl<S: Store> Node<S> {
         self.renounce(conflict)
     }
 
-    /// Gives up this node's key if the log has found a `conflict`, and the node still accepts such
-    /// evidence. Returns whether the key is given up.
+    /// Gives up this node's key if the log has found a `conflict`, which is evidence that another
+    /// node uses the same key. Such evidence counts only for a while after the start. Returns
+    /// whether the key is given up.
     pub(in crate::node) fn renounce_if_log_conflicts(
         &mut self,
         now: Now,

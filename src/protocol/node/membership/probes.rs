@@ -153,6 +153,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         match doubt {
+            // The suspicion is already known or outdated, so it spreads no further.
             Doubt::Known => {}
             Doubt::Mine(refutation) => self.persist_members(vec![], refutation, out),
             Doubt::Raised => {
