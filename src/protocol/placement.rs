@@ -415,7 +415,8 @@ impl Placement {
         records: &Records<impl Store>,
         hash: ContentHash,
     ) {
-        // The settings may have changed while a block came as cache.
+        // A block that was fetched only as a cached copy may have to be kept after all, because the
+        // settings may have changed during the transfer.
         let came_as_cache = || self.fingerprint.is_some() && records.keeps(hash) == Ok(false);
         if self.needs_repair() || came_as_cache() {
             self.repair_queue.check_soon(hash, now);
@@ -442,6 +443,7 @@ impl Placement {
             Some(_) | None => None,
         };
         match purpose {
+            // An answer with a layout was merged above, and a failed call needs no action.
             PlacementPurpose::Layout => {}
             PlacementPurpose::ReplicaCount(client) => self.on_counted(peer, client, keeps),
             PlacementPurpose::Handoff(number) => {
@@ -518,6 +520,7 @@ impl Placement {
     /// Fails the replica counts of clients and the handoff questions of peers, because the node
     /// stops.
     pub(crate) fn stop(&mut self, out: &mut Outbox) {
+        // The count of a repair round has the key `None`, and no client to answer.
         let clients = std::mem::take(&mut self.counts).into_keys().flatten();
         for call in clients {
             out.push(Output::Reply(call, Reply::Count(None)));

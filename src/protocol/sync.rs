@@ -149,10 +149,12 @@ impl RecordSync {
         }
 
         for peer in self.rumors.ready() {
+            // A peer without an address counts as not answering, which drops its queue.
             let Some(target) = cx.members.target(peer) else {
                 self.rumors.on_ended(peer, false);
                 continue;
             };
+            // With nothing to send, the call counts as answered, which keeps the rest of the queue.
             let Some(rumors) = self.take_rumors(cx, peer)? else {
                 self.rumors.on_ended(peer, true);
                 continue;
@@ -218,6 +220,7 @@ impl RecordSync {
             SyncPurpose::Snapshot(question) if self.snapshot.asked(peer) == Some(question) => {
                 self.snapshot.on_failed(peer, is_busy, cx.now)
             }
+            // The call belongs to a reconciliation or snapshot that has ended.
             SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) => {}
             SyncPurpose::Rumors => self.rumors.on_ended(peer, false),
             SyncPurpose::Show => self.on_push_ended(cx, peer, false),

@@ -202,8 +202,8 @@ impl<S: Store> Context<'_, S> {
     }
 }
 
-/// Whether this node may vote, but has no vote in its log and knows no other member, as after a
-/// restore.
+/// Returns whether this node is left with a log that it cannot use, as after a restore: it is
+/// eligible to vote, but is not one of the log's voters and knows no other member.
 pub(crate) fn is_stranded(log: &Replica, members: &Membership) -> bool {
     let me = members.me();
     log.founding().is_some()
@@ -312,7 +312,8 @@ impl Writes {
         Some(Linger { since, until })
     }
 
-    /// Returns whether there are several voters, and the disks of a majority are at their reserve.
+    /// Returns whether there are several voters, and a majority of them has no disk space left
+    /// beyond its reserve.
     fn is_majority_full(&self, cx: &Context<'_, impl Store>) -> bool {
         let epoch = cx.log.voters();
         if epoch.voters.len() <= 1 {
@@ -534,8 +535,10 @@ impl Writes {
 
 /// The garbage collection of blocks.
 impl Writes {
-    /// Notes that gossip or a plain write changes the record of `blob` from `old` to `new`, which
-    /// may unsettle this node (see [`gc`]). Call this before [`Self::on_record_changed`].
+    /// Notes that gossip or a plain (unordered) write changes the record of `blob` from `old` to
+    /// `new`. If that reveals a slot which this node has not applied, the node defers garbage
+    /// collection until it has caught up (see [`gc`]). Call this before
+    /// [`Self::on_record_changed`].
     pub(crate) fn on_change_outside_log(
         &mut self,
         records: &Records<impl Store>,
@@ -547,8 +550,9 @@ impl Writes {
             .on_change_outside_log(records, &self.barriers, blob, old, new);
     }
 
-    /// Notes that `persist` changes the record of `blob` from `old` to `new`. While this node is
-    /// unsettled (see [`gc`]), the garbage collection of the removed versions' blocks is deferred.
+    /// Notes that `persist` changes the record of `blob` from `old` to `new`. Defers the garbage
+    /// collection of the removed versions' blocks unless this node is settled, which means that its
+    /// ordered versions are exactly those of one slot of the log (see [`gc`]).
     pub(crate) fn on_record_changed(
         &mut self,
         log: &Replica,
@@ -562,8 +566,9 @@ impl Writes {
         }
     }
 
-    /// Notes that `persist` ends the pin of the block `hash` for a write of `blob`. While this node
-    /// is unsettled (see [`gc`]), the garbage collection of that block is deferred.
+    /// Notes that `persist` ends the pin of the block `hash` for a write of `blob`. Defers the
+    /// block's garbage collection unless this node is settled, which means that its ordered
+    /// versions are exactly those of one slot of the log (see [`gc`]).
     pub(crate) fn on_unpinned(
         &mut self,
         log: &Replica,

@@ -42,8 +42,10 @@ impl Acquaintance {
         &self.met
     }
 
-    /// Marks a member as unverified, because it is new or has a new address.
+    /// Marks a member as unverified, because it is new or has a new address. It stays so until it
+    /// answers a call at that address.
     pub(super) fn on_stranger(&mut self, id: NodeId) {
+        // `met` and `unmet` hold only the live members, so a member that is down is in neither.
         if self.strangers.insert(id) && self.met.contains(id) {
             self.met.remove(id);
             self.unmet.insert(id);

@@ -159,8 +159,9 @@ impl Clocks {
         };
     }
 
-    /// Marks the time as unknown, because no majority of the voters agrees. If readings are
-    /// missing, the node first waits for them for [`MEASURING`].
+    /// Handles the case that no majority of the voters agrees on the time. The time is then
+    /// unknown, unless some voters' readings are missing: for up to [`MEASURING`], it counts as
+    /// still being measured.
     fn on_no_agreement(&mut self, voters: &BTreeSet<NodeId>) {
         self.time = NetworkTime::Unknown;
         let lacks_readings = voters.iter().any(|voter| self.reading_of(*voter).is_none());

@@ -65,7 +65,8 @@ impl Membership {
         }
         self.pings.end(id);
 
-        // With a greater incarnation, the member has already refuted what this node believes.
+        // The member must be told that it is suspected or thought dead, unless its greater
+        // incarnation shows that it has refuted that already.
         let needs_refutation = incarnation == peer.member.incarnation;
         match peer.member.state {
             MemberState::Alive => Heard::Usual,

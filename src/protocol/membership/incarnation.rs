@@ -61,6 +61,7 @@ impl Membership {
         });
     }
 
+    /// Replaces this node's claim about itself, and updates the fingerprint of the member list.
     fn set_own_claim(&mut self, claim: Member) {
         let old_hash = hash_of(&self.hasher, &self.me);
         let new_hash = hash_of(&self.hasher, &claim);

@@ -27,6 +27,7 @@ impl Network for Membership {
             return Some(Duration::ZERO);
         }
         let Some(member) = self.member(node) else {
+            // An unknown voter is given up only in a closed network.
             return self.is_closed().then_some(STRANGER_GRACE);
         };
         if member.state != MemberState::Forgotten {

@@ -119,6 +119,9 @@ impl Probes {
     ///
     /// `has_helper_answered` is false if the helper itself was silent, or if the attempt was this
     /// node's own call.
+    ///
+    /// A helper is another member that was asked to probe the member. The result is `alone` if
+    /// helpers were asked but none has answered.
     pub(crate) fn on_unreached(&mut self, id: NodeId, has_helper_answered: bool) -> Option<Due> {
         let Some(Stage::Indirect(probe)) = self.stages.get_mut(&id) else {
             return None;

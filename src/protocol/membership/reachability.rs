@@ -103,8 +103,8 @@ pub(crate) struct Callbacks {
 }
 
 impl Callbacks {
-    /// Creates the state of a node that had these relays in its last run. They count as blocked
-    /// until a callback shows otherwise.
+    /// Creates the state of a node that had these relays in its last run. They count as unable to
+    /// call this node directly, until a callback from them shows otherwise.
     pub(crate) fn new(relays: Vec<NodeId>, now: Instant) -> Self {
         let mut testers = BTreeMap::new();
         for relay in &relays {
@@ -130,7 +130,8 @@ impl Callbacks {
 
     /// Records that a member has called this node, directly or through a relay.
     pub(crate) fn on_called(&mut self, by: NodeId, now: Instant) {
-        // Without a relay the call was direct, so the obstacle may be gone.
+        // Without a relay the call was direct. Whatever blocked this member's callbacks may be
+        // gone, so it is asked again soon.
         if self.relays.is_empty()
             && let Some(tester) = self.testers.get_mut(&by)
         {
@@ -158,7 +159,8 @@ impl Callbacks {
         now: Instant,
     ) -> Option<NodeId> {
         self.count_exchange(now);
-        // A blocked tester stays while it is down, because it may be a relay.
+        // Forget the testers that are down, except those that cannot call this node directly: they
+        // may be its relays.
         self.testers.retain(|id, tester| {
             members.is_live(*id) || (tester.is_blocked() && members.is_listed(*id))
         });
@@ -177,8 +179,9 @@ impl Callbacks {
         Some(chosen)
     }
 
-    /// Counts an exchange. If no member has called for several exchanges, makes a check due. If
-    /// none has called for even longer, marks the current relays as failed.
+    /// Counts a gossip exchange that this node has begun. If no member has called this node for
+    /// several exchanges, makes a check of its reachability due. If none has called for even
+    /// longer, marks the current relays as failed.
     fn count_exchange(&mut self, now: Instant) {
         let exchanges = self.exchanges_without_call.saturating_add(1);
         self.exchanges_without_call = exchanges;
@@ -194,7 +197,8 @@ impl Callbacks {
         }
     }
 
-    /// Returns a live tester whose latest callback has failed, and whose backoff has expired.
+    /// Returns a live member to ask again to call this node back: its latest callback has failed,
+    /// and its backoff has expired.
     fn tester_to_retry(&self, members: &Membership, now: Instant) -> Option<NodeId> {
         for (id, tester) in &self.testers {
             let awaits_retry = tester.misses > 0 && !tester.is_asked;
@@ -234,8 +238,9 @@ impl Callbacks {
         self.testers.values().any(Tester::is_blocked)
     }
 
-    /// Returns whether to ask a member for a callback now. A new tester is asked at once if there
-    /// is a place for it. Any other member waits for the periodic check.
+    /// Returns whether to ask a member now to call this node back. A member that is not a tester
+    /// yet is asked at once if there is room, or if it can replace a tester that this node could
+    /// not reach. Any other member waits for the periodic check.
     fn should_ask(&self, id: NodeId, members: &Membership, now: Instant) -> bool {
         let is_check_due = self.next_check <= now;
         if let Some(tester) = self.testers.get(&id) {
@@ -247,8 +252,9 @@ impl Callbacks {
         has_room || can_replace_useless || is_check_due
     }
 
-    /// Makes room for a tester, by dropping the least useful one if necessary. Returns `false` if
-    /// none can be dropped, because all are relays or are being asked.
+    /// Makes room for `id` among the testers, the members that are asked to call this node back.
+    /// Drops the least useful one if necessary. Returns `false` if none can be dropped, because all
+    /// are relays or are being asked.
     fn make_room(&mut self, id: NodeId, members: &Membership) -> bool {
         if self.testers.len() < MAX_TESTERS || self.testers.contains_key(&id) {
             return true;
@@ -257,7 +263,8 @@ impl Callbacks {
             .testers
             .iter()
             .filter(|(id, tester)| !tester.is_asked && !self.relays.contains(id));
-        // Drop a tester that is down, or else a useless one, or else one that is not blocked.
+        // Drop a tester that is down, or else one that this node could not reach, or else one that
+        // is not known to be unable to call back. `false` sorts first.
         let least_useful = droppable.min_by_key(|(id, tester)| {
             (
                 members.is_live(**id),
@@ -272,7 +279,8 @@ impl Callbacks {
         true
     }
 
-    /// Records that a tester's callback has reached this node.
+    /// Records that the callback of a tester (a member that was asked to call this node) has
+    /// arrived. Earlier failures of other testers may then be out of date.
     pub(crate) fn on_success(&mut self, by: NodeId, members: &Membership, now: Instant) {
         let Some(tester) = self.testers.get_mut(&by) else {
             return;
@@ -286,15 +294,17 @@ impl Callbacks {
                 other.retry_at = now;
             }
         } else if members.is_hidden(by) {
-            // A hidden member may be behind the same router, so its success shows nothing.
+            // A member that needs relays itself may be behind the same router, so its success says
+            // nothing about the other testers.
             return;
         }
-        // A tester that is down cannot correct its result. It is asked again when it returns.
+        // Forget the results of the testers that are down, because they cannot correct them. They
+        // are asked again when they return.
         self.testers.retain(|id, _| members.is_live(*id));
     }
 
-    /// Records that a tester could not call this node back. Returns `true` if the caller must ask
-    /// it again at once, to confirm the failure.
+    /// Records that a tester (a member that was asked to call this node back) could not reach this
+    /// node. Returns `true` if the caller must ask it again at once, to confirm the failure.
     pub(crate) fn on_miss(&mut self, by: NodeId, now: Instant) -> bool {
         let knew_of_obstacle = self.has_blocked_tester();
         let Some(tester) = self.testers.get_mut(&by) else {
@@ -321,8 +331,9 @@ impl Callbacks {
         false
     }
 
-    /// Records that a tester has not answered the request for a callback, or has answered that it
-    /// `is_busy`. The tester is either dropped, or asked again later.
+    /// Records that a tester (a member that was asked to call this node back) has not answered that
+    /// request, or has answered that it `is_busy`. The tester is either dropped, or asked again
+    /// later.
     pub(crate) fn on_no_answer(
         &mut self,
         by: NodeId,
@@ -336,7 +347,8 @@ impl Callbacks {
         tester.is_asked = false;
         tester.retry_at = now + RETRY;
 
-        // A blocked tester may be a relay, which keeps its place while it is down.
+        // A tester that cannot call this node directly may be one of its relays, so it keeps its
+        // place while it is down.
         let is_down = members
             .member(by)
             .is_some_and(|member| member.state != MemberState::Alive);
@@ -433,8 +445,8 @@ impl Callbacks {
         }
     }
 
-    /// Returns whether a test is under way with a trusted, live member from which this node has
-    /// received a message.
+    /// Returns whether a trusted, live member from which this node has received a message is being
+    /// asked to call this node back, or will be asked again.
     fn has_trusted_test(&self, members: &Membership) -> bool {
         self.testers.iter().any(|(&id, tester)| {
             tester.is_testing()

@@ -64,6 +64,7 @@ impl Unproven {
             first_call: self.now,
             calls: 0,
         });
+        // An address may get a burst of calls, and one more for each interval since the first call.
         let intervals = self.now.since(count.first_call).as_secs() / CALL_INTERVAL.as_secs();
         if count.calls >= MAX_BURST + intervals {
             return false;
@@ -82,8 +83,8 @@ impl Membership {
         }
         let member = target.id.and_then(|id| self.member(id));
         let has_relays = member.is_some_and(|member| !member.relays().is_empty());
-        // Each route has its own limit. The first calls to a hidden member fail, and that must
-        // delay neither its callback nor the calls through its relays.
+        // Each route to an address has its own limit. The first direct calls to a member behind a
+        // NAT fail, and that must delay neither its callback nor the calls through its relays.
         let route = if is_callback {
             "callback "
         } else if has_relays {

@@ -168,9 +168,11 @@ impl Placement {
             let has_whole = holdings.wholes().next().is_some();
             let is_under_replicated = holdings.copies() <= wanted_code.parity();
             match holdings.readable_code() {
+                // The existing shards keep the block readable and safe enough.
                 Some(_) if !is_under_replicated => {}
                 // Rebuild the shards that keep the block readable, whatever their code is.
                 Some(readable_code) if !has_whole => code = readable_code,
+                // Fall back to whole copies until the block can get all its shards.
                 Some(_) | None => {
                     return self.decide_interim_copies(me, &ranking, block, wanted_code, holdings);
                 }
@@ -218,6 +220,8 @@ impl Placement {
             // The shard must be rebuilt from other shards.
             block.size
         };
+        // A block with only a few whole copies is taken to be a new upload. Its shards are fetched
+        // at once, regardless of the repair rate.
         let is_new_upload = whole_copies > 0 && whole_copies <= code.parity();
         let repair_time = if is_new_upload {
             None
@@ -283,8 +287,8 @@ fn decide_surplus(
         if holdings.has(replica, Piece::Shard(shard)) {
             continue;
         }
-        // A replica with a different shard may have had that shard before any other node. It then
-        // has no reason to check the block again by itself.
+        // This replica has another shard than its assigned one. It may not know that the assignment
+        // has changed, so it must be told to check the block again.
         if holdings.shards_at(replica, code).next().is_some() {
             return RepairAction::Alert;
         }

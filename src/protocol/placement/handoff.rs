@@ -132,8 +132,9 @@ impl Handoff {
             .is_some_and(|marked| marked.surplus.pieces.contains(&piece))
     }
 
-    /// Returns the pieces of a block that this node may confirm, because they are kept here and not
-    /// marked. Each piece comes with the file that stores it. The shards come first.
+    /// Returns the pieces of a block that this node may promise to keep, so that another copy can
+    /// be given up. These are the pieces that are kept here and not marked for a handoff of their
+    /// own. Each piece comes with the file that stores it. The shards come first.
     fn confirmable_pieces(
         &self,
         store: &impl Store,
@@ -171,7 +172,8 @@ impl Handoff {
         }
     }
 
-    /// Removes all marks, because the handoff is on disk or was abandoned.
+    /// Unmarks the pieces that were to be given up, and forgets the replicas' confirmations,
+    /// because the handoff is on disk or was abandoned.
     pub(super) fn unmark(&mut self) {
         self.marked.clear();
         if !is_planted(Bug::StaleAnswerCounted) {
@@ -399,6 +401,8 @@ impl Placement {
         for (hash, names) in reading.request.copies {
             for (piece, file) in handoff.confirmable_pieces(store, hash, inquirer)? {
                 let was_verified_now = intact_files.contains(&file.hash);
+                // Reading a large file may outlast the question. Remember the result, so that the
+                // next question need not read the file again.
                 if was_verified_now && file.size > MAX_READ {
                     let slow_read_time = Duration::from_secs(file.size / SLOW_READ);
                     let until = cx.now.instant + VERIFICATION_TTL + slow_read_time;
@@ -407,6 +411,7 @@ impl Placement {
                 if !was_verified_now && !handoff.verified_until.contains_key(&file.hash) {
                     continue;
                 }
+                // `names` identifies the references to the block that the asking node knows.
                 if store.names(hash)? == Some(names) || is_planted(Bug::NamesUnchecked) {
                     confirmed.insert(hash, piece);
                 }

@@ -208,6 +208,8 @@ impl Placement {
         };
 
         let is_first = last.serial == 0;
+        // Repair sets this flag when only other nodes can mend a block. Any new offer makes them
+        // check their blocks.
         let needs_relief = std::mem::take(&mut self.needs_relief);
         let is_needed = is_first || needs_relief || offer != last;
         if is_needed {
@@ -251,7 +253,8 @@ impl Placement {
             || code != self.code
             || candidates != self.candidates;
 
-        // A node that kept everything, and still does, needs a sweep only for its cache and shards.
+        // A change needs a sweep, which checks all blocks for repair. A node that keeps everything
+        // both before and after it needs one only if it has cached copies or shards.
         let always_keeps_everything = copies.is_none() && self.copies.is_none();
         if has_changed && (!always_keeps_everything || has_cache_or_shards(cx.records.store())) {
             self.repair_queue.request_sweep(cx.now.instant);
@@ -289,8 +292,8 @@ impl Placement {
         let settings = self.settings();
         let copies = settings.copies.number()?;
 
-        // A newcomer may hear of the members before their offers. It must not begin to fetch
-        // everything.
+        // Count the members too, because a newcomer may hear of them before their offers. It would
+        // otherwise take the network for small, and begin to fetch everything.
         let nodes = candidates.len().max(members.live_count() + 1);
         let is_draining = candidates
             .iter()

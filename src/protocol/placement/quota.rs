@@ -54,8 +54,8 @@ impl Placement {
             .filter(|candidate| candidate.offer.gives())
     }
 
-    /// Returns whether a record belongs to another owner that is overdrawn, counting `more` bytes
-    /// that are not on the disk yet.
+    /// Returns whether a record belongs to a guest, other than this node's owner, that uses more
+    /// space than it contributes. `more` counts further bytes that are not on the disk yet.
     pub(crate) fn is_over_quota(
         &self,
         members: &Membership,
@@ -68,7 +68,7 @@ impl Placement {
             .is_some_and(|owner| self.is_overdrawn(members, store, owner, more))
     }
 
-    /// Returns the other owners that are overdrawn.
+    /// Returns the guests, other than this node's owner, that use more space than they contribute.
     pub(super) fn overdrawn_guests(
         &self,
         members: &Membership,

@@ -77,7 +77,9 @@ impl Recipe {
         }
     }
 
-    /// Returns the next step, or `None` if this attempt has failed.
+    /// Returns the next step towards the shard: a fetch from the next source if the shards' hashes
+    /// are agreed, or else a question to the next node that can compute them (a witness). Returns
+    /// `None` if no step is left, so that this attempt has failed.
     pub fn next_step(&mut self) -> Option<RecipeStep> {
         if let Some(hashes) = &self.agreed
             && let Some(source) = self.sources.pop_front()
@@ -88,6 +90,9 @@ impl Recipe {
     }
 
     /// Records the hashes of all shards, as a witness has computed them.
+    ///
+    /// A witness is a node that has read the whole block. The hashes count as agreed once two
+    /// different witnesses have reported the same ones.
     pub fn on_hashes(&mut self, witness: NodeId, hashes: Vec<ContentHash>) {
         if hashes.len() != self.shard.code().width() {
             return;

@@ -97,7 +97,8 @@ impl Placement {
         for hash in self.take_blocks_to_check(cx)? {
             match self.referenced_block(cx, hash)? {
                 Some(block) if self.concerns_me(cx, &block)? => blocks.push(block),
-                // One record is about to drop the block. Another record may still reference it.
+                // The record that was picked has just dropped the block, but the store still lists
+                // references to it. Check again soon.
                 None if cx.records.store().names(hash)?.is_some() => {
                     self.repair_queue.check_soon(hash, now)
                 }
@@ -138,7 +139,9 @@ impl Placement {
         Ok(hashes)
     }
 
-    /// Returns how long to rest after the round that has just begun: see [`REST_FOR_PEER`].
+    /// Returns how long to rest after the repair round that has just begun: [`REST_FOR_PEER`] for
+    /// each peer that it has asked, within limits. The rest lets more blocks share the next round's
+    /// calls.
     fn rest_after_round(&self) -> Duration {
         let asked_peers = match self.counts.get(&REPAIR_ROUND) {
             Some(count) => u32::try_from(count.unanswered.len()).unwrap_or(u32::MAX),
@@ -256,7 +259,8 @@ impl Placement {
         cx: &mut Context<'_, impl Store>,
         count: &ReplicaCount,
     ) -> Result<(), StoreError> {
-        // If no transfer is planned, the delay so far comes from repairs that were cancelled.
+        // `next_fetch` paces repairs. If no transfer is planned, a long delay can only come from
+        // repairs that were cancelled, so it is capped.
         if cx.transfers.count() == 0 {
             self.next_fetch = self.next_fetch.min(cx.now.instant + MAX_FETCH_DELAY);
         }
@@ -284,14 +288,18 @@ impl Placement {
             match adjust_for_store(cx, hash, &holdings, action)? {
                 RepairAction::Nothing if is_under_replicated => {
                     let has_piece = holdings.at(cx.me()).next().is_some();
+                    // This node cannot add a copy. If the block stays short of copies, it makes the
+                    // other nodes check their blocks.
                     self.needs_relief |= !has_piece && attempts == RELIEF_AT;
                 }
                 RepairAction::Nothing | RepairAction::Decline => {
                     self.finish_repair(cx, hash);
                     continue;
                 }
+                // The block is only checked again, after the backoff below.
                 RepairAction::Wait => {}
                 RepairAction::Alert => {
+                    // Every few attempts, make the other nodes check their blocks.
                     self.needs_relief |= attempts % ALERT_EVERY == ALERT_EVERY - 1
                 }
                 RepairAction::KeepWhole if cx.records.store().copy(hash)?.is_some() => {
@@ -385,8 +393,9 @@ impl Placement {
         {
             return RepairAction::KeepWhole;
         }
-        // The block may be forgotten only if a sweep will find it again. A sweep follows when a
-        // guest leaves the set of overdrawn ones. A peer whose call has failed may have a trusted
+        // Declining drops the block from the repair queue. That is safe only if a sweep of all
+        // blocks will find it again, which happens when its owner leaves the `overdrawn` set. It
+        // also needs the answers of all peers, because one whose call has failed may have a trusted
         // copy.
         let will_sweep = key
             .blob
@@ -471,6 +480,8 @@ fn adjust_for_store(
         // The store would refuse the handoff. Another repair round follows when that shard is gone.
         return Ok(RepairAction::Nothing);
     }
+    // The store expects a copy, for example to replace a damaged one. Tell it to stop waiting if no
+    // transfer will bring one, and a trusted node has the block.
     if matches!(action, RepairAction::Nothing) && store.awaits(hash)? {
         if !cx.transfers.is_coming(hash) && has_trusted_copy(cx, holdings) {
             return Ok(RepairAction::Waive);

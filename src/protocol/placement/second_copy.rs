@@ -94,6 +94,7 @@ impl Placement {
     pub(crate) fn on_ack(&mut self, ack: Ack, out: &mut Outbox) {
         let waits = &mut self.second_copies.waits;
         for (call, _) in waits.extract_if(.., |_, wait| wait.ack == ack) {
+            // The write has two copies now: this node's and the peer's.
             out.push(reply(call, Some(2)));
         }
     }
@@ -171,8 +172,9 @@ impl Placement {
             let eligible = self.eligible_peers(cx.members, wait.size);
             if eligible.is_empty() || wait.until <= now {
                 self.second_copies.waits.remove(&call);
-                // One copy is enough if all eligible peers are suspected of being down. A node with
-                // hundreds of peers may not have pinged them all by the timeout.
+                // The write succeeds with one copy if every eligible peer has failed a probe, and
+                // fails otherwise. Probes count instead of pings, because a node with hundreds of
+                // peers may not have pinged them all by the timeout.
                 let is_alone = !eligible.iter().any(|peer| cx.members.is_probed(*peer));
                 cx.output(reply(call, is_alone.then_some(1)));
             } else {
@@ -192,8 +194,8 @@ impl Placement {
     ) -> Result<(), StoreError> {
         let now = cx.now.instant;
 
-        // If nobody answers, this node may be cut off. Watching one peer after another would then
-        // take too long.
+        // If no peer has answered since the first attempt, this node may be cut off. Ping many
+        // peers at once to find that out, because pinging one after another would take too long.
         let is_retry = wait.began < now;
         let hears_a_peer = eligible
             .iter()
@@ -300,7 +302,8 @@ impl Placement {
         mut peers: Vec<NodeId>,
         block: Option<Missing>,
     ) -> Vec<NodeId> {
-        // Peers that this node suspects are asked only if there are no others.
+        // Prefer the peers that have not failed a probe of this node, which is what `is_probed`
+        // means.
         if peers.iter().any(|id| cx.members.is_probed(*id)) {
             peers.retain(|id| cx.members.is_probed(*id));
         }

@@ -205,10 +205,13 @@ impl Want {
     /// Returns whether this want may join a batch that is fetched from `from`: either `from` is a
     /// likely holder, or no likely holder is left and random members are being tried.
     fn may_join(&self, from: NodeId, members: &Membership) -> bool {
-        let likely = self.candidates.contains(&from);
-        self.missing.size <= SMALL
-            && !self.tried.contains(&from)
-            && (likely || !self.has_asked_strangers() && self.usable(members).next().is_none())
+        if self.missing.size > SMALL || self.tried.contains(&from) {
+            return false;
+        }
+        if self.candidates.contains(&from) {
+            return true;
+        }
+        !self.has_asked_strangers() && self.usable(members).next().is_none()
     }
 }
 
@@ -274,10 +277,14 @@ impl Transfers {
             want.candidates.retain(|known| known != candidate);
             want.candidates.push(*candidate);
         }
+        // The new candidates are the likeliest, so the oldest ones go if there are too many.
         let surplus = want.candidates.len().saturating_sub(MAX_CANDIDATES);
         want.candidates.drain(..surplus);
         want.add_reference(missing, waiter.is_some());
+        // A block is only cached as long as nobody but readers wants it.
         want.is_cache &= waiter.is_some();
+        // So far only a repair has wanted the block. Lift its throttle, also for a running
+        // transfer.
         if want.rate.take().is_some() {
             let is_throttled = |transfer: &&TransferId| {
                 self.running
@@ -290,23 +297,27 @@ impl Transfers {
                 self.ready.insert(want.queue_entry());
             }
         }
+        // The want exists, so only a waiter can be refused.
         let taken = waiter.is_none() || want.waiters.len() < MAX_WAITERS;
         want.waiters.extend(waiter.filter(|_| taken));
         if want.running.is_some() {
             return taken;
         }
         if waiter.is_some() {
-            // Ahead of all others; strangers may be free while the likely holders are busy.
+            // A client waits, so the want goes to the front of the queue. Even if its likely
+            // holders are busy, other peers may be free.
             self.blocked.remove(&hash);
             self.defer(hash, Instant(0));
         } else if !candidates.is_empty() && want.ready_at > now && !self.blocked.contains(&hash) {
+            // A new candidate ends the want's backoff.
             self.defer(hash, now);
         }
         taken
     }
 
-    /// Wants a block for a reader at a node that does not keep everything. A block that was not
-    /// wanted yet becomes cache. Returns false if there was no room for the want or for its waiter.
+    /// Queues the download of a block for a reader, at a node that does not keep everything. Unless
+    /// the block was wanted already, it is stored only as a cached copy. Returns false if there was
+    /// no room for the download or for its waiter.
     pub(crate) fn want_as_cache(
         &mut self,
         missing: Missing,
@@ -360,7 +371,8 @@ impl Transfers {
         std::mem::take(&mut self.hurried)
     }
 
-    /// Drops a repair, or a want whose time has not come, unless a transfer has begun.
+    /// Cancels the download of a block if it is only planned: it is a repair, or is not due yet. It
+    /// stays if its transfer has begun or a client waits for it.
     pub(crate) fn drop_planned(&mut self, hash: ContentHash, now: Instant) {
         let is_planned = |want: &Want| want.rate.is_some() || want.ready_at > now;
         if self.wants.get(&hash).is_some_and(|want| {
@@ -431,7 +443,8 @@ impl Transfers {
         self.wants.contains_key(&hash)
     }
 
-    /// Whether so few wants are on their way or due that the store should be asked for more.
+    /// Returns whether so few downloads are running, due or waiting for a busy holder that the
+    /// store should be asked for more missing blocks.
     pub fn is_short(&self, now: Instant) -> bool {
         let coming: usize = self
             .running
@@ -457,7 +470,8 @@ impl Transfers {
         }
     }
 
-    /// Chooses the node to ask for a block that [`Self::due`] named.
+    /// Chooses the node to ask for a block that [`Self::due`] named: a likely holder that has
+    /// capacity for another transfer, or else a random other member (a stranger).
     pub fn choose(&self, hash: ContentHash, members: &Membership, rng: &mut ChaCha8Rng) -> Choice {
         let Some(want) = self.wants.get(&hash) else {
             return Choice::Nobody;
@@ -479,6 +493,7 @@ impl Transfers {
         if let Some(candidate) = chosen {
             return Choice::Holder(candidate);
         }
+        // All likely holders are busy. Wait for them, unless a client waits or the block is large.
         if !candidates.is_empty() && want.waiters.is_empty() && !is_spread {
             return Choice::AllBusy;
         }
@@ -576,7 +591,8 @@ impl Transfers {
         })
     }
 
-    /// Makes a want wait for the end of a transfer, because all its holders are busy.
+    /// Makes the download of a block wait until some transfer ends, because all its holders are
+    /// busy.
     pub fn block(&mut self, hash: ContentHash) {
         if let Some(want) = self.wants.get(&hash) {
             self.ready.remove(&want.queue_entry());
@@ -584,7 +600,8 @@ impl Transfers {
         }
     }
 
-    /// Moves a want that is ready, or may be, to another place in the queue.
+    /// Puts the download of a block into the queue for the time `until`, in place of its earlier
+    /// position, if it had one.
     fn defer(&mut self, hash: ContentHash, until: Instant) {
         let Some(want) = self.wants.get_mut(&hash) else {
             return;
@@ -638,8 +655,9 @@ impl Transfers {
         batch
     }
 
-    /// Pauses a want after every node was asked in vain. If another record states a different size,
-    /// that size is tried next. Returns the clients that waited in vain.
+    /// Backs off the download of a block after every node was asked in vain. If another record
+    /// states a different size for the block, that size is tried next. Returns the clients that
+    /// waited in vain.
     pub fn pause(&mut self, hash: ContentHash, now: Instant) -> Vec<ClientCall> {
         let Some(want) = self.wants.get_mut(&hash) else {
             return vec![];
@@ -673,7 +691,8 @@ impl Transfers {
             .rev()
             .take_while(|(at, ..)| *at > now)
             .map(|(.., hash)| *hash);
-        // A repair waits for its turn, not for a holder.
+        // A repair (a want with a `rate`) is left alone, because it waits for its turn, not for a
+        // holder.
         let has_waited = |want: &Want| {
             want.rate.is_none() && want.running.is_none() && want.candidates.contains(&id)
         };

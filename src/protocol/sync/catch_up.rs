@@ -142,7 +142,8 @@ impl CatchUp {
     }
 
     /// Returns the cross-checker to which the current or next call goes, or `None` if that call
-    /// goes to the source.
+    /// goes to the source. A cross-checker is a further trusted node that is asked before this node
+    /// drops a version that the source lacks.
     pub(crate) fn cross_checker(&self) -> Option<NodeId> {
         if self.absent.is_empty() {
             return None;
@@ -165,6 +166,7 @@ impl CatchUp {
         if self.start.is_none() {
             return Request::Partitions(PartitionsRequest {});
         }
+        // Before this node drops the versions that the source lacks, it asks other nodes for them.
         if self.cross_checker().is_some() {
             return Request::Records(RecordsRequest {
                 give: vec![],
@@ -204,6 +206,7 @@ impl CatchUp {
     fn on_error(&mut self, now: Instant) {
         self.pause(now);
         let Some(checker) = self.cross_checker() else {
+            // This makes `progress` report the failure.
             self.stalls = MAX_STALLS;
             return;
         };
@@ -306,6 +309,7 @@ impl CatchUp {
         let theirs: BTreeSet<&Item> = their_page.items.iter().collect();
         let mut differing: BTreeSet<KeyHash> =
             theirs.difference(&ours).map(|item| item.key).collect();
+        // Items that only this node has may have been deleted at the source.
         if may_drop {
             differing.extend(ours.difference(&theirs).map(|item| item.key));
         }
@@ -340,7 +344,8 @@ impl CatchUp {
 
         let mut ask_again = still_lacking(answer, &answered, belief, records)?;
 
-        // Only a complete source can show that a version was deleted.
+        // A version that the source lacks counts as deleted only if the source is complete: it has
+        // all versions of the log's slots that it has passed.
         if let Some(theirs) = &answer.complete
             && !is_planted(Bug::NothingDropped)
         {
@@ -368,6 +373,10 @@ impl CatchUp {
     /// Handles a cross-checker's answer. A version that the cross-checker has is no longer a
     /// candidate for dropping. The answer counts as a failure unless the cross-checker
     /// `is_up_to_floor`: it has applied all tombstones below this node's floors.
+    ///
+    /// A cross-checker is a further node that is asked before this node drops a version that the
+    /// source lacks. A floor is the stamp up to which garbage collection removes a log's
+    /// tombstones.
     pub(crate) fn on_cross_check(
         &mut self,
         answer: &RecordsAnswer,
@@ -439,7 +448,7 @@ fn still_lacking(
 /// Returns whether this node's record still lacks a version of the source's that the catch-up must
 /// bring: one that `belief` accepts, and that is an ordered write or belongs to a founder's object.
 fn lacks_version(ours: &Record, theirs: &RecordEntry, belief: Belief, floors: &Floors) -> bool {
-    // Plain versions of other blobs are outside every guarantee, and a guest could make them
+    // Unordered versions of other blobs are outside every guarantee, and a guest could make them
     // impossible to merge.
     let is_founders_object = theirs.id.is_of_key() && theirs.id.owner() == Some(OwnerId::FOUNDER);
     let accepted = belief.filter(floors, ours, theirs.versions.clone());
@@ -450,8 +459,12 @@ fn lacks_version(ours: &Record, theirs: &RecordEntry, belief: Belief, floors: &F
         .any(|version| !ours.covers(version))
 }
 
-/// Finds this node's versions that appear to have been deleted: the source's answer for `hashes`
-/// does not cover them, and the source's `floors` show that it cannot merely have missed them.
+/// Finds this node's versions with these key `hashes` that appear to have been deleted, by a
+/// tombstone that garbage collection has removed since.
+///
+/// The source's answer does not cover such a version. And the version is below the source's
+/// `floors`, the stamps up to which tombstones are removed, so the source cannot merely have missed
+/// it.
 fn absent_from(
     answer: &RecordsAnswer,
     floors: &Floors,

@@ -197,14 +197,16 @@ impl RecordSync {
             return;
         }
 
-        // A guest that has had its turn gives way to any node of another owner.
+        // A reconciliation with a guest that has lasted too long ends in favour of any node of
+        // another owner.
         if let Some(guest) = self.overdue_guest(cx.members, cx.now)
             && guest != cx.members.account(peer)
         {
             self.end_reconciliation(cx);
         }
 
-        // A node whose disk is full could not store a snapshot.
+        // A snapshot takes the place of a reconciliation. A node whose disk is full could not store
+        // one, so it only reconciles, at a limited rate.
         let should_reconcile = if cx.records.has_room_on_disk(0) {
             !self.try_snapshot(cx, peer, &target, their_root)
         } else {
@@ -214,8 +216,9 @@ impl RecordSync {
             return;
         }
 
+        // Without the peer's sketch there is no reconciliation. The peer has refused one, unless
+        // this node was too busy to ask for it.
         let Some(number) = theirs.sketch else {
-            // An occupied node has asked for no sketch, so that is not a refusal.
             if !self.reconciliation.is_occupied(cx.now) {
                 cx.counters.reconciliations_refused += 1;
             }
@@ -429,8 +432,8 @@ impl RecordSync {
             {
                 cx.counters.snapshot_pages += 1;
                 cx.counters.snapshot_records += page.give.len() as u64;
-                // The room reserved for this page is released here, and its records take it at
-                // once.
+                // Release the room that was reserved for this page, so that the caller can merge
+                // its records.
                 cx.records.reserve(self.snapshot.reserved() - SNAPSHOT_PAGE);
                 Some(page)
             }

@@ -74,22 +74,28 @@ impl Belief {
             remaining.retain(is_accepted);
             Record::from(remaining)
         };
-        // A tombstone below the floor is useless unless it has something to delete here.
+        // A tombstone that garbage collection would remove at once is useless, unless this node has
+        // a version for it to delete.
         if before.winner().is_none() && floors.collect(&accepted) {
             return Record::default();
         }
         accepted
     }
 
-    /// Returns whether this node accepts a version. A tombstone cannot undo a deletion, so it is
-    /// always accepted.
+    /// Returns whether this node accepts a peer's version.
+    ///
+    /// Garbage collection removes tombstones up to the `floors`. So a version below them may have
+    /// been deleted without a trace, and accepting it could undo that deletion. A tombstone cannot
+    /// undo one, so it is always accepted.
     fn accepts(self, floors: &Floors, version: &Version) -> bool {
         if version.content.is_tombstone() || is_planted(Bug::NoRefusal) {
             return true;
         }
         match self {
             Self::All => true,
+            // Refuse only the versions that the floors prove to be deleted.
             Self::Doubted => !floors.vouch_for(version),
+            // Refuse every version below the floors.
             Self::None => !floors.are_above(version),
         }
     }
@@ -127,7 +133,8 @@ pub(crate) fn precedes_heir(
     Ok(false)
 }
 
-/// Returns the heirs that the versions of a record name.
+/// Returns the heirs that the versions of a record name. An heir is a record that may have taken
+/// over the blocks of a removed part of an upload.
 fn heirs(record: &Record) -> impl Iterator<Item = &Heir> {
     record
         .versions()
@@ -135,8 +142,10 @@ fn heirs(record: &Record) -> impl Iterator<Item = &Heir> {
         .filter_map(|version| version.heir.as_deref())
 }
 
-/// Returns this node's record of an heir, or `None` if that record is older than it was at the node
-/// that removed the part.
+/// Returns this node's record of an heir, which may have taken over the blocks of a removed part of
+/// an upload. Returns `None` if that record is older than it was at the node that removed the part.
+///
+/// `below_floors` covers the writes that this node has seen, but that may have left no record.
 fn record_of_heir(
     records: &Records<impl Store>,
     below_floors: &VectorClock,

@@ -107,7 +107,8 @@ impl<S: Store> Records<S> {
         &self.floors
     }
 
-    /// Replaces the floors, and adds the change to `persist`.
+    /// Replaces the floors (the stamps up to which garbage collection removes each log's
+    /// tombstones), and adds the change to `persist`.
     pub(crate) fn set_floors(&mut self, floors: Floors, persist: &mut Persist) {
         if floors != self.floors {
             persist.floors = Some(floors.clone());

@@ -105,12 +105,13 @@ pub(crate) fn new_version(
 /// Returns the stamp that a new version of `writer` must exceed, if the version is to cover
 /// `clock`.
 fn stamp_to_exceed(clock: &VectorClock, writer: NodeId, now: Now) -> Stamp {
-    let ignoring_clock = if writer.is_log() {
+    // The simulator can plant a bug that ignores `clock`: one for logs, and one for nodes.
+    let planted_bug = if writer.is_log() {
         Bug::StampOfClock
     } else {
         Bug::StampOfTheTime
     };
-    if is_planted(ignoring_clock) {
+    if is_planted(planted_bug) {
         return least_stamp(writer, now);
     }
     clock.greatest().max(least_stamp(writer, now))

@@ -32,8 +32,9 @@ impl Ack {
         }
     }
 
-    /// Returns the block of `version` that this ack promises: its only block, or else the one that
-    /// the ack names. `version` is the acknowledged version, or a live version that covers it.
+    /// Returns the block of `version` that the sender of this ack promises to have stored: the
+    /// version's only block, or else the one that the ack names. `version` is the acknowledged
+    /// version, or a live version that has replaced it.
     pub fn block_of(&self, version: &Version) -> Option<Block> {
         let payload = version.content.payload()?;
         if let Some(block) = payload.only_block() {

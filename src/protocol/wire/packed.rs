@@ -78,6 +78,7 @@ impl Packed for Cell {
     }
 
     fn unpack(bytes: &[u8]) -> Self {
+        // The layout is 16 bytes of items, 8 bytes of checks and 2 bytes of count, all big-endian.
         let items = leading(bytes);
         let checks = leading(&bytes[16..]);
         let count = leading(&bytes[24..]);
@@ -98,6 +99,7 @@ impl Packed for Root {
     }
 
     fn unpack(bytes: &[u8]) -> Self {
+        // The layout is 16 bytes of sum and 8 bytes of count, both big-endian.
         Self {
             sum: u128::from_be_bytes(leading(bytes)),
             count: u64::from_be_bytes(leading(&bytes[16..])),

@@ -217,6 +217,8 @@ impl Rules for Option<Completeness> {
         let Some(Completeness { slot, floors, .. }) = self else {
             return Ok(());
         };
+        // The horizon is the limit for plausible counters and stamps. A floor is the stamp up to
+        // which a log's tombstones are removed, so each must belong to a log.
         horizon.counts([*slot, floors.slot])?;
         at_most(floors.stamps.len(), MAX_FLOORS)?;
         let is_plausible = floors
@@ -268,6 +270,7 @@ impl Rules for SketchesRequest {
         at_most(self.cells, MAX_CELLS)?;
         at_most(self.partitions.len(), PARTITIONS)?;
         at_most(self.partitions.len() * self.cells, MAX_CELLS_SENT)?;
+        // The partitions must be strictly ascending. A sketch without cells gets the same error.
         ordered(self.partitions.is_sorted_by(|a, b| a < b) && self.cells > 0)
     }
 }

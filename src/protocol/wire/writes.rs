@@ -323,6 +323,7 @@ impl Rules for Box<Frozen> {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts([self.decided])?;
         self.complete.validate(horizon)?;
+        // A node holds up to `MAX_PINS` pins for others, and twice that together with its own.
         at_most(self.pinned.len(), 2 * MAX_PINS)?;
         Ok(validate_accepted(&self.accepted, horizon)?)
     }

@@ -155,8 +155,8 @@ impl Barriers {
         log.is_complete() && self.lanes.iter().any(|lane| lane.last_passed > round)
     }
 
-    /// Adds the node itself as a reader, unless it was one recently or the barrier could not
-    /// succeed.
+    /// Begins a read barrier for the node itself, which needs one before garbage collection. Does
+    /// nothing if it has begun one recently, or if the barrier could not succeed.
     pub(super) fn on_own_read(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let now = cx.now.instant;
         let lane = &mut self.lanes[HALF];
@@ -180,13 +180,15 @@ impl Barriers {
         self.lanes.iter().filter_map(Lane::deadline).min()
     }
 
-    /// Makes a client wait for the next round, or refuses it at once if it would wait in vain.
+    /// Makes a client wait at a read barrier, for the next round of questions to the voters.
+    /// Refuses it at once if too many clients wait, or if it would wait in vain.
     pub(super) fn on_read(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         call: ClientCall,
         barrier: Barrier,
     ) {
+        // Readers wait in one of two lanes, by how many voters must answer: half, or a majority.
         let index = match barrier {
             Barrier::Read | Barrier::List => HALF,
             Barrier::Quorum => MAJORITY,
@@ -350,6 +352,7 @@ impl Lane {
             for reader in round.readers {
                 match reader.call {
                     Some(call) => cx.output(reply(call, Ok(round.early_versions))),
+                    // This reader is the node itself.
                     None => self.next_own_read = cx.now.instant + REPEAT,
                 }
             }
@@ -381,8 +384,11 @@ impl Lane {
         refuse_readers(cx, &mut self.waiting, obstacle, why_not_begun);
     }
 
-    /// Begins a round if one is due, and sends the questions that are due. If a round has `needed`
-    /// answers, it goes on to wait for its slot instead, and the result is true.
+    /// Begins a round of asking the voters for their last votes, if one is due, and sends the
+    /// questions that are due.
+    ///
+    /// Returns `true`, and sends nothing, if a round has the `needed` answers. That round then
+    /// waits until this node has applied the greatest slot that was reported.
     fn ask(
         &mut self,
         cx: &mut Context<'_, impl Store>,

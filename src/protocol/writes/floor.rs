@@ -35,6 +35,8 @@ pub(super) struct NextFloor {
 impl NextFloor {
     /// Periodically looks for tombstones that are old enough to delete. If there are any, asks for
     /// a slot that raises the floor over them.
+    ///
+    /// A floor is the stamp up to which garbage collection removes a log's tombstones.
     pub(super) fn advance(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -47,6 +49,7 @@ impl NextFloor {
         self.proposal = None;
         self.check_at = cx.now.instant + retention.clamp(MIN_INTERVAL, INTERVAL);
 
+        // Only a voter that is fit to decide writes as the leader plans a floor.
         if !cx.log.may_judge() {
             return Ok(());
         }
@@ -79,7 +82,9 @@ impl NextFloor {
         Ok(())
     }
 
-    /// Takes the floor for the slot that this node is about to propose, unless it is out of date.
+    /// Takes the planned floor (the stamp up to which tombstones are removed) for the slot that
+    /// this node is about to propose. Returns `None` if none is planned, if it is out of date, or
+    /// if this node is not fit to decide writes as the leader.
     pub(super) fn take(&mut self, cx: &Context<'_, impl Store>) -> Option<Floor> {
         let floor = self.proposal.take()?;
         let is_of_this_log = cx.log_writer_id() == Some(floor.log);

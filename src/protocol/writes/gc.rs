@@ -122,8 +122,9 @@ impl GarbageCollector {
         barriers.has_passed_after(self.unsettled_round, log)
     }
 
-    /// Unsettles this node if a change by gossip or by a plain write, from `old` to `new`, reveals
-    /// a slot that the node has not applied.
+    /// Marks this node as unsettled if a change by gossip or by a plain (unordered) write, from
+    /// `old` to `new`, reveals a slot that the node has not applied. An unsettled node defers
+    /// garbage collection until it has passed a new read barrier.
     pub(super) fn on_change_outside_log(
         &mut self,
         records: &Records<impl Store>,
@@ -151,8 +152,11 @@ impl GarbageCollector {
     }
 
     /// Defers the garbage collection of the blocks whose versions a change from `old` to `new`
-    /// removes. Only keys that have an ordered version need this. Call it only while this node is
-    /// unsettled.
+    /// removes, because a version that has not arrived yet may have taken them over. Only objects
+    /// that have an ordered version need this.
+    ///
+    /// Call it only while this node is unsettled. A node is settled while its ordered versions are
+    /// exactly those of one slot of the log.
     pub(super) fn defer_removed(
         &mut self,
         blob: BlobId,
@@ -171,8 +175,11 @@ impl GarbageCollector {
         }
     }
 
-    /// Defers the garbage collection of a block that loses its pin for a write of the key `blob`,
-    /// unless the key's record references the block. Call it only while this node is unsettled.
+    /// Defers the garbage collection of a block that loses its pin for a write of the object
+    /// `blob`, unless the object's record references the block.
+    ///
+    /// Call it only while this node is unsettled. A node is settled while its ordered versions are
+    /// exactly those of one slot of the log.
     pub(super) fn defer_unpinned(
         &mut self,
         records: &Records<impl Store>,
@@ -219,8 +226,11 @@ impl GarbageCollector {
         self.asked = None;
     }
 
-    /// Answers the peers' questions, and ends deferrals if this node is settled. If it stays
-    /// unsettled, asks a peer about them. Returns whether this node needs to pass a barrier.
+    /// Answers the peers' questions, and releases the blocks whose garbage collection was deferred,
+    /// once that is safe. Returns whether this node needs to pass a read barrier.
+    ///
+    /// It is safe when this node is settled: its ordered versions are exactly those of one slot of
+    /// the log. A node that stays unsettled asks a peer which of the blocks are garbage.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -234,6 +244,8 @@ impl GarbageCollector {
         if is_check_due {
             self.check_at = now + CHECK_INTERVAL;
         }
+        // `is_done` means that no deferred block is left. The store can tell that only while no
+        // change of the deferrals is on its way to the disk.
         if !self.is_done && self.saving.is_none() {
             if is_settled {
                 let hashes = cx.records.store().deferred(None, MAX_ENDED)?;
@@ -337,8 +349,11 @@ impl GarbageCollector {
         });
     }
 
-    /// Answers each peer's question once this node is settled by a barrier that began after it.
-    /// Refuses the questions that have timed out or concern another log.
+    /// Tells each asking peer which of its blocks no record here references. Refuses the questions
+    /// that have timed out or concern another log.
+    ///
+    /// An answer waits until this node has passed a read barrier that began after the question, and
+    /// after the node last learned of a slot that it had not applied.
     fn answer_questions(
         &mut self,
         cx: &mut Context<'_, impl Store>,

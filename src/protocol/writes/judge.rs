@@ -196,7 +196,9 @@ fn is_premature(cx: &Context<'_, impl Store>, outcome: &Outcome) -> bool {
 }
 
 impl Judge {
-    /// Creates a judge that also sees the versions and floors of the `unmerged` slots.
+    /// Creates a judge that also sees the effects of the `unmerged` slots, which are decided but
+    /// not yet in the records: their versions, and the floors up to which they let tombstones be
+    /// removed.
     fn new(
         cx: &Context<'_, impl Store>,
         log: NodeId,
@@ -239,8 +241,10 @@ impl Judge {
                 continue;
             }
 
-            // Only the store's index tells whether a bucket is empty, so the index must have all
-            // earlier outcomes. The slot ends here to let it catch up, but rarely for a guest.
+            // Only the store's index tells whether a bucket is empty, so a request that demands an
+            // empty bucket waits until the index has all earlier outcomes. Ending the slot lets the
+            // index catch up, but holds up the requests behind. So a guest's request is usually
+            // skipped instead.
             let is_index_behind = unapplied_slots(cx) > 0 || !slot.list.is_empty();
             if is_index_behind && request.condition.empty_bucket().is_some() {
                 let is_guests_turn = cx.log.decided().is_multiple_of(GUESTS_TURN);
@@ -270,8 +274,8 @@ impl Judge {
         Ok(dropped_requests)
     }
 
-    /// Returns whether a request needs the store's index of its key's archived versions, while that
-    /// index may still lack a version.
+    /// Returns whether a request must be postponed, because it needs the store's index of its
+    /// object's earlier (archived) versions, and that index may still lack one.
     fn must_wait_for_archive(&self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> bool {
         let is_destroy = matches!(action_of(request), Some(Action::Destroy(_)));
         let needs_index = is_destroy || imports::insertion_of(request).is_some();
@@ -297,6 +301,7 @@ impl Judge {
         if !valid_periods.contains(&request.period) && !is_planted(Bug::NoExpiry) {
             return Ok(vec![]);
         }
+        // No second disk has the bytes of a local request, so only a sole voter may decide it.
         if queued.is_local && !cx.log.is_only_voter() {
             return Ok(vec![]);
         }
@@ -316,6 +321,7 @@ impl Judge {
                 let verdict = Verdict::Rejected(rejection);
                 Ok(vec![outcome_of(request, request.id, verdict)])
             }
+            // This node cannot decide the request now, so the request gets no outcome.
             Err(NoVersion::NoTime | NoVersion::Conflict(_) | NoVersion::LaterTimeline) => {
                 Ok(vec![])
             }
@@ -357,7 +363,8 @@ impl Judge {
         Ok(outcomes)
     }
 
-    /// Checks that this log may still overwrite a record, because no later timeline has written it.
+    /// Checks that this log may still overwrite a record. It may not if a log from a later recovery
+    /// (a later timeline) has written one of the record's versions.
     fn check_timeline(&self, record: &Record) -> Result<(), NoVersion> {
         let is_later = |version: &Version| version.writer.succeeds(self.log);
         if record.versions().iter().any(is_later) && !is_planted(Bug::TimelineUnfenced) {
@@ -446,6 +453,7 @@ impl Judge {
         request: &WriteRequest,
         before: &Record,
     ) -> Result<NewVersions, NoVersion> {
+        // A request must not write the record of an object's earlier version directly.
         if archive::key_of(before).is_some() || request.content.is_archived() {
             return Err(Rejection::Archived.into());
         }
@@ -458,13 +466,15 @@ impl Judge {
             return Err(Rejection::Unknown.into());
         }
         let mut new_versions = self.replace(cx, request, before)?;
+        // The tombstones of uploads, parts and system records may be garbage-collected.
         if request.id.blob.is_hidden() {
             new_versions.allow_gc();
         }
         Ok(new_versions)
     }
 
-    /// Makes the versions and the events of a request for an object, by the settings of its bucket.
+    /// Makes the new versions for a request that changes the object at `place`, as its bucket's
+    /// settings demand, and queues the resulting bucket events. `before` is the object's record.
     fn make_object_versions(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -487,6 +497,7 @@ impl Judge {
         } else {
             self.replace(cx, request, before)?
         };
+        // The resolution of a conflict is not the client's write, so it causes no events.
         if !new_versions.is_resolution || is_planted(Bug::ResolutionAnnounced) {
             let versions = &mut new_versions.versions;
             imports::mark(request, versions);
@@ -494,8 +505,8 @@ impl Judge {
                 .add(place, &config, request, versions, cx.now.wall);
         }
 
-        // Tombstones stay if an import must see what clients have deleted. They also stay in an
-        // eventual bucket, whose writes are rarely ordered.
+        // Tombstones may be garbage-collected, with two exceptions: an import must see what clients
+        // have deleted, and the writes of an eventual bucket are rarely ordered.
         let concerns_import =
             config.is_importing() || before.versions().iter().any(Version::is_by_import);
         if !concerns_import && !config.is_eventual {
@@ -534,8 +545,11 @@ impl Judge {
         })
     }
 
-    /// Judges a request for the versions of a key. If a conflict is in its way, resolves that
-    /// conflict instead.
+    /// Makes the new versions for a request that edits an object, or writes one in a bucket with
+    /// versioning.
+    ///
+    /// If a record that the request would write has concurrent versions (a conflict), returns the
+    /// versions that resolve this conflict instead. The request itself is then judged again later.
     fn judge_key(
         &self,
         cx: &mut Context<'_, impl Store>,
@@ -576,7 +590,8 @@ impl Judge {
         }
     }
 
-    /// Reads the record of `blob` as a request must see it: see [`Self::with_unmerged`].
+    /// Reads the record of `blob`, and adds the versions that the requester has seen, and those of
+    /// earlier outcomes that the records do not have yet.
     fn latest_record(
         &self,
         cx: &Context<'_, impl Store>,
@@ -590,6 +605,7 @@ impl Judge {
     /// version of an earlier outcome that the records do not have yet.
     fn with_unmerged(&self, request: &WriteRequest, blob: BlobId, mut record: Record) -> Record {
         for entry in request.seen.iter().filter(|entry| entry.id == blob) {
+            // Leave out the versions whose deletion garbage collection may have erased already.
             let seen = Belief::None.filter(&self.floors, &record, entry.versions.clone());
             record.merge(&seen);
         }
@@ -645,8 +661,9 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks that the sources from which a request takes over its blocks are all live, and that
-    /// they keep every one of these blocks until this log releases it.
+    /// Checks a request that takes over its blocks from other records (its sources), as a copy or
+    /// the completion of an upload does. All sources must be live, and each block must belong to a
+    /// source's version that only this log can remove.
     fn check_sources(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -697,6 +714,8 @@ impl Judge {
             let settings = self.settings(cx, request, BlobId::of_key(owner, bucket, ""))?;
             return Ok(settings.is_some_and(|settings| !settings.config.is_eventual));
         }
+        // Uploads, parts and system records have hidden GUIDs, which also tell whether they are
+        // ordered.
         Ok(blob.is_hidden() && !blob.is_of_plain_upload())
     }
 
@@ -719,8 +738,9 @@ impl Judge {
         before: &Record,
         lower_bound: Stamp,
     ) -> Result<Version, Rejection> {
-        // The stamp exceeds the floors of all logs. The vector clock gets an entry only for this
-        // log, though, so that this log's floor can still delete the version if it is a tombstone.
+        // A floor is the stamp up to which a log's tombstones are removed. The new stamp must
+        // exceed the floors of all logs. The vector clock names only this log, though, because only
+        // then can this log's floor remove the version if it is a tombstone.
         let greatest_floor = self.floors.clock().greatest();
         let floor_clock = VectorClock::from_iter([(self.log, greatest_floor.max(lower_bound))]);
         let version = new_version(
@@ -746,7 +766,7 @@ fn action_of(request: &WriteRequest) -> Option<&Action> {
     request.edit.as_ref().map(|edit| &edit.action)
 }
 
-/// Returns an outcome of a request's turn, which stands in the log under `id`.
+/// Returns an outcome for the sender of `request`, which stands in the log under `id`.
 fn outcome_of(request: &WriteRequest, id: RequestId, verdict: Verdict) -> Outcome {
     Outcome {
         request: id,

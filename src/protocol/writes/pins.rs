@@ -94,6 +94,7 @@ struct PinCall {
 }
 
 impl PinCall {
+    /// Returns whether the call can be answered: none of its pins is pending, or its time is up.
     fn is_ready(&self, now: Instant) -> bool {
         let is_any_pending = self
             .pins
@@ -244,8 +245,8 @@ impl Pins {
         !self.changes.is_empty()
     }
 
-    /// Takes the changes for that persist. They must not reach the disk before the slots that are
-    /// decided by now.
+    /// Takes the pending changes of pins, which the caller writes with `persist`, and counts them
+    /// as one flush. They must not reach the disk before the slots that are decided by now.
     pub(super) fn flush(&mut self, persist: PersistId) -> Vec<PinChange> {
         if self.has_changes() {
             self.last_flush += 1;
@@ -254,7 +255,7 @@ impl Pins {
         std::mem::take(&mut self.changes)
     }
 
-    /// Notes that all flushes up to `persist` are durable.
+    /// Notes that `persist` is on disk, and with it all batches of pin changes (flushes) up to it.
     pub(super) fn on_persisted(&mut self, persist: PersistId) {
         let is_durable = |flush: &mut PersistId| *flush <= persist;
         while self.flushes_under_way.pop_front_if(is_durable).is_some() {
@@ -291,6 +292,7 @@ impl Pins {
             account: cx.members.account(from),
             is_trusted: cx.members.trusts(from),
         };
+        // The number of waiting calls is limited, and a guest gets only a share of them.
         let has_room = caller.room_beside(self.calls.iter().map(|call| call.account)) > 0;
         let is_same_log = cx.log_id() == Some(request.log);
         let target = match cx.members.target(from) {
@@ -385,6 +387,7 @@ impl Pins {
             .get(&PinKey::of(&pin))
             .is_none_or(|held| held.size < size);
         let is_over_limit = is_new && usage.pins >= caller.share_of(MAX_PINS);
+        // The request's period may differ from this node's by at most one.
         let is_timely = period.abs_diff(cx.log.tail().period()) <= 1;
         let is_allowed = caller.is_trusted
             || cx

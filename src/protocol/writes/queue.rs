@@ -122,8 +122,8 @@ impl Queue {
         self.waiting.values()
     }
 
-    /// Queues the request of a client of this node, in place of any earlier attempt. For
-    /// `is_local`, see [`Queued::is_local`].
+    /// Queues the request of a client of this node, in place of any earlier attempt. A request that
+    /// `is_local` is never sent to another node, because no second disk has its bytes.
     pub(super) fn add_own(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -179,8 +179,9 @@ impl Queue {
         });
     }
 
-    /// Queues the requests that another node submits, if this node can judge them. The caller has
-    /// checked that the other node may make these requests.
+    /// Queues the requests that another node submits. Refuses them if they are for another log, or
+    /// if this node is not fit to decide writes as the leader. The caller has checked that the
+    /// other node may make these requests.
     pub(super) fn on_submission(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -248,7 +249,8 @@ impl Queue {
             return;
         }
 
-        // A requester sees every outcome of its request's period by itself.
+        // A request that was decided in its own period or later needs no second outcome, because
+        // the requester finds the first one in the log.
         let outcome = cx.log.tail().outcome_of(request.id);
         let is_decided = outcome.is_some_and(|outcome| outcome.period >= request.period);
         let weight = request.weight();
@@ -339,8 +341,8 @@ impl Queue {
         }
     }
 
-    /// Makes the leader the target, except during a detour. If the leader has changed, everything
-    /// is sent again at once.
+    /// Directs requests to the leader, except during a detour: for a while after a failed call,
+    /// they go through other voters. If the leader has changed, everything is sent again at once.
     fn follow_leader(&mut self, cx: &Context<'_, impl Store>) {
         let leader = cx.log.leader();
         if leader != self.followed {
@@ -398,8 +400,9 @@ impl Queue {
         if let Some(answer) = answer
             && answer.taken
         {
-            // A node that knows no leader turns to the one that the peer names. A node that knows
-            // one stays with the peer: if the peer is not the leader, the leader was unreachable.
+            // If this node knows no leader, it turns to the one that the peer names. Otherwise it
+            // keeps sending to the peer, which is either the leader or a way around an unreachable
+            // leader.
             self.target = match answer.leader {
                 Some(leader) if self.followed.is_none() => Some(leader),
                 Some(_) | None => Some(peer),

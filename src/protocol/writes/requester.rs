@@ -276,6 +276,7 @@ impl Requester {
         self.has_news = true;
     }
 
+    /// Removes a client, and frees its share of the limit on large transfers.
     fn remove(&mut self, call: ClientCall) -> Option<Client> {
         let client = self.clients.remove(&call)?;
         self.by_request.remove(&(client.request.id, call));
@@ -348,6 +349,7 @@ impl Requester {
             self.check_clients(cx, queue);
         }
 
+        // Once their pins are durable on this node, the writes look for a second node.
         if let Some(saved) = self.saving.take_if(|saving| pins.is_durable(saving.flush)) {
             for call in saved.calls {
                 if let Some(client) = self.clients.get_mut(&call) {
@@ -358,6 +360,7 @@ impl Requester {
         }
         self.ask_second_nodes(cx, queue);
 
+        // Waiting writes begin in batches, and only one batch is being saved at a time.
         if self.saving.is_none() && self.has_news {
             self.has_news = false;
             self.begin_waiting(cx, pins, queue)?;
@@ -368,6 +371,8 @@ impl Requester {
     /// Fails the clients that have timed out, and retries for the others where that is due.
     fn check_clients(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let now = cx.now.instant;
+        // Whether so many bytes are on their way to second nodes that further large blocks must
+        // wait.
         let is_crowded = self.is_crowded();
         let must_stop = self.stop_at.is_some_and(|at| at <= now);
         self.has_news = true;
@@ -398,8 +403,9 @@ impl Requester {
         }
     }
 
-    /// Lets a client try further second nodes, or begins its request again if that can no longer be
-    /// judged.
+    /// Retries a client's write where that is due. A client that waits for a second node to pin its
+    /// block tries further nodes. A submitted request that the leader can no longer accept begins
+    /// again, or fails if its outcome may have been missed.
     fn retry_if_due(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -425,10 +431,12 @@ impl Requester {
             Stage::Submitted { .. } | Stage::SubmittedLocally if has_expired => {
                 self.begin_again(call)
             }
+            // A request without a second copy is valid only while this node is the only voter.
             Stage::SubmittedLocally if !cx.log.is_only_voter() => {
                 queue.remove(client.request.id);
                 self.begin_again(call);
             }
+            // The write is still on its way, so there is nothing to retry.
             Stage::Waiting | Stage::Saving | Stage::Submitted { .. } | Stage::SubmittedLocally => {}
         }
     }
@@ -496,6 +504,7 @@ impl Requester {
                 return Ok(None);
             }
         };
+        // Peers can take up to `MAX_PINS` pins, so twice that leaves room for this node's own.
         if pins.count() >= 2 * MAX_PINS || (client.is_large() && !may_send_large) {
             self.waiting.push(call);
             return Ok(None);
@@ -528,7 +537,8 @@ impl Requester {
             return;
         };
 
-        // The outcome of another attempt may have ended the pins.
+        // Another attempt of the same request may have been decided, which ends its pins. The
+        // client then gets that attempt's verdict.
         let WriteRequest { id, period, .. } = client.request;
         if let Some(earlier) = cx.log.tail().answer_to(id, period) {
             if let Some(client) = self.remove(call) {
@@ -589,8 +599,8 @@ impl Requester {
         self.stop_at.get_or_insert(now + LAST_CHANCE);
     }
 
-    /// Removes the clients whose writes an only voter has decided without a pin. The caller answers
-    /// them.
+    /// Removes and returns the clients whose writes this node has decided alone, as the only voter,
+    /// without pinning a block. The caller answers them.
     pub(super) fn take_unpinned(&mut self) -> impl Iterator<Item = ClientCall> {
         let mut unpinned = Vec::new();
         for decided in take(&mut self.decided) {

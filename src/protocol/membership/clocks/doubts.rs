@@ -83,7 +83,8 @@ impl Doubts {
         &self.memory.parties
     }
 
-    /// Makes the polled nodes parties to a dispute, if their clocks disagree.
+    /// Remembers the polled nodes as parties to a dispute about the time, if their clocks disagree.
+    /// Later polls include these nodes until the dispute is resolved.
     pub(super) fn notice_dispute(&mut self, poll: &Poll) {
         if !poll.has_disagreement() {
             return;
@@ -130,7 +131,8 @@ impl Doubts {
         let Some(last_seen) = self.memory.last_seen.replace(time.wall) else {
             return;
         };
-        // A time from before this run counts as seen at the start, which `steady_since` still is.
+        // After a restart, `last_seen` comes from the disk and has no instant. It then counts as
+        // seen at the start of this run, which `steady_since` still holds.
         let previous = Now {
             instant: seen_at.unwrap_or(self.steady_since),
             wall: last_seen,
@@ -152,8 +154,8 @@ impl Doubts {
         self.memory.parties.clear();
     }
 
-    /// Returns whether the memory must be persisted: the doubts have changed, or the time on the
-    /// disk is too old.
+    /// Returns whether the doubts about the time must be written to disk: the remembered clock jump
+    /// or the disagreeing nodes have changed, or the last time that was stored is too old.
     pub(crate) fn must_be_stored(&self) -> bool {
         let Self { memory, stored, .. } = self;
         if memory.jump != stored.jump || memory.parties != stored.parties {

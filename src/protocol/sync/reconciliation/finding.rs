@@ -343,7 +343,7 @@ impl Finding {
         let our_page = scan_all(partitions, KeyHash(from), records)?;
         let end = common_end(their_page, &our_page);
 
-        // A page that does not advance would be requested forever.
+        // Request the next page only if this one has advanced, or it would be requested forever.
         if let Some(end) = end
             && end > from
         {

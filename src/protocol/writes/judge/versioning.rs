@@ -132,7 +132,9 @@ impl<S: Store> Versions<'_, '_, S> {
             Action::Annotate { version: id, .. } => self.annotate(edit, id),
             Action::Resolve(id) => {
                 let blob = id.map_or(self.request.id.blob, |id| self.place.archived_guid(id));
-                // A conflict makes this check fail, and the caller then resolves it.
+                // Both ways end in an error. A conflict fails this check, which makes the caller
+                // resolve it. Without a conflict, the request is rejected because there is nothing
+                // to resolve.
                 self.check_resolved(blob, &self.record(blob)?)?;
                 Err(Rejection::NoSuchVersion.into())
             }
@@ -159,10 +161,13 @@ impl<S: Store> Versions<'_, '_, S> {
         Ok(())
     }
 
-    /// Adds a version with that payload as the newest of the key, or a delete marker if `payload`
-    /// is `None`. The current version goes into the archive.
+    /// Adds a version with that payload as the newest of the object, or a delete marker if
+    /// `payload` is `None`. The current version goes into the archive of earlier versions.
+    ///
+    /// A version without an id is S3's null version, and replaces the previous null version.
     fn add(&mut self, payload: Option<Payload>) -> Result<(), NoVersion> {
         let is_resolution = self.resolving.is_some();
+        // An import may bring an earlier version, which goes directly into the archive.
         if !is_resolution && let Some(insertion) = imports::insertion_of(self.request) {
             return self.insert(payload, insertion);
         }
@@ -202,6 +207,7 @@ impl<S: Store> Versions<'_, '_, S> {
         if !has_id {
             self.destroy_archived_null_version()?;
         }
+        // The object's own record has only got a tombstone. The marker is an archived record.
         if is_delete {
             let content = self.delete_marker(written, has_id, imported);
             let blob = self.archived_guid_of(&content);
@@ -267,6 +273,7 @@ impl<S: Store> Versions<'_, '_, S> {
         clearance: Clearance,
     ) -> Result<(), NoVersion> {
         check_unlocked(version, clearance)?;
+        // Even the current version may have a record in the archive.
         if self.config.versioning.is_some() {
             self.write(self.archived_guid_of(&version.content), Content::Tombstone)?;
         }
@@ -276,6 +283,8 @@ impl<S: Store> Versions<'_, '_, S> {
         if !was_current && self.current()?.is_some() {
             return Ok(());
         }
+        // The object has no current version now. Its newest archived version takes that place,
+        // unless it is a delete marker.
         if let Some(next) = self.newest_archived()?
             && !next.content.is_marker()
         {
@@ -422,8 +431,9 @@ impl<S: Store> Versions<'_, '_, S> {
     }
 }
 
-/// Returns the stamp for the [`ArchiveLink::Since`] of a write over a key's record, or `None` if
-/// the record is empty.
+/// Returns the stamp since which the replaced versions of an object have been archived, judging by
+/// the object's `record`, or `None` if the record is empty. The next write carries this stamp on as
+/// its [`ArchiveLink::Since`].
 fn earliest_archived_stamp(record: &Record) -> Option<Stamp> {
     let stamps = record.versions().iter().map(|version| {
         let since = version.archived_since().unwrap_or(Stamp::END);
@@ -455,7 +465,8 @@ pub(super) fn check_replaceable(request: &WriteRequest, before: &Record) -> Resu
     Ok(())
 }
 
-/// Checks that no lock forbids the destruction of a version.
+/// Checks that no S3 object lock (a retention period or a legal hold) forbids the destruction of a
+/// version. `clearance` gives the time, and says whether the client overrides governance mode.
 fn check_unlocked(version: &Version, clearance: Clearance) -> Result<(), Rejection> {
     if let Some(object) = version.object()
         && object.is_locked(clearance)
@@ -477,7 +488,8 @@ fn with_object(version: &Version, change: impl FnOnce(&mut Object)) -> Content {
     content
 }
 
-/// Returns the content of `version`, with the locks of its `sibling` added to its own.
+/// Returns the content of `version`, with the S3 object locks of its `sibling` added to its own.
+/// The content keeps the stamp of its upload.
 fn with_locks_of(version: &Version, sibling: &Version) -> Content {
     with_object(version, |object| {
         object.written = Some(version.written());

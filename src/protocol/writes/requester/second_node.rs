@@ -113,6 +113,7 @@ impl Requester {
                 continue;
             };
             let round_trip = self.round_trips.average(*peer);
+            // Only a peer that is neither near nor very slow is worth a delay.
             if !(DISTANT..LATE).contains(&round_trip) {
                 continue;
             }
@@ -255,6 +256,8 @@ impl Requester {
 
             let attempt = match states.get(index) {
                 Some(PinState::Held) => Attempt::Held,
+                // The peer is still fetching a large block. The client gets more time, as long as
+                // its allowance (`extension`) lasts.
                 Some(PinState::Pending) if is_large && !client.extension.is_zero() => {
                     let waited = now.since(asked_at).max(LONGEST_CALL);
                     client.extension = client.extension.saturating_sub(waited);

@@ -27,8 +27,11 @@ use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 
 impl<S: Store> Versions<'_, '_, S> {
-    /// Makes the versions that resolve one conflict in the record of `blob`, which is the key's
-    /// record or an archived one.
+    /// Makes the versions that resolve one conflict in the record of `blob`, which is the object's
+    /// own record or that of an archived version.
+    ///
+    /// A conflict is a pair of concurrent writes. The winner is written again, and a losing upload
+    /// is kept as an archived version.
     pub(in crate::writes::judge) fn resolve(
         mut self,
         blob: BlobId,
@@ -46,6 +49,7 @@ impl<S: Store> Versions<'_, '_, S> {
         let content = with_object(winner, |object| object.written = Some(winner.written()));
         self.rewrite(blob, winner, content)?;
 
+        // Concurrent edits of one upload leave nothing to archive, but the locks of both must hold.
         let are_same_upload = winner.object().is_some() && winner.written() == loser.written();
         if are_same_upload {
             self.rewrite(blob, winner, with_locks_of(winner, loser))?;
@@ -69,8 +73,9 @@ impl<S: Store> Versions<'_, '_, S> {
         Ok(())
     }
 
-    /// Moves the loser of a conflict into the archive, unless the other side has removed that
-    /// version and it is not locked. Returns whether the loser exists afterwards.
+    /// Keeps the losing version of two concurrent writes as an archived version. If the other
+    /// writer has destroyed that version, it stays destroyed, unless an S3 object lock protects it.
+    /// Returns whether the loser exists afterwards.
     fn archive_loser(&mut self, loser: &Version) -> Result<bool, NoVersion> {
         let is_archived_already = self.archived_duplicate(loser)?.is_some();
         let content = with_object(loser, |object| {
@@ -91,6 +96,7 @@ impl<S: Store> Versions<'_, '_, S> {
             && !is_planted(Bug::LoserLockDropped);
 
         match self.record(blob)?.winner() {
+            // The version is archived already, so it only gains the loser's locks.
             Some(archived) if archived.object().is_some() => {
                 self.rewrite(blob, archived, with_locks_of(archived, loser))?;
                 Ok(true)
@@ -100,6 +106,7 @@ impl<S: Store> Versions<'_, '_, S> {
                 self.rewrite(blob, removal, removal.content.clone())?;
                 Ok(false)
             }
+            // The version was never archived, or was destroyed although it is locked.
             Some(_) | None => {
                 self.rewrite(blob, loser, content)?;
                 Ok(true)

@@ -30,8 +30,8 @@ impl<S: Store> Versions<'_, '_, S> {
             None => self.newest_archived()?,
         };
 
-        // An inserted null version replaces the old one, which must be neither its neighbour nor
-        // what the key shows.
+        // The inserted version replaces any version with its id, as happens to the null version.
+        // That must be neither the version below which it is inserted, nor the object's latest one.
         let latest_id = latest.and_then(|latest| latest.content.version_id());
         if imported.id == insertion.below || latest_id == Some(imported.id) {
             return Err(Rejection::NoSuchVersion.into());
@@ -76,8 +76,9 @@ impl<S: Store> Versions<'_, '_, S> {
     }
 }
 
-/// Returns the stamp that a request's write over `before` must exceed. An import that adds the
-/// latest version leaves a gap below it, into which it can insert earlier versions.
+/// Returns the stamp that a request's write over `before` must exceed. That is zero, unless an
+/// import adds an object's latest version: it leaves a gap of stamps below that version, into which
+/// it can insert earlier ones.
 pub(super) fn least_stamp(request: &WriteRequest, before: &Record) -> Stamp {
     let imports_latest =
         imports::imported_by(request).is_some() && imports::insertion_of(request).is_none();
