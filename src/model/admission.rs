@@ -218,6 +218,7 @@ impl Admission {
             return false;
         }
 
+        // The founder's key is the network's key. Any other owner's key is certified by a charter.
         let owner_key = match &self.charter {
             None => network.key,
             Some(charter) if charter.is_valid(network) => charter.key,
@@ -238,6 +239,9 @@ impl Admission {
 
     /// Checks that a new node may join with this admission at the time `now`. `known` are the
     /// proofs of the members that have the same owner.
+    ///
+    /// A guest is an owner other than the network's founder, and its charter is the certificate of
+    /// its key. `terms` are those of the invitation that the node itself has used.
     pub fn joins(&self, now: WallTime, known: &[&Proof]) -> Result<(), NotAdmitted> {
         let is_owner_expelled = known
             .iter()
@@ -260,7 +264,7 @@ impl Admission {
             }
         }
 
-        // A node that has its owner's key needs no invitation.
+        // Zero uses mark a node that has admitted itself with its owner's key. No limits apply.
         if self.terms.uses == 0 {
             return Ok(());
         }
@@ -268,6 +272,7 @@ impl Admission {
         let earlier_uses = known
             .iter()
             .filter(|proof| proof.admission.terms.key == self.terms.key);
+        // Expelling a node also revokes the invitation with which it joined.
         let is_revoked = earlier_uses.clone().any(|proof| proof.expulsion.is_some());
         if now > self.terms.until || is_revoked {
             return Err(NotAdmitted::Ended);
@@ -301,6 +306,7 @@ pub fn overbooked<'a>(members: impl Iterator<Item = &'a Member>) -> BTreeSet<Nod
 
     let mut overbooked = BTreeSet::new();
     for ((_, allowed_uses), invitees) in invitations {
+        // Zero uses mark nodes that have admitted themselves with their owner's key, without limit.
         if allowed_uses > 0 && invitees.len() > allowed_uses as usize {
             overbooked.extend(invitees.into_values().flatten());
         }

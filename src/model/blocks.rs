@@ -95,9 +95,11 @@ impl Cutting {
     pub fn block_size(self, index: usize) -> u64 {
         match self {
             Self::File => {
+                // The blocks of a large file grow, so that its length need not be known.
                 let doublings = (index / BLOCKS_OF_ONE_SIZE).min(MAX_DOUBLINGS);
                 BLOCK_SIZE << doublings
             }
+            // A part of a multipart upload, whose length is unknown or zero.
             Self::Part(None | Some(0)) => MAX_PART_BLOCK,
             Self::Part(Some(length)) => {
                 // Use as few blocks as possible, and spread the bytes evenly over them.
@@ -114,8 +116,9 @@ impl Segment {
         self.block != self.plain
     }
 
-    /// Returns whether both sizes can be packed, and the block exceeds its plain bytes by at most a
-    /// thousandth. Quotas count only plain bytes, so a block must not be able to hide much more.
+    /// Returns whether both sizes are positive and fit below the `COMPRESSED` flag of a packed
+    /// list, and the stored block is at most a thousandth larger than its uncompressed (plain)
+    /// bytes. Quotas count only plain bytes, so a block must not be able to hide much more.
     fn is_valid(&self) -> bool {
         let packable_sizes = 1..COMPRESSED;
         packable_sizes.contains(&self.plain.size)
@@ -257,6 +260,8 @@ fn hash_of_plain_list(segments: &[Segment]) -> ContentHash {
     hash_of_list(&packed)
 }
 
+/// Hashes a packed list of blocks, in a domain of its own, so that the result cannot equal the hash
+/// of any file's bytes.
 fn hash_of_list(packed: &[u8]) -> ContentHash {
     ContentHash(blake3::derive_key(
         "gossip-cdn 2026 a list of blocks",

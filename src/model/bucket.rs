@@ -72,12 +72,13 @@ impl BucketSettings {
     }
 
     /// Returns the settings in force, with the time of creation filled in; `None` if the bucket is
-    /// unknown or removed. Concurrent versions are resolved by the rules of this module.
+    /// unknown or removed. Concurrent versions are merged into the strictest settings.
     pub fn of(record: &Record) -> Option<Self> {
         // A bucket whose winner is a tombstone has no settings.
         record.winner()?.content.bucket()?;
 
-        // Start with the settings of the bucket that was created last.
+        // Start with the settings of the bucket that was created last. The incarnation tells apart
+        // buckets that have had the same name.
         let contenders = Self::contenders(record);
         let (created, incarnation) = contenders
             .clone()
@@ -89,7 +90,8 @@ impl BucketSettings {
         let mut merged = newest.clone();
         merged.created = Some(created);
 
-        // Then take the stricter value of each setting.
+        // Then take the stricter value of each setting. Provisional settings are only the defaults
+        // of a new bucket, so they restrict nothing.
         for (_, other) in contenders {
             if !other.is_provisional && other != newest {
                 merged.config = merged.config.restricted_by(&other.config);
@@ -101,6 +103,9 @@ impl BucketSettings {
 
     /// Returns the concurrent settings in `record`, each with the time of its write. Provisional
     /// settings are left out, unless there are no others.
+    ///
+    /// Settings are provisional if they are the unchanged defaults of the first bucket of that
+    /// name.
     fn contenders(record: &Record) -> impl Iterator<Item = (WallTime, &Self)> + Clone {
         let live = record.versions().iter().filter_map(|version| {
             let settings = version.content.bucket()?;
@@ -119,8 +124,8 @@ impl BucketSettings {
         }
     }
 
-    /// Returns whether the bucket of `record` exists and is eventually consistent. If any
-    /// concurrent version makes the bucket strong, even a provisional one, the bucket is strong.
+    /// Returns whether the bucket of `record` exists and is eventually consistent. If concurrent
+    /// versions disagree, strong consistency wins, even if it is only the default of a new bucket.
     pub fn is_eventual(record: &Record) -> bool {
         let mut live = record
             .versions()

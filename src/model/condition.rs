@@ -254,12 +254,14 @@ fn has_any_tag(payload: Option<&Payload>, tags: &[Tag]) -> bool {
 /// Returns whether a write of `content` would replace only tombstones, and earlier attempts of the
 /// same upload.
 fn is_absent_or_same(record: &Record, content: &Content) -> bool {
-    record.versions().iter().all(
-        |version| match (version.content.payload(), content.payload()) {
-            (Some(stored), Some(new)) => is_retry(stored, new),
-            _ => version.content.is_tombstone(),
-        },
-    )
+    record.versions().iter().all(|version| {
+        if let Some(stored) = version.content.payload()
+            && let Some(new) = content.payload()
+        {
+            return is_retry(stored, new);
+        }
+        version.content.is_tombstone()
+    })
 }
 
 /// Returns whether `new` is another attempt at the upload that wrote `stored`. A later attempt may
@@ -298,10 +300,11 @@ fn without_attempt(payload: &Payload) -> Payload {
 /// Returns whether the deleted `blob` still has a concurrent version in `record` that only another
 /// delete can remove.
 fn needs_another_delete(blob: BlobId, record: &Record) -> bool {
-    // S3 clients cannot see a sibling behind a tombstone, so a delete is their only way to remove
-    // its bytes.
+    // A sibling is a concurrent version that has lost. S3 clients cannot see one behind a
+    // tombstone, so a delete is their only way to remove its bytes.
     let has_object_sibling = blob.is_of_key() && record.place().is_some();
-    // Two logs can also leave a part behind a tombstone, and nothing else would ever remove it.
+    // Writes of two different logs can also leave an upload or one of its parts behind a tombstone,
+    // and nothing else would ever remove it.
     let has_upload_sibling = record
         .versions()
         .iter()
@@ -317,8 +320,8 @@ impl Condition {
         self
     }
 
-    /// Returns whether a client relies on this condition as a compare-and-swap, so that the write
-    /// must be ordered in any bucket.
+    /// Returns whether a client relies on this condition as a compare-and-swap. The write must then
+    /// go through the replicated log, even in an eventually consistent bucket.
     pub fn needs_order(&self) -> bool {
         self.0.iter().any(|precondition| match precondition {
             Precondition::Exists
@@ -329,7 +332,7 @@ impl Condition {
             | Precondition::ModifiedAt(_)
             | Precondition::UnmodifiedSince(_)
             | Precondition::HasVersion(_) => true,
-            // These guard a node's own decisions, and are judged wherever the write is judged.
+            // A node adds these to guard its own decisions. They work with or without the log.
             Precondition::Clock(_)
             | Precondition::Unchanged(_)
             | Precondition::AbsentOrSame

@@ -41,7 +41,9 @@ pub struct Horizon {
 pub struct BeyondHorizon(pub u64);
 
 impl Horizon {
-    /// Returns the horizon when the local clock shows `wall`.
+    /// Returns the upper bounds on the counters and stamps to accept from peers, when the local
+    /// clock shows `wall`. A counter may be at most the number of microseconds since 1970, and a
+    /// stamp may lie at most `MAX_FUTURE` ahead.
     pub fn at(wall: WallTime) -> Self {
         let millis = wall.clamp(EARLIEST, Stamp::END.wall()).0;
         let micros = millis * 1000;

@@ -123,7 +123,8 @@ impl ItemHasher {
         StateHash(first_eight(&hasher.finalize()))
     }
 
-    /// Returns the item of a record.
+    /// Returns the item that stands for a record when two nodes compare their sets of records: a
+    /// hash of its GUID, and a hash of its versions.
     pub fn item(&self, blob: BlobId, record: &Record) -> Item {
         Item {
             key: self.key(blob).hash,

@@ -137,9 +137,11 @@ impl Offer {
         self.room.saturating_mul(3)
     }
 
-    /// Returns the room to offer when the node has `free` bytes: `free` rounded down to a power of
-    /// two. The offered room grows only when `free` has reached three times as much, so that a disk
-    /// near a power of two does not change the offer all the time.
+    /// Returns the free space to announce to other nodes when this node has `free` bytes: `free`
+    /// rounded down to a power of two.
+    ///
+    /// The present value `room` stays while `free` is at least `room` and less than three times as
+    /// much, so that a disk near a power of two does not change the offer all the time.
     pub fn next_room(&self, free: u64) -> u64 {
         if (self.room..self.most_room()).contains(&free) {
             self.room

@@ -251,9 +251,9 @@ impl Member {
         if self.proof.is_none() || self.id == other.id || self.owner() != other.owner() {
             return false;
         }
-        // The address of a member with relays proves nothing, because it may be in another private
-        // network. The relays of `other` do not matter: a failing node takes some just before it
-        // stops.
+        // An equal address counts only if this member needs no relays. Otherwise it may be an
+        // address in another private network. The relays of `other` are ignored, because a failing
+        // node takes some just before it stops.
         let has_same_address = self.address == other.address && self.relays().is_empty();
         let has_same_name = self.name().is_some() && self.name() == other.name();
         has_same_address || has_same_name

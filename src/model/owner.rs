@@ -65,6 +65,7 @@ impl BlobId {
     pub fn random(owner: OwnerId, mut random: [u8; 16]) -> Self {
         // Clear the two bits of the UUID's variant, and the bit that marks the GUID of a key.
         random[8] &= 0b1_1111;
+        // The last four bytes name the owner.
         random[12..].copy_from_slice(&owner.0.to_be_bytes());
         Self(uuid::Builder::from_custom_bytes(random).into_uuid())
     }

@@ -210,11 +210,15 @@ impl Purges {
         }
     }
 
-    /// Returns whether a response that has `number` and `targets` is purged.
+    /// Returns whether a cached response has been purged. `number` was this node's latest purge
+    /// number when the fetch of the response began, and `targets` are all targets that match the
+    /// response.
     pub fn cover(&self, number: PurgeNumber, targets: &[PurgeTarget]) -> bool {
+        // Nothing was purged since the fetch began.
         if number >= self.number {
             return false;
         }
+        // The targets of purges up to `floor` are unknown, so any of them may have matched.
         if number < self.floor {
             return true;
         }
@@ -243,10 +247,11 @@ impl Purges {
         !is_planted(Bug::HomeNotNotified) && fingerprint != self.fingerprint()
     }
 
-    /// Creates the list in which `author` purges `targets`, to be passed to [`Self::take`]. There
-    /// may be at most [`WINDOW`] targets.
+    /// Creates the list in which the node `author` purges `targets`, to be passed to
+    /// [`Self::take`]. There may be at most [`WINDOW`] targets.
     ///
-    /// `now` is the time in any unit. It keeps the stamps rising if the author has lost its list.
+    /// The purges get consecutive stamps that follow the author's last one, and are at least `now`,
+    /// the time in any unit. So the stamps keep rising even if the author has lost its list.
     pub fn next(&self, author: NodeId, now: u64, targets: &[PurgeTarget]) -> PurgeList {
         let since = self.last_of(author);
         let first_stamp = now.max(since.saturating_add(1));
@@ -255,8 +260,9 @@ impl Purges {
         PurgeList { since, purges }
     }
 
-    /// Applies the purges in a `list` of `author`. Returns the new purges as a list that has the
-    /// same effect on the previous state; `None` if nothing was new, or the list is malformed.
+    /// Applies a `list` of cache purges that the node `author` has made. Returns the purges that
+    /// were new here, as a list that has the same effect on the previous state. Returns `None` if
+    /// nothing was new, the list is malformed, or there is no room for another author.
     pub fn take(&mut self, author: NodeId, mut list: PurgeList) -> Option<PurgeList> {
         let last_known = self.last_of(author);
         if list.last() <= last_known || !list.is_valid() {
@@ -267,8 +273,8 @@ impl Purges {
         }
         self.number.0 += 1;
 
-        // This node has missed purges, and cannot know their targets. So everything counts as
-        // purged.
+        // If there is a gap before the list, this node has missed purges and cannot know their
+        // targets. So it raises `floor`, below which every cached response counts as purged.
         if !list.connects_to(last_known) && !is_planted(Bug::PurgeGapIgnored) {
             self.floor = self.number;
             self.marks.clear();
@@ -276,6 +282,7 @@ impl Purges {
             return Some(list);
         }
 
+        // Keep only the new purges, and mark each of their targets with the new purge number.
         list.since = last_known;
         list.purges.retain(|(stamp, _)| *stamp > last_known);
         for (_, target) in &list.purges {
@@ -305,13 +312,14 @@ impl Purges {
         self.message(|author, last| stamps.get(&author).is_none_or(|known| *known < last))
     }
 
-    /// Returns whether the peer that sent `stamps` has the purge of `author` with `stamp`.
+    /// Returns whether a peer has received the purge that the node `author` made with `stamp`.
+    /// `stamps` is the peer's report of the last stamp that it has from each author.
     pub fn is_confirmed(&self, stamps: &BTreeMap<NodeId, u64>, author: NodeId, stamp: u64) -> bool {
         let (Some(&peer_stamp), Some(list)) = (stamps.get(&author), self.lists.get(&author)) else {
             return false;
         };
-        // A later stamp is proof only if it is from this list, and not from one that the author has
-        // lost.
+        // A later stamp implies the earlier ones only if it belongs to the author's present list.
+        // It may instead be from a list that the author has since lost.
         peer_stamp == stamp || (peer_stamp > stamp && list.connects_to(peer_stamp))
     }
 
@@ -335,8 +343,9 @@ impl Purges {
         false
     }
 
-    /// Forgets the oldest quarter of the purged targets if there are too many. Raises the floor
-    /// instead, so that all responses from before those purges count as purged.
+    /// Bounds `marks`, the number of the last purge of each target, by forgetting the oldest
+    /// quarter. To stay safe, raises `floor` to the newest forgotten number: every response from
+    /// before that purge then counts as purged.
     fn forget_old_marks(&mut self) {
         if self.marks.len() <= MAX_MARKS {
             return;

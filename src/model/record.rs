@@ -199,10 +199,11 @@ impl Record {
     }
 }
 
-/// Returns the key by which concurrent versions are compared. The greatest one wins.
+/// Returns the sort key by which concurrent versions are compared. The greatest one wins.
 ///
-/// The timeline counts first. A plain write has none, so it loses to any ordered write. Then come
-/// the stamp and the writer. The content and the clock only break ties.
+/// The timeline counts first. It is the number of the log that has ordered the write, and grows
+/// with each recovery. A write that bypassed the log has none, so it loses to any ordered write.
+/// Then come the stamp and the writer. The content and the clock only break ties.
 fn rank(version: &Version) -> (Option<u16>, VersionId, &Content, &VectorClock) {
     let mut timeline = version.writer.timeline();
     if is_planted(Bug::LogOutranked) {
@@ -219,8 +220,9 @@ pub fn record_size(record: &Record) -> usize {
     RECORD_OVERHEAD + record.versions().iter().map(version_size).sum::<usize>()
 }
 
-/// Returns whether a record of `versions` is within [`MAX_LIST_BYTES`], and within [`MAX_BYTES`]
-/// with `spare` bytes to spare.
+/// Returns whether a record of `versions` is small enough as JSON. Its lists of blocks and of MD5s
+/// must fit in [`MAX_LIST_BYTES`]. Everything else must fit in [`MAX_BYTES`], and leave `spare`
+/// bytes free.
 pub fn is_within_limits(versions: &[Version], spare: usize) -> bool {
     let list_bytes: usize = versions
         .iter()

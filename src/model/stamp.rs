@@ -99,7 +99,8 @@ impl HybridClock {
             return next;
         }
 
-        // A floor far in the future raises this one stamp, but must not advance the clock.
+        // The caller's `floor` is ahead of this clock. The stamp must exceed it, but the clock
+        // follows only if that is not far in the future.
         let above_floor = Stamp(floor.0 + 1);
         if !above_floor.is_far_ahead(wall) {
             self.last = above_floor;

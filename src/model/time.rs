@@ -131,8 +131,9 @@ impl NetworkTime {
         }
     }
 
-    /// Returns whether the time is reliable enough to begin a retention period. A doubt about a
-    /// jump of the clock does not prevent that, because a single voter will never know better.
+    /// Returns whether the time is reliable enough to begin the retention period of an object lock.
+    /// That includes a time that is doubted only because the clock has jumped: a network with a
+    /// single voter has no other clock to compare it with.
     pub fn may_begin_retention(self) -> bool {
         matches!(
             self,

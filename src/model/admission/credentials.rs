@@ -324,10 +324,12 @@ impl NodeCredentials {
         has_founders_key && self.first_voters.is_empty() && !self.began_alone()
     }
 
-    /// Returns whether `enrolment` is for the same network and the same owner as these credentials.
+    /// Returns whether the secret or invitation in `enrolment` is for the same network and the same
+    /// owner as these credentials.
     pub fn fit(&self, enrolment: &Enrolment) -> bool {
         let owner = self.admission.owner();
         match enrolment {
+            // A node that already belongs to a network founds no other one.
             Enrolment::Found(_) => true,
             Enrolment::Configured(configured) => {
                 let secret = &configured.secret;
@@ -343,9 +345,11 @@ impl NodeCredentials {
         }
     }
 
-    /// Returns whether `enrolment` shows that this node's owner, the founder, has replaced the
-    /// network's key. The node's own key may then have been stolen too, so it must be replaced
-    /// before the node is admitted again.
+    /// Returns whether this node's own key may have been stolen, and must be replaced before the
+    /// node is admitted again.
+    ///
+    /// That is assumed if the node belongs to the network's founder, and the secret or invitation
+    /// in `enrolment` shows that the founder has replaced the network's key.
     pub fn are_exposed_by(&self, enrolment: &Enrolment) -> bool {
         let network_key = match enrolment {
             Enrolment::Found(_) => return false,
@@ -380,6 +384,7 @@ impl NodeCredentials {
         };
         let keys: Vec<PublicKey> = renewed.keys().take(rotations + 1).collect();
 
+        // Obtain a new admission. An enrolment for another network or owner is ignored.
         let admitted = match enrolment.filter(|enrolment| self.fit(enrolment)) {
             Some(Enrolment::Configured(configured)) => {
                 renewed.former = configured.old_secret.as_ref().map(|old_secret| {
@@ -389,8 +394,8 @@ impl NodeCredentials {
                 Some(configured.secret.owner_key(self.network.id).admit(&keys))
             }
             Some(Enrolment::Invited(invitation)) => {
-                // The entrances' own invitations may have expired, so the node could not accept
-                // these members otherwise.
+                // Entrances are the members that the invitation names. The node remembers them, so
+                // that it accepts them even if their own invitations have expired.
                 renewed.entrances.clone_from(&invitation.entrances);
                 renewed.former = None;
                 if self.needs(invitation) {
@@ -420,11 +425,11 @@ impl NodeCredentials {
         Some(self.owner_key()?.admit(keys))
     }
 
-    /// Returns whether this node must use `invitation`, because it cannot admit itself with a
-    /// stored key of its owner.
+    /// Returns whether this node must be admitted by `invitation`, because it has no stored key of
+    /// its owner with which to admit itself, or that key does not match the invitation.
     fn needs(&self, invitation: &Invitation) -> bool {
-        // The second node that used a guest's invitation has made an owner's key that the network
-        // does not know.
+        // A charter certifies a guest's key. If two nodes have used the same invitation for a new
+        // guest, the second has made a key and a charter that the network does not know.
         let has_other_charter = match &*invitation.invited {
             Invited::Node(charter, _) => *charter != self.admission.charter,
             Invited::Guest(..) => false,

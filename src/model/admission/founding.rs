@@ -133,6 +133,7 @@ impl Newcomer {
             return Step::Store(plan.clone());
         }
         let plan = Plan::of(&peers);
+        // This node's proposal must also be the same as in the previous round.
         let is_unchanged = self.proposal.as_ref() == Some(&plan);
         self.proposal = Some(plan.clone());
         let is_agreed = is_unchanged && peers.values().all(|peer| peer.proposal == self.proposal);

@@ -224,7 +224,8 @@ impl FieldReader<'_> {
         })
     }
 
-    /// Reads one entrance: half of a node id, and an address that ends at a line feed.
+    /// Reads one entrance, a member that the invitation names: half of its node id, and an address
+    /// that ends at a line feed and may omit `http://`.
     fn entrance(&mut self) -> Option<Entrance> {
         let node = u64::from_be_bytes(self.array()?);
         let line_feed = self.0.iter().position(|byte| *byte == b'\n')?;

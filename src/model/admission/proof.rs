@@ -117,6 +117,7 @@ impl Expulsion {
     pub fn holds(&self, network: Network, member: &Member) -> bool {
         let message = expulsion_bytes(network, member, self.scope);
         let is_signed_by = |key: PublicKey| key.has_signed(&message, self.signature);
+        // Only the nodes of a guest have a charter. The guest's key may expel them one by one.
         match (self.scope, member.charter()) {
             (Scope::Node, Some(charter)) => is_signed_by(network.key) || is_signed_by(charter.key),
             (Scope::Node, None) | (Scope::Owner, Some(_)) => is_signed_by(network.key),
@@ -137,7 +138,8 @@ impl Proof {
     fn may_follow(&self, earlier: &Self) -> bool {
         let keeps_owner = self.admission.owner() == earlier.admission.owner();
         let keeps_keys = self.successors.starts_with(&earlier.successors);
-        // A node cannot escape its expulsion by taking a new key.
+        // A proof with an expulsion may name earlier keys. Otherwise a node could escape its
+        // expulsion by taking a new key.
         keeps_owner && (keeps_keys || self.expulsion.is_some())
     }
 }
@@ -214,8 +216,10 @@ impl Member {
         self.proof.as_ref().map(|proof| proof.admission.authority)
     }
 
-    /// Prepares this claim for verification by the key of `network`. If only the alternate
-    /// admission is from that key, swaps the main and the alternate admission.
+    /// Prepares this claim for verification by the key of `network`.
+    ///
+    /// While the network's key is being replaced, a claim carries two admissions, one by each key.
+    /// If only the alternate one is from the key of `network`, this makes it the main one.
     #[must_use]
     pub fn facing(mut self, network: Network) -> Self {
         let trusted_authority = network.key.fingerprint();

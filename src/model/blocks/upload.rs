@@ -119,6 +119,9 @@ pub struct Heir {
 
 impl UploadId {
     /// Creates the id of an upload that begins at `node` at the time `now`.
+    ///
+    /// `is_ordered` says whether the log decides the upload's writes. It is stored as a bit of the
+    /// id.
     pub fn new(node: NodeId, is_ordered: bool, now: WallTime, mut random: [u8; 10]) -> Self {
         // The last random byte becomes the last byte of the UUID.
         if is_ordered {
@@ -185,13 +188,15 @@ impl UploadPart {
 }
 
 impl BlobId {
-    /// Returns the GUID of the hidden record called `name`. Only the GUID of an ordered record
-    /// counts as the GUID of a key ([`Self::is_of_key`]).
+    /// Returns the GUID of the hidden record called `name`: an upload, a part of one, or a system
+    /// record. `is_ordered` says whether the log decides the record's writes. Only then does the
+    /// result count as the GUID of an object key ([`Self::is_of_key`]).
     pub(crate) fn hidden(owner: OwnerId, name: &str, is_ordered: bool) -> Self {
         // No bucket has the empty name, so this is not the GUID of any object.
         let mut bytes = Self::of_key(owner, "", name).0.into_bytes();
         if !is_ordered {
-            // This clears the bit that marks the GUID of a key.
+            // `random` draws nothing. It only formats the bytes, and clears the bit that marks the
+            // GUID of a key.
             bytes = Self::random(owner, bytes).0.into_bytes();
         }
         bytes[8] |= HIDDEN;

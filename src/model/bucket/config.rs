@@ -90,8 +90,10 @@ pub struct BucketConfig {
 }
 
 impl BucketConfig {
-    /// Returns whether everybody may read all objects whose keys start with `key`.
+    /// Returns whether everybody may read all objects whose keys start with `key`, because of a
+    /// public prefix in the settings or because of the bucket policy.
     pub fn is_public(&self, key: &str) -> bool {
+        // S3's `IgnorePublicAcls` suspends the public prefixes of the settings too.
         if self.has_public_prefix(key) && !self.access_block().ignore_acls {
             return true;
         }
@@ -193,6 +195,7 @@ impl BucketConfig {
     /// Makes everything under a prefix public or private. A wider prefix that is public stays
     /// public.
     pub fn set_public(&mut self, prefix: &str, is_public: bool) {
+        // Remove the prefix itself and all narrower ones, which this call overrides.
         self.public.retain(|existing| !existing.starts_with(prefix));
         if is_public && !self.has_public_prefix(prefix) {
             self.public.insert(prefix.to_owned());
@@ -207,6 +210,7 @@ impl BucketConfig {
     /// must be in both, and a setting that protects it may be in either. The remaining settings are
     /// taken from `self`.
     pub(super) fn restricted_by(self, other: &Self) -> Self {
+        // Keep the prefixes that both configurations make public, by themselves or by a wider one.
         let public = self
             .public
             .union(&other.public)

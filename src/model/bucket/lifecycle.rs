@@ -243,7 +243,7 @@ impl Rule {
     /// Returns when this rule expires a version that passes its filters; `None` if it never does.
     fn expiry(&self, standing: Standing) -> Option<WallTime> {
         match standing {
-            // Such a marker expires immediately.
+            // A delete marker that is all that is left of its key can expire immediately.
             Standing::LastMarker(_) if self.removes_markers == Some(true) => Some(WallTime(0)),
             Standing::Current(written) | Standing::LastMarker(written) => match self.date {
                 Some(date) => Some(date),

@@ -178,6 +178,7 @@ impl SiteSettings {
             let Some(origin) = &rule.origin else {
                 continue;
             };
+            // A rule whose origin is not one of the site's origin servers selects the site's files.
             let serves_files = !self.origins.contains_key(origin);
             if serves_files {
                 return false;

@@ -179,7 +179,8 @@ impl Ledger {
                 return Ok(entry);
             }
         }
-        // If keys have had this chosen id, the first of them was revoked.
+        // Keys with a chosen id have derived internal ids, of which number 0 is the first. If any
+        // key has had this chosen id, that first one is listed as revoked.
         Err(self.why_missing(derived_id(public_id, 0)))
     }
 
@@ -329,6 +330,7 @@ impl Ledger {
         let mut all_links = 0;
         let mut links_of_creator = 0;
         for revoked in self.unexpired_revocations(now) {
+            // An id has one bit that marks a link, and further bits that stand for its creator.
             let is_link = revoked.0 & LINK_BIT != 0;
             if !is_link {
                 continue;
@@ -355,8 +357,10 @@ impl Ledger {
             .map(|(id, _)| *id)
     }
 
-    /// Revokes the earlier key that has the same chosen id as the new `key`, if there is one. Fails
-    /// if the secret of `key` was revoked or replaced before.
+    /// Revokes the access key that the new `key` replaces, if there is one: the key for which an
+    /// operator has chosen the same id. Its secret may not be used again, unless `key` keeps it.
+    ///
+    /// Fails if the secret of `key` was itself revoked or replaced before.
     fn revoke_predecessor(&mut self, key: &IssuedKey, now: WallTime) -> Result<(), LedgerError> {
         let Some(chosen_id) = &key.chosen_id else {
             return Ok(());
@@ -374,8 +378,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Counts `bytes` that the key `id` has uploaded to the node `me`. Fails if they exceed the
-    /// key's limit, or if too many other nodes count for the key.
+    /// Adds `bytes` to what the access key `id` has uploaded to the node `me`. Fails if they exceed
+    /// the key's upload limit, or if too many other nodes already have a counter for this key.
     fn charge(&mut self, id: KeyId, me: NodeId, bytes: u64) -> Result<(), LedgerError> {
         let entry = self.keys.get_mut(&id).ok_or(LedgerError::Unknown)?;
         if let Some(left) = entry.bytes_left()

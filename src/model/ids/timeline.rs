@@ -28,10 +28,12 @@ const FIRST_TIMELINE: [u8; 4] = [0xff; 4];
 const LATER_TIMELINE: [u8; 4] = [0xff, 0xff, 0xff, 0xfe];
 
 impl NodeId {
-    /// Returns the writer id of the versions that `log` decides, if it is of timeline 0.
+    /// Returns the id under which `log` appears as a writer in vector clocks. The log must be an
+    /// original one (timeline 0), not one that a recovery has created.
     ///
-    /// The id is a UUID of version 4, so no node's key can have it. It changes when the network is
-    /// closed, because new nodes could not verify the unsigned versions from before.
+    /// The id is a UUID of version 4, which no id derived from a node's key is. It depends on
+    /// `network`, so it changes when an open network becomes a closed one, because new nodes could
+    /// not verify the unsigned versions from before.
     pub fn of_log(log: Uuid, network: Option<NetworkId>) -> Self {
         let network_hash = match network {
             Some(id) => ContentHash::of(id.0.as_bytes()).0,
@@ -44,8 +46,8 @@ impl NodeId {
         Self(uuid::Builder::from_random_bytes(bytes).into_uuid())
     }
 
-    /// Returns the writer id of the versions that `log` decides, if it continues `ancestor` as a
-    /// later `timeline`.
+    /// Returns the id under which `log` appears as a writer in vector clocks, if a recovery has
+    /// created it to continue the log `ancestor`. `timeline` is its number among such logs.
     pub fn of_timeline(
         log: Uuid,
         ancestor: Uuid,
@@ -68,8 +70,10 @@ impl NodeId {
         self.timeline().is_some()
     }
 
-    /// Returns the timeline of the log that this id stands for; `None` for the id of a node.
+    /// Returns the timeline of the log that this id stands for: 0 for an original log, and more for
+    /// one that a recovery has created. Returns `None` for the id of a node.
     pub fn timeline(self) -> Option<u16> {
+        // Only the ids of logs are UUIDs of version 4.
         if self.0.get_version_num() != 4 {
             return None;
         }
@@ -83,8 +87,9 @@ impl NodeId {
         }
     }
 
-    /// Returns whether this id and `log` stand for logs with the same ancestor, and this one has
-    /// the later timeline.
+    /// Returns whether this id stands for a log from a later recovery than `log`. Both logs must
+    /// descend from the same original log, their ancestor. Each recovery raises the timeline
+    /// number.
     pub fn succeeds(self, log: Self) -> bool {
         let (Some(timeline), Some(other_timeline)) = (self.timeline(), log.timeline()) else {
             return false;

@@ -73,6 +73,9 @@ pub fn cheapest_code(copies: CopyCount, candidates: &[Candidate]) -> Option<Code
 
 /// Returns how many bytes of large blocks `candidates` can hold at best; `None` if every node keeps
 /// everything.
+///
+/// A share is the total size of one piece, a shard or a copy, of every block. With a code, the
+/// content is as large as `code.data()` shares. With whole copies, it is one share.
 pub fn usable_space(settings: NetworkSettings, candidates: &[Candidate]) -> Option<u64> {
     let copies = settings.copies.number()?;
 

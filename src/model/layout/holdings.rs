@@ -78,11 +78,14 @@ impl Holdings {
         Some(code)
     }
 
-    /// Returns how many whole copies the pieces are worth at least: one more than the number of
-    /// nodes that may be lost. The result is 0 exactly if the block cannot be read.
+    /// Returns how many whole copies the block's copies and shards are worth at least: one more
+    /// than the number of nodes that may be lost. The result is 0 exactly if the block cannot be
+    /// read.
     pub fn copies(&self) -> usize {
         let mut copies = self.wholes().count();
         for code in self.codes() {
+            // A read needs `code.data()` different shards, so any further node with one may be
+            // lost.
             let useful_nodes = self.count_useful_nodes(code, self.nodes());
             if let Some(spare_nodes) = useful_nodes.checked_sub(code.data()) {
                 copies = copies.max(spare_nodes + 1);
@@ -96,7 +99,7 @@ impl Holdings {
     }
 
     /// Returns whether these pieces survive the loss of any `code.parity()` nodes, either as whole
-    /// copies or as shards of `code`. The handoff of a coded block requires this.
+    /// copies or as shards of `code`. A node may give up its piece of a coded block only then.
     pub fn suffice_for(&self, code: Code, candidates: &[Candidate]) -> bool {
         let needed_copies = if is_planted(Bug::WholesTooFew) {
             code.parity()
@@ -111,6 +114,7 @@ impl Holdings {
             return true;
         }
 
+        // Otherwise there must be a node for each shard, within the limit for each zone.
         let holders = candidates.iter().filter(|candidate| {
             self.has(candidate.id, Piece::Whole)
                 || self.shards_at(candidate.id, code).next().is_some()
@@ -122,6 +126,7 @@ impl Holdings {
     /// Counts those of `nodes` that can each contribute a different shard of `code`. A node with a
     /// whole copy always counts, because it can compute any shard.
     fn count_useful_nodes(&self, code: Code, nodes: impl IntoIterator<Item = NodeId>) -> usize {
+        // This is a bipartite matching of shards to nodes. `augment` tries to add one node to it.
         let mut matching = BTreeMap::new();
         let mut count = 0;
         for node in nodes {

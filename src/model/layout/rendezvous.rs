@@ -109,7 +109,8 @@ impl<'candidates> Ranking<'candidates> {
             .copied()
             .filter(|candidate| is_able(candidate));
 
-        // The first replica is a node of the founder.
+        // The first replica is a node of the founder, the owner who created the network, because
+        // the nodes of other owners (guests) may lie about their copies.
         let mut chosen = Vec::new();
         if let Some(first) = able.clone().find(|node| node.owner == OwnerId::FOUNDER) {
             chosen.push(first);
@@ -192,8 +193,9 @@ impl<'candidates> Ranking<'candidates> {
     }
 }
 
-/// Returns those of `nodes` whose shards count: the founder's nodes, and from each zone only the
-/// first ones, up to the limit for a zone. That limit depends on `all` candidates of the network.
+/// Returns those of `nodes` whose shards count towards the redundancy of a block. Only nodes of the
+/// network's founder count, and from each zone only the first ones, up to the limit for a zone.
+/// That limit depends on `all` candidates of the network.
 pub fn within_zones<'a>(
     code: Code,
     all: impl IntoIterator<Item = &'a Candidate>,

@@ -205,6 +205,7 @@ pub fn wait<E>(
         }
     }
 
+    // It is enough that one of the versions which have replaced `covered` has its block here.
     let mut first_missing = None;
     for successor in record.versions() {
         if !successor.dominates(covered) {
@@ -222,8 +223,8 @@ pub fn wait<E>(
     Ok(first_missing.map(Wait::Block))
 }
 
-/// Returns whether the store has the archived record `guid`, in a state from after `covered` was
-/// replaced.
+/// Returns whether the store has the archived record `guid`, in a state from after the version
+/// `covered` was overwritten. `record_of` reads a record from the store.
 fn has_archived<E>(
     guid: BlobId,
     covered: &Version,
@@ -236,6 +237,8 @@ fn has_archived<E>(
 /// Returns the block of `successor` that must arrive before the blocks of `covered` are released;
 /// `None` if `successor` has no payload. A node need not keep all blocks of a file, so it waits for
 /// only one: the last block that `covered` lacks, or else the very last block.
+///
+/// `covered` is an overwritten version, and `successor` is a version that has replaced it.
 pub fn awaited_block(successor: &Version, covered: &Version) -> Option<Block> {
     let payload = successor.content.payload()?;
     let old_blocks: BTreeSet<Block> = covered.content.blocks().collect();
@@ -243,8 +246,9 @@ pub fn awaited_block(successor: &Version, covered: &Version) -> Option<Block> {
     last_new_block.or_else(|| payload.blocks().next_back())
 }
 
-/// Returns the GUID under which `covered` was archived when the record of `key` became `new`;
-/// `None` if it was not archived.
+/// Returns the GUID of the record in which a bucket with versioning preserves `covered`, an
+/// overwritten version; `None` if it is not preserved. `key` is the GUID of the object's own
+/// record, and `new` is that record after the overwrite.
 fn archived_as(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
     let object = covered.object()?;
     let winner = new.winner()?;
@@ -264,9 +268,12 @@ fn archive_guid(blob: BlobId, object: &Object, id: ObjectVersionId) -> Option<Bl
     Some(BlobId::of_archived(owner, &object.bucket, &object.key, id))
 }
 
-/// Returns the GUID of the archived record that `covered`, a version of `key`, need not wait for
-/// after a catch-up. If that record is still missing then, it was destroyed, and garbage collection
-/// has removed its tombstone.
+/// Returns the GUID of the archived record of `covered`, an overwritten version of the object
+/// `key`, if a store should stop waiting for that record once the node has caught up.
+///
+/// That holds up to the greatest of the `floors`, the stamps up to which garbage collection removes
+/// tombstones. If so old a record is still missing after a catch-up, it was destroyed and its
+/// tombstone removed, so it will never arrive.
 ///
 /// Returns `None` if `covered` is not an object, or is newer than all `floors`.
 pub fn awaited_until_caught_up(key: BlobId, covered: &Version, floors: &Floors) -> Option<BlobId> {
@@ -277,11 +284,12 @@ pub fn awaited_until_caught_up(key: BlobId, covered: &Version, floors: &Floors) 
     archive_guid(key, object, object.version_id())
 }
 
-/// Returns the GUID under which the null version `covered` is archived if it loses a conflict;
-/// `None` for other versions. `blob` is any GUID of the version's owner.
+/// Returns the GUID under which `covered`, an overwritten version with S3's version id `null`, is
+/// archived if it has lost to a concurrent write. It then gets its stamp as id. Returns `None` for
+/// other versions. `blob` is any GUID of the version's owner.
 ///
-/// A store cannot tell whether a version has lost, so this record also ends the store's wait for
-/// the archived null version.
+/// A store cannot tell whether the version has lost or was simply overwritten. So it releases the
+/// version's blocks when either this record or the ordinary archived one arrives.
 pub fn archived_as_loser(blob: BlobId, covered: &Version) -> Option<BlobId> {
     let object = covered.object()?;
     if object.version_id() != ObjectVersionId::Null {
@@ -290,9 +298,12 @@ pub fn archived_as_loser(blob: BlobId, covered: &Version) -> Option<BlobId> {
     archive_guid(blob, object, ObjectVersionId::Stamp(covered.written()))
 }
 
-/// Returns whether `covered` must go on waiting for the archived record `blob`, although that
-/// record has just changed to `archived`. The record of the null version is reused for every
-/// overwrite, so a state from before this overwrite may arrive.
+/// Returns whether a store must still keep the blocks of `covered`, an overwritten version, after
+/// the archived record `blob` has changed to `archived`.
+///
+/// The store keeps them until the version's own archived record has arrived. S3's null version
+/// reuses one such record for every overwrite, so what has arrived may be a state from before this
+/// overwrite.
 pub fn still_waits(covered: &Version, blob: BlobId, archived: &Record) -> bool {
     let Some(object) = covered.object() else {
         return false;

@@ -130,7 +130,8 @@ text_serde!(ObjectVersionId);
 /// Returns the id of a version: its id at the server that it was `imported` from, or else its
 /// `stamp`. A version with neither is the null version.
 fn id_of(imported: Option<Imported>, stamp: Option<Stamp>) -> ObjectVersionId {
-    // An imported null version that loses a conflict gets its stamp as id, like any other.
+    // The imported id `null` is skipped. Such a version gets a `stamp` as its id if it loses a
+    // conflict, like any other null version.
     if let Some(imported) = imported
         && imported.id != ObjectVersionId::Null
     {
@@ -188,8 +189,8 @@ impl Version {
             .unwrap_or(self.stamp)
     }
 
-    /// Returns the stamp since which the replaced versions of this key are archived: see
-    /// [`ArchiveLink::Since`].
+    /// Returns the stamp since which versioning has preserved (archived) the replaced versions of
+    /// this object key, or `None` if this version does not say. See [`ArchiveLink::Since`].
     pub fn archived_since(&self) -> Option<Stamp> {
         if let Some(ArchiveLink::Since(stamp)) = self.archive {
             Some(stamp)
@@ -225,8 +226,9 @@ pub fn needs_resolution(record: &Record) -> bool {
     loser(record).is_some() && versions.any(|version| version.archive.is_some())
 }
 
-/// Returns the GUID of the key to which the record `archived` belongs, and the stamp that the key's
-/// record had when `archived` was written. Returns `None` if the record is not an archived one.
+/// Returns the GUID of the object whose earlier version the record `archived` preserves, and the
+/// stamp that the object's own record had when `archived` was written. Returns `None` if the record
+/// is not such an archived version.
 pub fn key_of(archived: &Record) -> Option<(BlobId, Stamp)> {
     if let Some(ArchiveLink::Of { key, stamp }) = archived.winner()?.archive {
         Some((key, stamp))

@@ -66,8 +66,9 @@ pub enum Annotation {
 }
 
 impl Edit {
-    /// Applies this edit to the object in `version`, and returns the new payload. Fails unless this
-    /// edit is an [`Action::Annotate`].
+    /// Changes the ACL, the tags or a lock of the object in `version`, and returns the new payload.
+    /// Fails unless this edit is an [`Action::Annotate`], or if the present retention forbids the
+    /// change.
     pub fn annotated(&self, version: &Version) -> Result<Payload, Rejection> {
         let Action::Annotate { annotation, .. } = &self.action else {
             return Err(Rejection::NoSuchVersion);

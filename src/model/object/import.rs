@@ -72,8 +72,8 @@ impl Insertion {
     /// that a listing missed.
     const MAX_STEP: u64 = 256;
 
-    /// Returns a stamp for the inserted version, strictly between the stamps of its `older` and
-    /// `newer` neighbours; `None` if there is no room.
+    /// Returns a stamp for a version that an import inserts into the history of an object, strictly
+    /// between the stamps of its `older` and `newer` neighbours; `None` if there is no room.
     pub fn stamp_between(self, older: Stamp, newer: Stamp) -> Option<Stamp> {
         let gap = newer.0.checked_sub(older.0)?;
         if gap < 2 {

@@ -136,6 +136,8 @@ impl LockSettings {
 
 impl Object {
     /// Returns whether a legal hold or a retention forbids the removal of this version.
+    ///
+    /// `clearance` has the current time, and whether the request bypasses governance mode.
     pub fn is_locked(&self, clearance: Clearance) -> bool {
         let is_retained = self
             .retention

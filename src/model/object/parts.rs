@@ -73,6 +73,9 @@ impl Run {
 impl Parts {
     /// Creates the list from the size and the checksum of each part. Only checksums of the object's
     /// `algorithm` are kept.
+    ///
+    /// Consecutive parts of the same size are stored as one `Run` of their count, that size and
+    /// their checksums.
     pub fn new<'a>(
         algorithm: Option<Algorithm>,
         parts: impl IntoIterator<Item = (u64, Option<&'a Checksum>)>,

@@ -24,7 +24,9 @@ pub struct ApiHosts {
 }
 
 impl ApiHosts {
-    /// Returns whether [`Self::note_use`] would add the host `name` for the access key `key`.
+    /// Returns whether [`Self::note_use`] would record that the access key with the id `key` has
+    /// used the host `name`. Only a new name is recorded, and only within the limits on all names
+    /// and on those of one access key.
     pub fn would_note(&self, name: &str, key: &str) -> bool {
         let is_known = self.used.contains_key(name) || self.declared.contains_key(name);
         if is_known || self.used.len() >= MAX_HOSTS {
@@ -41,8 +43,8 @@ impl ApiHosts {
         }
     }
 
-    /// Adds the names of `other`. A name that `other` declares no longer counts as used without a
-    /// declaration.
+    /// Adds the API's host names from `other`: those that an admin has declared, and those that
+    /// clients have merely used. A name that `other` declares is removed from the merely used ones.
     pub fn merge(&mut self, other: &Self) {
         self.declared.extend(other.declared.clone());
         self.used

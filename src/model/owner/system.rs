@@ -127,6 +127,7 @@ impl OwnerSettings {
             merged.domains.extend(settings.domains.clone());
             merged.withheld.extend(&settings.withheld);
             merged.access_logs.extend(settings.access_logs.clone());
+            // `applied` lists setup files, the latest last. Move this version's files to its end.
             merged
                 .applied
                 .retain(|file| !settings.applied.contains(file));

@@ -53,7 +53,8 @@ impl Floors {
         self.stamps.get(&log).copied().unwrap_or_default()
     }
 
-    /// Returns a clock that includes every version below the floors.
+    /// Returns a vector clock with each log's floor, the stamp up to which its tombstones are
+    /// removed. It includes every version below the floors.
     pub fn clock(&self) -> VectorClock {
         self.stamps
             .iter()
@@ -63,6 +64,9 @@ impl Floors {
 
     /// Raises the floor of a log to `floor`, which was decided in `slot`. If there are more than
     /// [`MAX_FLOORS`] floors then, forgets the lowest, unless that is the one just raised.
+    ///
+    /// A floor is the stamp up to which garbage collection removes the tombstones of a log. It
+    /// never falls.
     pub fn raise(&mut self, slot: u64, floor: Floor) {
         self.stamps
             .insert(floor.log, floor.stamp.max(self.of(floor.log)));
@@ -75,8 +79,10 @@ impl Floors {
         }
     }
 
-    /// Returns whether `version` is below the floor of its log: its clock names that log alone, and
-    /// its stamp does not exceed the floor.
+    /// Returns whether `version` is at or below the floor of the log that wrote it. A floor is the
+    /// stamp up to which garbage collection removes the tombstones of that log.
+    ///
+    /// A floor says nothing about other writers, so the version's clock must name that log alone.
     pub fn are_above(&self, version: &Version) -> bool {
         let Some(floor) = self.stamps.get(&version.writer) else {
             return false;
@@ -99,7 +105,10 @@ impl Floors {
 
 impl Record {
     /// Returns the lowest floor at which garbage collection removes this record; `None` if it never
-    /// does. Only the tombstone of an ordered write is removed.
+    /// does. A floor is the stamp up to which the tombstones of one log are removed.
+    ///
+    /// Only a record that consists of one tombstone is removed, and only if a log has written that
+    /// tombstone and marked it as collectable.
     pub fn collected_at(&self) -> Option<Floor> {
         // A tombstone must stay while it hides a sibling.
         let [version] = self.versions() else {

@@ -345,8 +345,10 @@ impl Payload {
         (self.only_block().is_some() || self.sha256.is_some()).then_some(self.hash)
     }
 
-    /// Returns a hash that determines the bytes which a read returns, even if the writer lies about
-    /// [`Self::hash`]. Use it as the key of a cache.
+    /// Returns a hash that determines the bytes which a read returns. Use it as the key of a cache.
+    ///
+    /// Reads verify each block, but not [`Self::hash`] of a file with a list of blocks, about which
+    /// the writer may lie. For such a file, this is therefore the hash of the list.
     pub fn verified_hash(&self) -> ContentHash {
         if self.list.is_empty() {
             self.hash
