@@ -122,6 +122,8 @@ impl Blocks {
             let is_readable =
                 redundancy.copies > 0 || redundancy.is_cached || self.store.holds(block.hash)?;
             if !is_readable {
+                // The block is lost, unless a suspect piece, one that has failed a check, remains.
+                // Keep the gravest cause of such a suspicion.
                 file.is_gone |= redundancy.suspect.is_none();
                 file.suspect = file.suspect.max(redundancy.suspect);
             }

@@ -77,8 +77,8 @@ impl Kept {
         }
     }
 
-    /// Returns the records from which the write takes the blocks over, for
-    /// [`gossip_cdn_protocol::io::Write::sources`].
+    /// Returns the GUIDs of the records that protect the file's blocks until its own record is
+    /// written, for [`gossip_cdn_protocol::io::Write::sources`].
     pub fn sources(&self) -> Vec<BlobId> {
         match &self.guard {
             Guard::Here(_) => Vec::new(),
@@ -102,8 +102,8 @@ impl Kept {
         }
     }
 
-    /// Returns the GUID that the write must have because its parts name it, or `None` if there are
-    /// no parts.
+    /// Returns the GUID that the file's write must use, or `None` if any will do. The GUID is fixed
+    /// if the blocks are protected by parts, temporary records that each name their target.
     pub fn target(&self) -> Option<BlobId> {
         if let Guard::Parts(parts) = &self.guard {
             Some(parts.target)
@@ -131,9 +131,10 @@ impl Blocks {
         })
     }
 
-    /// Protects the blocks of an existing file by writing a part for each, even if there is only
-    /// one block. Unlike with [`Self::keep`], the write then always has sources, so the caller can
-    /// add further ones.
+    /// Protects the blocks of an existing file by writing a part, a temporary record, for each.
+    ///
+    /// Unlike [`Self::keep`], this does so even for a file of one block. So the file's write always
+    /// lists source records, and the caller can add further ones to that list.
     pub async fn keep_in_parts(&self, extent: &Extent, target: Target) -> Result<Kept, Error> {
         let mut parts = self.part_writer(target)?;
         for segment in extent.segments() {
@@ -157,6 +158,7 @@ impl Blocks {
         // A fetch needs the key of any one record that names the block.
         let mut record_keys = self.store.claimants(block.hash, KeyHash(0), 1)?;
         let key = record_keys.pop().ok_or(Error::NoHolder)?;
+        // The first wait queues the request, and the second is for the block.
         let arrival = self.driver.want(Missing::new(block, key)).await;
         arrival.await?;
         self.reuse(block).await?.ok_or(Error::NoHolder)

@@ -134,9 +134,11 @@ impl Blocks {
         }
     }
 
-    /// Returns the [`Heir`] for a write that removes or replaces a plain part whose target is
-    /// `blob`: the record that may have taken over the part's blocks. Returns `None` if this node
-    /// has no record of `blob`.
+    /// Returns the [`Heir`] to attach to a write that removes or replaces a part of an upload to
+    /// `blob`, without going through the log. Returns `None` if this node has no record of `blob`.
+    ///
+    /// The record of `blob` may reference the part's blocks by now. The heir names that record and
+    /// its clock, so that other nodes do not delete the blocks before they have it.
     pub fn heir_at(&self, blob: BlobId) -> Result<Option<Box<Heir>>, Error> {
         let Some(record) = self.store.blob(blob)? else {
             return Ok(None);
@@ -165,6 +167,7 @@ impl Blocks {
         // From here on, the part's record protects the block.
         drop(stored);
 
+        // With `wanted_copies`, the write itself has already waited for them.
         if written.copies > 1 || wanted_copies.is_some() {
             return Ok(written.copies);
         }
@@ -194,8 +197,8 @@ impl PartWriter {
         self.wait_until_in_flight(IN_FLIGHT - 1).await?;
 
         let write = self.parts.write_of(number, segment)?;
-        // The file has no more copies than any of its blocks, so waiting for more would only take
-        // time.
+        // A file has only as many copies as its worst block. So do not wait for more copies than an
+        // earlier part has got.
         let wanted_copies = self.wanted_copies.map(|copies| Copies {
             wanted: copies.wanted.min(self.fewest_copies),
             ..copies
@@ -229,6 +232,9 @@ impl PartWriter {
 
 impl Parts {
     /// Returns the write that creates the part with that `number`, whose only block is `segment`.
+    ///
+    /// A part is a hidden record that protects a block until the record of the whole file is
+    /// written.
     fn write_of(&self, number: u16, segment: Segment) -> Result<Write, Error> {
         let part = UploadPart {
             upload: self.id,

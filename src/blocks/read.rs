@@ -223,7 +223,8 @@ impl Reader {
         let missing = Missing::new(segment.block, file.key);
         let offset = plain::first_needed(segment, range).start;
 
-        // Try the quick ways to a missing block: through the cache, or straight from a replica.
+        // If the block is missing and not every node keeps everything, first try to fetch it into
+        // the cache, and then to stream it from a replica. If both fail, go on below.
         if local_copy.is_none()
             && let Some(replicas) = driver
                 .likely_holders(missing.hash, missing.size, file.writer)
@@ -345,8 +346,8 @@ impl Opened {
         }
     }
 
-    /// Adds the other blocks of a file to its opened first block. The file is a hit only if all
-    /// requested blocks are at this node.
+    /// Adds the `sequence` of a file's other blocks to its opened first block. The file counts as a
+    /// cache hit only if all requested blocks are at this node.
     fn followed_by(mut self, sequence: Option<Box<Sequence>>) -> Result<Self, Error> {
         if self.is_hit
             && let Some(sequence) = &sequence

@@ -52,21 +52,23 @@ impl Blocks {
         Ok(())
     }
 
-    /// Returns whether this node may soon free disk space by handing off copies, and the network
-    /// has room for so many `bytes`.
+    /// Returns whether this node may soon free disk space by giving up copies that other nodes
+    /// keep, and the network has room for so many `bytes`.
     async fn is_handing_off(&self, bytes: u64) -> Result<bool, Error> {
         let check = move |node: &Node<_>, _| {
             if node.keeps_everything() {
                 return false;
             }
+            // `open` is the length of the repair queue, which includes the copies to give up.
             let has_queued_blocks = node.placement().open > 0;
             has_queued_blocks && node.lack_of_place(bytes).is_none()
         };
         Ok(self.driver.look(check).await?)
     }
 
-    /// Converts the error of a write of so many `bytes`. A full disk that the remote tier is about
-    /// to empty becomes [`Error::Offloading`], after which clients retry.
+    /// Converts the error of a write of so many `bytes`. If the disk is full, but blocks are about
+    /// to move to the external object store, the result is [`Error::Offloading`], after which
+    /// clients retry.
     pub(crate) fn disk_error(&self, error: io::Error, bytes: u64) -> Error {
         if error.kind() == io::ErrorKind::StorageFull && self.store.expects_room_for(bytes) {
             Error::Offloading

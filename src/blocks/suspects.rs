@@ -93,12 +93,14 @@ impl Reader {
         }
     }
 
-    /// Tries to repair a suspect if its `retry` is due. Returns when to try next, or `None` if the
-    /// piece is intact now.
+    /// Tries to repair a suspect, a copy or shard that has failed a read or a check, if its `retry`
+    /// is due. Returns when to try next, or `None` if the piece is intact now.
     async fn repair_if_due(&self, suspect: &Suspect, retry: Retry) -> Option<Retry> {
         if retry.at > Instant::now() {
             return Some(retry);
         }
+        // The pause doubles with each failure. Once it is this long, the ordinary repair, which
+        // fetches an intact piece, has had its chance.
         let is_overdue = retry.pause >= HEAD_START;
         match self.repair(suspect, is_overdue).await {
             Ok(()) => None,
@@ -113,10 +115,11 @@ impl Reader {
         }
     }
 
-    /// Checks a suspect piece, and rebuilds it from all pieces of its block if it is still damaged.
+    /// Checks a suspect, a copy or shard that has failed a read or a check. If it is still damaged,
+    /// rebuilds it from the good bytes of all copies and shards of its block.
     ///
-    /// If the ordinary repair can fetch an intact piece instead, this leaves the suspect alone and
-    /// fails, unless that repair `is_overdue`.
+    /// If the ordinary repair can fetch an intact piece instead, this leaves the suspect to that
+    /// repair and returns an error, unless that repair `is_overdue`.
     async fn repair(&self, suspect: &Suspect, is_overdue: bool) -> io::Result<()> {
         let Err(check_error) = suspect.check().await else {
             return Ok(());

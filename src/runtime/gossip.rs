@@ -316,6 +316,8 @@ where
         return Err(errors::not_json());
     }
 
+    // A guest is a member that belongs to another owner than the network's founder. The large
+    // bodies of untrusted members are all charged to `None`. `is_trusted` fails for a non-member.
     let charged_address = if has_small_body(request) || is_trusted(caller, context)? {
         request.peer_addr.map(|address| address.ip())
     } else {
@@ -464,7 +466,8 @@ async fn on_call(
         .map_err(|stopped| errors::unable(&stopped))?
         .map_err(|refusal| errors::refused(&refusal))?;
 
-    // In a closed network, the core answers only members and invited nodes.
+    // In a closed network, the core answers only members and invited nodes. So this caller is
+    // known, and its address need not count against the rate limit on TLS handshakes.
     if context.is_closed
         && let Some(address) = head.peer_addr
     {

@@ -117,12 +117,15 @@ impl Presence {
         })
     }
 
-    /// Returns the member's claim, if its admission goes back to the network's public `key`.
+    /// Returns the member's signed statement about itself, if its chain of signatures goes back to
+    /// the network's public `key`.
     pub fn proven(&self, key: PublicKey) -> Option<Member> {
         let network = Network {
             id: self.network,
             key,
         };
+        // During a change of the network's key, a claim has two admissions. Select the one by
+        // `key`.
         let claim = self.claim.clone().facing(network);
         claim.is_proven(network, None).then_some(claim)
     }
@@ -153,7 +156,8 @@ impl SignedStanding {
         Ok(Self { json, signature })
     }
 
-    /// Returns the standing, or `None` if it is malformed or not signed for that `nonce`.
+    /// Returns the greeted node's answer, which says whether it belongs to a network. Returns
+    /// `None` if the answer is malformed or not signed for that `nonce`.
     ///
     /// A member signs with its own key, and any other node with the network's. The caller must
     /// still check that a member was admitted.

@@ -144,6 +144,7 @@ impl Peers {
         async move {
             let result = post(http_request, json, kind.timeout()).await;
             if result == Err(CallError::Unreachable) {
+                // If the node has relays, later calls try a new connection.
                 routes.on_unanswered(&target, begun);
             }
             kind.read_answer(&result?).map_err(malformed)

@@ -72,8 +72,8 @@ pub(crate) enum RelayRequest {
 impl RelayRequest {
     /// Sends the request to a relay, and returns the socket without its TLS session.
     ///
-    /// Neither side sends anything that the other does not wait for. So no bytes of the next TLS
-    /// session are left in the buffers of this one.
+    /// The socket will carry a second TLS session, between the two members. Dropping the first one
+    /// loses none of its bytes, because neither side sends anything before the other waits for it.
     pub(crate) async fn send(self, mut to_relay: Stream) -> io::Result<TcpStream> {
         to_relay.write_all(&self.encode()).await?;
         to_relay.flush().await?;

@@ -35,6 +35,7 @@ impl ReadDemand {
         let earlier_bytes = self.0.remove(&hash).map_or(0, |(_, bytes)| bytes);
         let requested_bytes = earlier_bytes.saturating_add(range.end - range.start);
 
+        // A large block is fetched once clients have asked for `1 / SHARE` of its bytes.
         if size <= ALWAYS_FETCHED || requested_bytes >= segment.plain.size / SHARE {
             return true;
         }

@@ -109,8 +109,9 @@ impl WantedBlock {
             .await
             .unwrap_or(Err(Error::NoHolder));
 
-        // The real cause may be a lack of room. The block fitted alone, but it may have been in a
-        // batch that did not, or other blocks may have taken its room.
+        // A fetch that failed for lack of room also ends in `NoHolder`, so check the room again.
+        // The block may have been fetched in a batch that did not fit, or other blocks may have
+        // taken its room since the check above.
         if matches!(result, Err(Error::NoHolder)) {
             let has_room = self
                 .store()

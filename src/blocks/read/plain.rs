@@ -27,11 +27,11 @@ struct Decoder {
     plain_size: u64,
 }
 
-/// Returns the range of the stored block that must be read first in order to get the plain bytes in
-/// `range`.
+/// Returns the range of the stored block that must be read first in order to get the plain
+/// (uncompressed) bytes in `range`.
 ///
-/// Of a compressed block, that is the whole block if all plain bytes are wanted, and otherwise its
-/// seek table.
+/// Of a compressed block, that is the whole block if all plain bytes are wanted. Otherwise it is
+/// the seek table, which says where each compressed frame is.
 pub(super) fn first_needed(segment: Segment, range: &Range<u64>) -> Range<u64> {
     if !segment.is_compressed() {
         range.clone()

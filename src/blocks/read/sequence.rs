@@ -140,7 +140,8 @@ impl Sequence {
         opened_source: Source,
         range: Range<u64>,
     ) -> impl Stream<Item = io::Result<Bytes>> + use<> {
-        // Take the new pins before the earlier ones are released.
+        // Each step is one block to read, and protects it from garbage collection. Create the new
+        // steps before those from the opening are dropped, so that the protection has no gap.
         let steps = pin_steps(&self.reader, &self.file, &range);
         let opened_segment = self.first_steps.take().pop_front().map(|step| step.segment);
 

@@ -122,6 +122,7 @@ impl ChunkReader {
         }
 
         let length = u32::try_from(length).map_err(io::Error::other)?;
+        // If the memory budget is used up, go on with a small chunk, which needs no permit.
         let Ok(mut permit) = budget.try_acquire_many(length) else {
             self.chunk_size = SMALL_CHUNK;
             return self.next().await;
@@ -182,7 +183,8 @@ impl ChunkReader {
                         let file = arriving.file();
                         self.read_or_replace_file(file, verified_size).await
                     }
-                    // The block may have come in another way, or may be on its way to another disk.
+                    // The transfer has ended without this byte. The block may have come in another
+                    // way, or may be on its way to another disk.
                     Err(_) if arriving.is_over() => {
                         self.source = Box::pin(self.replacement()).await?;
                         Ok(None)

@@ -94,9 +94,11 @@ impl<'a> BlockWriter<'a> {
     /// encoding of the whole block.
     async fn end_frame(&mut self) -> Result<(), Error> {
         let plain = take(&mut self.pending);
+        // Take the seek table out of the encoding. `Plain` is left behind, and stays in force if
+        // the last arm returns early.
         let table = match replace(&mut self.encoding, Encoding::Plain) {
             Encoding::Compressed(table) => Some(table),
-            // Try to compress the first frame. It has no seek table yet.
+            // Try to compress the first frame, if it is full. There is no seek table yet.
             Encoding::Undecided if plain.len() == FRAME && (self.may_compress)()? => None,
             Encoding::Undecided | Encoding::Plain => return self.append(plain.into()).await,
         };
@@ -109,7 +111,8 @@ impl<'a> BlockWriter<'a> {
 
         let is_first_frame = self.upload.size() == 0;
         if is_first_frame && matches!(encoding, Encoding::Compressed(_)) {
-            // The observer must not see compressed bytes, so switch to an upload without one.
+            // The observer hashes the uncompressed bytes, and `encode` now feeds it. So replace the
+            // upload, which is still empty, with one that does not call the observer.
             self.upload = self.blocks.store.upload();
         }
         self.encoding = encoding;

@@ -78,8 +78,9 @@ impl Changes {
         }
     }
 
-    /// Announces that this node calls the node `to`. If the call is an exchange with a known node,
-    /// returns a value with which to record it when the answer arrives.
+    /// Announces on the change feed that this node calls the node `to`. If the call is the periodic
+    /// gossip exchange, and `to` is known, returns a value with which to record it when the answer
+    /// arrives.
     pub(super) fn on_call(&self, to: Option<NodeId>, request: &Request) -> Option<PendingExchange> {
         self.announce_call(self.me, to, request.kind().subject());
         if !matches!(request, Request::Exchange(_)) {

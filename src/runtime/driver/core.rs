@@ -339,6 +339,7 @@ impl Core {
         match previous {
             None => log_time(NetworkTime::default(), time),
             Some(previous) if previous.time != time => log_time(previous.time, time),
+            // Only the wall clock has been set: publish again, but log nothing.
             Some(previous) if previous.is_outdated(now) => {}
             Some(_) => return,
         }
@@ -438,6 +439,7 @@ fn log_time(before: NetworkTime, after: NetworkTime) {
         (NetworkTime::Unknown, NetworkTime::Agreed(_)) => {
             tracing::info!("a majority of the voters agrees on the time")
         }
+        // All other changes are routine.
         (_, NetworkTime::Own | NetworkTime::Agreed(_) | NetworkTime::Measuring(_)) => {}
     }
 }

@@ -266,7 +266,8 @@ impl Handle {
     /// Waits until the store has every ordered write that was acknowledged anywhere before this
     /// call. If this node is the only voter, there is nothing to wait for.
     ///
-    /// Returns [`Handle::early_versions`] as of the start of the barrier.
+    /// Returns the counter [`Handle::early_versions`] as of the start of the barrier. If it is
+    /// unchanged after a read of several keys, that read saw the state after exactly one log slot.
     pub async fn barrier(&self, kind: Barrier) -> Result<u64, Unavailable> {
         let early_versions = self.early_versions();
         if self.needs_no_barrier() {

@@ -67,8 +67,9 @@ impl Persists {
         }
     }
 
-    /// Queues a persist, with the `events` to announce once it is durable. An urgent persist makes
-    /// the whole queue due. Otherwise the queue is due [`MAX_DELAY`] after its first persist.
+    /// Queues a persist, a set of changes that the core wants on disk, with the `events` to
+    /// announce once it is durable. An urgent persist sends the whole queue to the writer without
+    /// delay. Otherwise the queue is held back for [`MAX_DELAY`] after its first persist.
     pub(super) fn push(&mut self, persist: Persist, events: Vec<EventData>) {
         if !persist.may_wait {
             self.hold_until = None;

@@ -111,6 +111,7 @@ where
         if new_length > MAX_BODY {
             return Err(errors::message_too_large(MAX_BODY));
         }
+        // The first `SMALL` bytes of each body do not count against the budget.
         if !share.try_grow_to(new_length.saturating_sub(SMALL)) {
             return Err(errors::busy(
                 "this node is receiving too many large messages; retry later",

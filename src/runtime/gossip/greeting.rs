@@ -50,7 +50,8 @@ pub(super) async fn on_greeting(
         return Err(errors::other_secret());
     }
 
-    // The caller may show that the same secret has founded another network before this one.
+    // The same secret may have founded two networks. If the caller proves that its own is the older
+    // one, report that network to whoever watches `older_network`.
     if let Credential::Member(caller_presence) = &greeting.credential
         && caller_presence.claim.key_id() == caller.id
         && caller_presence.is_older_than(network)

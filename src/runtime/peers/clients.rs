@@ -52,7 +52,8 @@ impl Clients {
         })
     }
 
-    /// Returns the client for calls to `target`. A hidden node has a client of its own.
+    /// Returns the client for calls to `target`. A node that has relays gets a client of its own,
+    /// so that its connections can be dropped when its route changes.
     pub(super) fn client_for(&self, target: &Target) -> Client {
         if self.routes.uplink.is_cut() {
             // A new client has no pooled connection, and the dialer opens none, so the call fails.
@@ -66,8 +67,9 @@ impl Clients {
         self.direct.clone()
     }
 
-    /// Returns the client for that `generation` of the route to the hidden node with that `key`.
-    /// Creates it if necessary.
+    /// Returns the client for the node with that `key`, which is reached through relays, and
+    /// creates it if necessary. A route gets a new `generation` when its connections may be broken,
+    /// and each generation has its own connection pool.
     fn hidden_client(&self, key: NodeId, generation: u64) -> Client {
         let mut pools = self.hidden.borrow_mut();
         if let Some(pool) = pools.get(&key)

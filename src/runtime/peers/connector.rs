@@ -155,8 +155,8 @@ impl Dialer {
         handshake(tls, tcp, expected).await
     }
 
-    /// Connects to the hidden node with that `key`, over whichever path of the `plan` gets through
-    /// first. The first path has a head start.
+    /// Connects to the node with that `key`, which may be reachable only through a relay, over
+    /// whichever path of the `plan` gets through first. The first path has a head start.
     async fn race(&self, url: &Uri, key: NodeId, plan: Plan) -> io::Result<Stream> {
         let mut first_attempt = Box::pin(self.connect_over(url, key, plan.first));
         let early_result = timeout(plan.head_start, &mut first_attempt).await;
@@ -178,16 +178,16 @@ impl Dialer {
         {
             return Ok(stream);
         }
-        // The last error is not passed on. It may be `AnotherNode`, which says nothing about a
-        // hidden node.
+        // The last error is not passed on. It may be `AnotherNode`, which would mean that this node
+        // was replaced. But the address of a node with relays may be private to another network.
         Err(io::Error::new(
             io::ErrorKind::HostUnreachable,
             "the node answers neither directly nor through a relay",
         ))
     }
 
-    /// Connects to the hidden node with that `key` over one `path`, and records a success in the
-    /// routing table.
+    /// Connects over one `path` to the node with that `key`, which has relays. Records a success in
+    /// the routing table.
     async fn connect_over(&self, url: &Uri, key: NodeId, path: Path) -> io::Result<Stream> {
         let begun = Instant::now();
         let stream = match &path {
@@ -199,6 +199,7 @@ impl Dialer {
                 let tcp = self.ask_relay(relay, RelayRequest::Connect(key)).await?;
                 handshake(&self.to_nodes, tcp, Some(key)).await?
             }
+            // This node is itself the relay, so it has a waiting connection from that node.
             Path::Standby => {
                 let tcp = self.routes.standbys.take(key).await?;
                 handshake(&self.to_nodes, tcp, Some(key)).await?

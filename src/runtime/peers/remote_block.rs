@@ -146,6 +146,8 @@ impl RemoteBlock {
 
     /// Asks one holder after the other for `groups`, beginning with the one that sent the last
     /// range. If the block is stored as shards, tries once to read it from those.
+    ///
+    /// `groups` is a byte range of the block, aligned to the groups of 16 KiB that can be verified.
     async fn ask_each_holder(&self, groups: &Range<u64>) -> Result<Bytes, RoundError> {
         let mut has_tried_shards = false;
         if self.shards.is_located() {
@@ -155,6 +157,7 @@ impl RemoteBlock {
             }
         }
 
+        // Go round the holders once. If any was busy, the error says so, because a retry may help.
         let mut round_error = RoundError::Unavailable;
         let first = self.last_holder.get().unwrap_or(0);
         for index in (first..self.holders.len()).chain(0..first) {

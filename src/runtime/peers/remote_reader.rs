@@ -93,6 +93,7 @@ impl RemoteReader {
         let began = Instant::now();
         let first = block.read(range.start..end).await?;
 
+        // The window is how many bytes are requested ahead of the client.
         let window = if began.elapsed() < SLOW {
             2 * CHUNK
         } else {
@@ -125,6 +126,7 @@ impl RemoteReader {
         loop {
             self.request_more(&rest);
             let chunk = self.ahead.pop_front().ok_or(io::ErrorKind::UnexpectedEof)?;
+            // Closing this channel tells the chunk's task to hand over its bytes.
             drop(chunk.ready_signal);
             if let Some(fetched) = chunk.task.await? {
                 self.adjust_window(fetched.duration);
@@ -201,6 +203,8 @@ impl Chunk {
             let bytes = block.read(range).await;
             let duration = began.elapsed();
 
+            // The reader closes the channel when its client is ready for this chunk. If that takes
+            // too long, the bytes are dropped to free their memory.
             let is_in_time = timeout(CLIENT_TIMEOUT, client_is_ready).await.is_ok();
             is_in_time.then_some(Fetched { bytes, duration })
         });

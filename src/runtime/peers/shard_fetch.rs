@@ -34,6 +34,7 @@ pub(super) async fn fetch_shard(
 
     // Put this node first, and the others in the order in which the core has listed them.
     let mut inventories: Vec<_> = reader.inventories().collect().await;
+    // This node is not among the holders, and `None` sorts first.
     inventories.sort_by_key(|(node, _)| {
         fetch
             .holders
@@ -41,6 +42,7 @@ pub(super) async fn fetch_shard(
             .position(|holder| holder.id == Some(*node))
     });
 
+    // The recipe decides whom to ask for the expected hashes, and which source to try next.
     let mut recipe = Recipe::new(reader.head.sender, shard, &inventories);
     loop {
         match recipe.next_step().ok_or(FetchError::Absent)? {
@@ -85,8 +87,9 @@ fn on_store_error(fetch: &ShardFetch, error: &dyn std::fmt::Display) -> FetchErr
 /// Asks a `witness`, which may be this node, for the hashes of all shards of the block. Returns an
 /// empty list if it cannot compute them.
 ///
-/// Fails while the witness is still at work, because the next one would have to fetch the block
-/// too.
+/// A witness computes these hashes from the whole block. While it is still at work, this fails
+/// with `Busy`. An empty list would make the caller ask another witness, which would have to fetch
+/// the block too.
 async fn ask_witness(
     reader: &ShardReader,
     witness: NodeId,

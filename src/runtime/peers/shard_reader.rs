@@ -116,8 +116,8 @@ impl ShardReader {
         self.read_located(&stripes, &verify).await
     }
 
-    /// Streams the inventories of this node and of the peers, as they arrive. Nodes that do not
-    /// answer are skipped.
+    /// Streams the lists of the pieces that this node and each peer have of the block, as they
+    /// arrive. Nodes that do not answer are skipped.
     pub(super) fn inventories(&self) -> impl Stream<Item = (NodeId, Inventory)> + Unpin {
         let ask = async |peer: &Target| {
             let answer = self
@@ -148,17 +148,18 @@ impl ShardReader {
     async fn locate(&self, linger: Duration) -> Result<(), ReceiveError> {
         let mut holdings = Holdings::default();
         let mut inventories = self.inventories();
-        while let Ok(Some((node, inventory))) = timeout(
-            holdings.readable_code().map_or(TIMEOUT, |_| linger),
-            inventories.next(),
-        )
-        .await
-        {
+        loop {
+            let has_enough_shards = holdings.readable_code().is_some();
+            let time_limit = if has_enough_shards { linger } else { TIMEOUT };
+            let Ok(Some((node, inventory))) = timeout(time_limit, inventories.next()).await else {
+                break;
+            };
             holdings
                 .0
                 .extend(inventory.pieces().map(|piece| (node, piece)));
         }
 
+        // Keep only the shards of one code that has enough of them.
         let code = holdings.readable_code();
         let shards = holdings.0.iter().filter_map(|(node, piece)| {
             Some((
@@ -170,7 +171,7 @@ impl ShardReader {
 
         // Prefer the shards at this node, and then data shards to parity shards.
         locations.sort_by_key(|(node, shard)| (*node != self.head.sender, *shard));
-        // The second holder of a shard is a spare, like parity.
+        // Move each further holder of the same shard to the end, as a spare.
         let mut seen = BTreeSet::new();
         let spares = Vec::from_iter(locations.extract_if(.., |(_, shard)| !seen.insert(*shard)));
         locations.extend(spares);
@@ -249,8 +250,8 @@ impl ShardReader {
         }
     }
 
-    /// Reads the bytes that `shard` has of a run of `stripes` from one `node`, which may be this
-    /// one. They have the right length, but are not verified.
+    /// Reads what `shard` has of the consecutive `stripes` from one `node`, which may be this one.
+    /// The bytes have the right length, but are not verified. Returns `None` on any failure.
     pub(super) async fn span(
         &self,
         node: NodeId,
@@ -324,8 +325,12 @@ impl ShardReader {
 /// The shards that gave the right stripes, and what was made of those.
 type Combined<T> = (Vec<Location>, Vec<T>);
 
-/// Decodes `stripes` from each sufficient combination of `spans` that includes the last span, until
-/// `verify` accepts one. Returns `None` if all are corrupt. This function blocks.
+/// Decodes `stripes` from combinations of `spans`, until `verify` accepts one. A span is what one
+/// shard has of those stripes. Only combinations with the last span are tried, because the caller
+/// has tried the others before that span arrived.
+///
+/// Returns the locations of the shards used and the results of `verify`, or `None` if all tried
+/// combinations are corrupt. This function blocks.
 fn combine<T>(
     striping: Striping,
     stripes: Range<u64>,

@@ -63,8 +63,9 @@ impl Throttle {
         }
     }
 
-    /// Adds so many `bytes` to the bucket, and runs their `download`. If the download fails, the
-    /// bytes are taken out again, because a dishonest record may have overstated their number.
+    /// Charges so many `bytes` to the leaky bucket that limits the rate of transfers, and runs
+    /// their `download`. If the download fails, the charge is refunded, because a dishonest record
+    /// may have overstated the size.
     pub(super) async fn count<E>(
         &self,
         bytes: u64,

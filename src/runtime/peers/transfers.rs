@@ -263,8 +263,9 @@ fn refused(fetch: &Fetch) -> Results {
         .collect()
 }
 
-/// Turns the local errors in `results` into [`FetchError::Busy`] if the remote tier is about to
-/// make room for the blocks. A writer then waits for this node.
+/// Turns the local errors in `results` into [`FetchError::Busy`] if this node is about to make room
+/// for the blocks, by moving others to the external object store. The writer of the blocks then
+/// waits for this node.
 fn unless_offloading(store: &Store, fetch: &Fetch, mut results: Results) -> Results {
     let bytes = fetch
         .wants
@@ -313,6 +314,8 @@ async fn carry(
             }
         }
 
+        // A fetch is either one block of any size, or several small ones. The holder may have sent
+        // the small ones in advance (`enclosed`), which saves the download.
         match &wants[..] {
             [] => refused(&fetch),
             [missing] if missing.size > SMALL => {
@@ -432,10 +435,16 @@ async fn fetch_large(
     mut throttle: Throttle,
     missing: &Missing,
 ) -> Result<(), FetchError> {
-    let begun = shards.store.clone();
+    let store = shards.store.clone();
     let Missing { hash, size, .. } = missing.clone();
-    // This blocks while it reads what an earlier run left of the block.
-    let incoming = spawn_blocking(move || (!begun.adopt(hash)).then(|| begun.incoming(hash, size)));
+    // Both calls block. `adopt` looks for the whole block among files that the database does not
+    // list, and `incoming` reads what an earlier transfer has left of it.
+    let incoming = spawn_blocking(move || {
+        if store.adopt(hash) {
+            return None;
+        }
+        Some(store.incoming(hash, size))
+    });
     let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else {
         return Ok(());
     };
@@ -472,6 +481,7 @@ async fn fetch_large(
         };
         tokio::select! {
             fetched = fetching => fetched?,
+            // The download is no longer of use. The next round finds out why.
             () = incoming.pointless() => {}
         }
     }
@@ -506,6 +516,7 @@ async fn fetch_part(
             rest: Bytes::new(),
         })
     });
+    // Feed the body to the receiver. `cut` is the error to report if it gets too few bytes.
     let cut = loop {
         match next(&mut response, &mut pace).await {
             Err(silent) => break silent,
@@ -527,12 +538,9 @@ async fn fetch_part(
         .map_err(|error| failure_of(missing, error, cut))
 }
 
-/// Decodes the beginning of a range of a large block from shards, and writes it.
-async fn join_part(
-    shards: &ShardReader,
-    missing: &Missing,
-    part: RangeRequest,
-) -> Result<(), FetchError> {
+/// Decodes the beginning of `part`, a range of a large block, from shards, and writes it. The
+/// caller's loop asks for the rest afterwards.
+async fn join_part(shards: &ShardReader, missing: &Missing, part: RangeRequest) -> Result<(), FetchError> {
     let part = Arc::new(part.shortened());
     let reads = runs(Stripe::covering(&part.range()), MAX_STRIPES).map(|stripes| {
         let part = Arc::clone(&part);

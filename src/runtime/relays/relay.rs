@@ -66,6 +66,9 @@ impl Standby {
 impl Standbys {
     /// Keeps a standby connection of the node with that `key`. Returns when a caller has taken it,
     /// or when it has expired.
+    ///
+    /// A standby is an idle connection that a node opens to its relay, so that callers can reach
+    /// it.
     async fn keep(&self, key: NodeId, tcp: std::net::TcpStream) {
         let (lease, taken) = oneshot::channel();
         let standby = Standby { tcp, lease };

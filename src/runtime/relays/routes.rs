@@ -76,7 +76,8 @@ impl Route {
 }
 
 impl Path {
-    /// Returns the path through `relay`, as seen from the node `own_id`.
+    /// Returns the path through `relay`, as seen from the node `own_id`. If that node is the relay
+    /// itself, it uses one of the standby connections that the target keeps open to it.
     fn through(relay: Target, own_id: NodeId) -> Self {
         if relay.id == Some(own_id) {
             Self::Standby
@@ -196,7 +197,8 @@ impl Routes {
             .map(|route| route.generation.number)
     }
 
-    /// Renews the route to `target`, because a call that began at `begun` has got no answer.
+    /// Renews the route to `target`, because a call that began at `begun` has got no answer. Later
+    /// calls then open new connections, and try the direct path first.
     ///
     /// A call from before the last renewal is ignored, so calls that fail together renew the route
     /// only once.
@@ -233,19 +235,22 @@ impl Routes {
         })
     }
 
-    /// Records that `path` has won the race to the node with that `key`, and how long it `took`.
+    /// Records that `path` was the first to connect to the node with that `key`, and how long it
+    /// `took`. A relay that wins in this way is tried first for a while.
     pub(crate) fn on_connected(&self, key: NodeId, path: Path, took: Duration) {
         let mut table = self.table.write();
         let Some(route) = table.get_mut(&key) else {
             return;
         };
-        // If only guests relay for the node, the direct path always goes first.
+        // Without a winner, the direct path goes first. An untrusted relay is never preferred to
+        // it.
         if path == Path::Direct || !route.has_trusted_relay {
             route.winner = None;
             return;
         }
 
-        // Another win does not extend the preference, so the direct path regularly gets its turn.
+        // A repeated win keeps the time of the first one. So the preference expires, and the direct
+        // path regularly gets its turn.
         let since = match route.preferred_relay() {
             Some(previous) => previous.since,
             None => Instant::now(),

@@ -47,6 +47,9 @@ pub async fn keep_standbys(own: OwnKey, routes: Routes, server: mpsc::Sender<std
 
 /// Keeps standby connections open to one `relay`, and sends those that get a caller to `server`.
 /// Their number grows with each caller, and shrinks when they expire unused. Never returns.
+///
+/// A standby is an idle connection that this node opens in advance, so that the relay can join a
+/// caller to it.
 async fn stand_by(dialer: &Dialer, relay: &Target, server: &mpsc::Sender<std::net::TcpStream>) {
     let mut standbys = FuturesUnordered::new();
     let mut wanted_count = MIN_STANDBYS;
