@@ -113,6 +113,8 @@ impl FileCounts {
         self.worst_first() > other.worst_first()
     }
 
+    /// Returns the numbers of the files that lack copies, with the worst state first, for a
+    /// lexicographic comparison.
     fn worst_first(&self) -> [u64; 4] {
         [
             self.lost,

@@ -295,14 +295,16 @@ impl SiteHead {
     /// were first published.
     pub fn previous(&self) -> Option<&Release> {
         let live_number = self.releases.first()?.original();
+        // The releases are sorted newest first.
         self.releases
             .iter()
             .find(|release| release.number < live_number)
     }
 
-    /// Returns the passwords that protect files older than the live release: those of the live
-    /// release, and those of the earlier releases that `is_later` selects. If several of these
-    /// releases protect a path, only the newest one's passwords count.
+    /// Returns the passwords that must protect the files of an earlier release when they are served
+    /// again: the passwords of the live release, and of each other release for which `is_later`
+    /// returns true. If several of these releases protect a path, only the newest one's passwords
+    /// count.
     pub fn passwords_since(&self, is_later: impl Fn(&Release) -> bool) -> Vec<Password> {
         let mut passwords = Vec::new();
         let mut paths_of_newer_releases = BTreeSet::new();
@@ -368,7 +370,8 @@ impl File {
 }
 
 impl Index {
-    /// Returns the file at `path`, whether it belongs to this release or is carried along.
+    /// Returns the file at `path`, whether it belongs to this release or is kept from an earlier
+    /// one for pages that are still open in browsers.
     pub fn find(&self, path: &str) -> Option<&File> {
         if let Some(file) = self.files.get(path) {
             return Some(file);
@@ -384,7 +387,8 @@ impl Index {
             .is_some_and(|(_, until)| *until > now)
     }
 
-    /// Returns the keys of all files of the release, including those that it carries along.
+    /// Returns the object keys of all files of the release, including those that it keeps from
+    /// earlier releases for pages that are still open in browsers.
     pub fn keys(&self, series: Series) -> impl Iterator<Item = String> {
         let carried = self.carried.iter().map(|(path, (file, _))| (path, file));
         self.files

@@ -73,8 +73,8 @@ impl fmt::Display for Rounded {
         let bytes = u128::from(self.0);
         for (name, unit) in UNITS {
             let unit = u128::from(unit);
-            // A unit begins at 1000 of the next smaller one, so that no number has four digits.
-            // Only KiB begins at 1024.
+            // The units come largest first. Each is used from 1000 of the next smaller one, so 1000
+            // KiB is written as 1.0 MiB. Only KiB is used from 1024 bytes.
             let threshold = (unit / 1024 * 1000).max(1024);
             if bytes < threshold {
                 continue;

@@ -106,11 +106,13 @@ impl Service {
     ) -> Result<Exposure, Error> {
         let is_admin = matches!(principal, Principal::Admin | Principal::AdminSession);
         if !is_admin {
-            // A joining node that refuses even the root key lacks the records to decide anything.
+            // A new node that has not copied the network's records yet cannot decide anything, so
+            // it serves only its admin key.
             self.settings.joining.check(Duty::RootKey)?;
         }
 
         let exposure = self.decide(principal, right, resource)?;
+        // On a node that requires keys, access by being public must not rest on outdated records.
         if exposure == Exposure::Public && self.settings.is_locked {
             self.require_current_access(resource)?;
         }
@@ -213,11 +215,13 @@ impl Service {
     /// Checks that the principal may read the version that a read has found. The object may have
     /// been replaced by a private one since the request was authorized.
     pub fn authorize_version(&self, principal: &Principal, found: &Found) -> Result<(), Error> {
+        // A blob outside buckets needs no second check here.
         let (Some(object), Some(owner)) = (found.payload.object(), found.blob.owner()) else {
             return Ok(());
         };
 
         let resource = Resource::Object(owner, &object.bucket, &object.key);
+        // An earlier (archived) version needs an access key: a shared link does not open it.
         let may_see_version = !object.is_archived || principal.require_key().is_ok();
         let has_right = may_see_version
             && owner == self.buckets.owner
@@ -225,6 +229,8 @@ impl Service {
         if has_right {
             Ok(())
         } else if is_public(&self.config_of(owner, &object.bucket)?, object) {
+            // It is public by this node's records, so make sure that a full disk has not kept a
+            // later restriction out of them.
             self.require_current_access(resource)?;
             self.require_current_access(Resource::Blob(found.blob))
         } else {
@@ -257,13 +263,16 @@ impl Service {
         right: Right,
         blob: BlobId,
     ) -> Result<Exposure, Error> {
+        // Internal records, such as the parts of uploads, do not exist for clients.
         if blob.is_hidden() {
             return Err(Error::UnknownPath);
         }
-        let Some(owner) = blob.owner().filter(|_| blob.is_of_key()) else {
+        let is_object = blob.is_of_key();
+        let Some(owner) = blob.owner().filter(|_| is_object) else {
             return self.authorize_loose_blob(principal, right, blob);
         };
 
+        // Only a closed network, whose nodes require keys, has several owners.
         let is_foreign = self.settings.is_locked && owner != self.buckets.owner;
         if is_foreign && right != Right::Read && self.buckets.owner == OwnerId::FOUNDER {
             // The founder may delete what an expelled guest has left behind. The core refuses all
@@ -276,6 +285,7 @@ impl Service {
             .versions()
             .iter()
             .any(|version| version.content.is_archived());
+        // If the record tells the bucket and the key, authorize the request as one for that name.
         let verdict_by_key = record.place().map(|(bucket, key)| match key {
             // The record of the empty key has the settings of the bucket.
             "" if !is_foreign => self.authorize(principal, Right::Admin, Resource::Bucket(bucket)),
@@ -295,6 +305,7 @@ impl Service {
             Some(Err(_)) => Err(principal.refusal(right).into()),
             // The bucket of a deleted or unknown object is unknown, so the principal needs the
             // right on all buckets.
+            // `max` picks the stricter exposure, so the answer is never treated as public.
             None => Ok(principal
                 .check(right, Resource::Blob(blob))?
                 .max(Exposure::Unguarded)),
@@ -328,6 +339,8 @@ impl Service {
         resource: Resource<'_>,
     ) -> Result<Exposure, Error> {
         if !right.is_reading() {
+            // The write fails either way, but only a client with this right on the whole node is
+            // told the reason.
             principal.check(right, Resource::Node)?;
             return Err(Error::OtherOwner(
                 "This bucket belongs to another owner, and only that owner's nodes can change it.",
@@ -344,6 +357,7 @@ impl Service {
     /// resource.
     fn is_public(&self, resource: Resource<'_>) -> Result<bool, Error> {
         Ok(match resource {
+            // A part of the bucket is public if a prefix is, or if its policy opens any key.
             Resource::PartOf(bucket) => {
                 let config = self.config_of(self.buckets.owner, bucket)?;
                 !config.public_prefixes().is_empty() || config.policy_in_force().touches("")

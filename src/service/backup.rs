@@ -121,9 +121,10 @@ impl Service {
         Ok(manifest)
     }
 
-    /// Takes a snapshot, and sends its dump, the hashes of the `saved` blocks that it still needs,
-    /// and the small blocks that are stored in the database. Returns the manifest, and the blocks
-    /// that remain to be sent.
+    /// Takes a snapshot of the store, and sends three things: the dump of its database, the hashes
+    /// of those blocks that the client already has (`saved`) and must keep, and the small blocks
+    /// that are stored in the database. Returns the manifest, and the blocks that remain to be
+    /// sent.
     async fn send_database(
         &self,
         mut saved: Vec<ContentHash>,
@@ -174,7 +175,7 @@ impl Service {
     }
 
     /// Sends a block from the first source that works: this node's store, another node, or a
-    /// combination of suspect pieces. Returns false if none works.
+    /// combination of the intact ranges of damaged copies. Returns false if none works.
     async fn send_block(
         &self,
         block: &Needed,

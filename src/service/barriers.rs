@@ -161,8 +161,9 @@ impl Barriers {
         }
     }
 
-    /// Passes the request's barrier if a read of the resource needs one. Returns true if the
-    /// barrier has just passed, so that anything read earlier may be outdated.
+    /// Waits until the local store is up to date (a read barrier), if the resource is in a strong
+    /// bucket and the request needs the latest state. Returns true if the barrier has just passed,
+    /// so that anything read earlier may be outdated.
     pub async fn before_read(
         &self,
         freshness: &Freshness,
@@ -192,11 +193,11 @@ impl Barriers {
         }
     }
 
-    /// Passes the request's barrier after access to the resource was refused. Returns true if the
-    /// barrier has just passed, so that the caller should check again.
+    /// Waits until the local store is up to date (a read barrier), after access to the resource was
+    /// refused. Returns true if the barrier has just passed, so that the caller should check again.
     ///
-    /// An eventual bucket needs this too: it may have become public, or the record that links a
-    /// GUID to its bucket may be on its way.
+    /// This also waits if the bucket is eventual: it may have become public, or the record that
+    /// links a GUID to its bucket may be on its way.
     pub(crate) async fn after_refusal(
         &self,
         freshness: &Freshness,
@@ -253,8 +254,9 @@ impl Barriers {
         Ok(())
     }
 
-    /// Passes the request's barrier, unless the request accepts stale reads. Returns true only for
-    /// the call that has started the barrier, and only if the barrier has passed.
+    /// Waits until the local store is up to date (a read barrier), at most once for each request,
+    /// and not at all if the request accepts stale reads. Returns true only for the call that has
+    /// started the barrier, and only if the barrier has passed.
     async fn pass_once(&self, freshness: &Freshness) -> Result<bool, Error> {
         let is_first_call = !freshness.barrier.initialized();
         match freshness.level {
@@ -273,6 +275,9 @@ impl Barriers {
 
     /// Returns the result of the request's barrier. The first call starts the barrier, and later
     /// calls share its result. A request without credentials waits only for [`ANONYMOUS_TIMEOUT`].
+    ///
+    /// A barrier waits until the local store has all acknowledged writes. Its result is the number
+    /// of versions that had arrived ahead of the log by then, which `list` compares.
     async fn barrier_of(&self, freshness: &Freshness) -> Result<u64, Unavailable> {
         let pass = || async {
             let barrier = self.driver.barrier(Barrier::Read);

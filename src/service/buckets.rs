@@ -146,6 +146,7 @@ impl Service {
             }
             Some(_) | None => self.buckets.list_visible(prefix, after, limit),
         };
+        // `None` means a list of buckets, and not of the keys in one.
         self.barriers.list(freshness, None, read).await
     }
 }
@@ -427,6 +428,8 @@ impl Buckets {
             let may_be_strong = self.blobs.barriers.orders_buckets();
             check_change(name, &defaults, &config, may_be_strong)?;
 
+            // Default settings that nobody has chosen are provisional: they give way to any that
+            // another node has written concurrently.
             let is_first_of_its_name = record.winner().is_none();
             let is_provisional = is_first_of_its_name && config == defaults;
             Ok(SettingsEdit::Write(BucketSettings {

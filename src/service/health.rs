@@ -157,8 +157,9 @@ impl DataHealth {
         }
     }
 
-    /// Starts a count if one is needed, and waits a moment for it. Returns the report, or `None` if
-    /// there is none yet, and whether a count is still running.
+    /// Starts counting the copies of all files unless a recent result will do, and waits a moment
+    /// for the count. Returns the report, or `None` if there is none yet, and whether a count is
+    /// still running.
     pub async fn report(&self, must_be_fresh: bool) -> Result<(Option<HealthReport>, bool), Error> {
         let deadline = Instant::now() + MAX_WAIT;
         let circumstances = self.circumstances().await?;
@@ -190,8 +191,8 @@ impl DataHealth {
         progress.is_counting
     }
 
-    /// Counts, and counts again as long as clients have asked for a fresh count meanwhile. Then
-    /// wakes the waiting clients.
+    /// Counts the copies of all files, and repeats that as long as clients have asked for a fresh
+    /// count meanwhile. Then wakes the waiting clients.
     async fn run(self) {
         loop {
             let latest = match self.count().await {
@@ -245,7 +246,8 @@ impl DataHealth {
         })
     }
 
-    /// Reads the present state of the members, the settings and this node's damaged copies.
+    /// Reads the state on which a count of the copies depends: the members, the settings and this
+    /// node's damaged copies. An earlier count is reused only while this state is unchanged.
     async fn circumstances(&self) -> Result<Circumstances, Error> {
         let damaged = self.checker.store.usage().damaged;
         let circumstances = self.checker.driver.look(move |node, _| {

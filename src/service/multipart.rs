@@ -158,7 +158,7 @@ impl MultipartUploads {
             if !may_see || !self.is_open(&upload)? {
                 continue;
             }
-            // Only the node where a plain upload began can complete it.
+            // Unless the log orders an upload, only the node where it began can complete it.
             if !upload.id.is_ordered() && self.has_lost_its_node(upload.id).await? {
                 continue;
             }
@@ -207,6 +207,7 @@ impl MultipartUploads {
             .before_read(&freshness, Resource::Bucket(&object.bucket))
             .await?;
         let bucket = self.buckets.find(&freshness, &object.bucket).await?;
+        // The incarnation distinguishes the bucket from a later one of the same name.
         let incarnation = self.buckets.incarnation(&bucket).await?;
 
         let is_ordered = barriers.is_strong(Resource::Bucket(&object.bucket))?;
@@ -233,6 +234,8 @@ impl MultipartUploads {
         self.write_record(author, demand, write, None).await?;
 
         self.permits.keep(id, permit);
+        // Other nodes find an ordered upload through the log. Any other upload must reach them
+        // before the client sends its parts.
         if !id.is_ordered() {
             self.blobs.make_visible(record).await;
         }
@@ -266,8 +269,8 @@ impl MultipartUploads {
         }
     }
 
-    /// Passes a read barrier if the upload is ordered or its bucket is strong, so that this node
-    /// has all writes that concern the upload. Returns whether it passed one.
+    /// Waits until this node has all writes that concern the upload (a read barrier), if the log
+    /// orders the upload or its bucket is strong. Returns whether it waited.
     async fn catch_up(&self, request: NamedUpload<'_>) -> Result<bool, Error> {
         let barriers = &self.blobs.barriers;
         let needs_barrier = parse_id(request.id)?.is_ordered()
@@ -338,9 +341,10 @@ impl MultipartUploads {
             }),
         };
 
-        // An earlier part with this number may have become the object just before a crash. The
-        // write then names that object as the heir of the earlier part's blocks, so that they are
-        // not deleted.
+        // Replacing an earlier part with this number releases its blocks. But if the log does not
+        // order the upload, that part may have become the object just before a crash. So the write
+        // names the object as the blocks' heir (their possible new user), which keeps them from
+        // being deleted.
         let replaces_plain_part = !upload.id.is_ordered() && self.store.blob(blob)?.is_some();
         let heir = if replaces_plain_part {
             self.blobs.blocks.heir_at(part.target)?
@@ -439,6 +443,7 @@ impl MultipartUploads {
             Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => self.permits.release(id),
             Err(error) => return Err(error),
         }
+        // Without the log, wait until the other nodes have heard of the deletion.
         if !id.is_ordered() {
             self.blobs.make_visible(record).await;
         }
@@ -518,7 +523,8 @@ impl MultipartUploads {
             .bucket(bucket)?
             .is_some_and(|bucket| bucket.incarnation == Some(upload.incarnation));
 
-        // The record of a plain upload outlives its completion if its node crashes just then.
+        // Unless the log orders an upload, its record is deleted only after the object is written.
+        // A crash in between leaves the record live.
         let object_record = self
             .store
             .blob(self.buckets.id(bucket, key))?

@@ -55,7 +55,7 @@ impl Service {
         Ok(self.driver.access()?.trusts(key).ok())
     }
 
-    /// Returns whether this node exchanges its owner's secrets with that member.
+    /// Returns whether this node exchanges its owner's secrets with the member `id`.
     pub async fn shares_secrets(&self, id: NodeId) -> Result<bool, Error> {
         Ok(self
             .driver
@@ -141,10 +141,12 @@ impl Service {
         Ok(None)
     }
 
-    /// Returns the state of the node `id`, where a plain multipart upload began.
+    /// Returns the state of the node `id`, at which a multipart upload into an eventual bucket
+    /// began. Only that node can continue such an upload.
     ///
-    /// While the request `may_wait`, a node that is stopping or catching up counts as away. After
-    /// that, any live node counts as running, because a node that is catching up can store a part.
+    /// While the request `may_wait` for the node, a node that is stopping or catching up counts as
+    /// away. After that, any live node counts as running, because a node that is catching up can
+    /// store a part.
     pub async fn home_of(&self, id: NodeId, may_wait: bool) -> Result<Home, Error> {
         if let Some(target) = self.own_nodes(Some(id)).await?.pop() {
             if may_wait && !self.peers.is_running(self.id(), &target).await {
@@ -153,6 +155,7 @@ impl Service {
             return Ok(Home::Running(target));
         }
 
+        // The node is not among the other live nodes of this owner, so find out why.
         let home = self.driver.look(move |node, _| {
             let membership = node.membership();
             match membership.member(id) {
@@ -284,6 +287,8 @@ fn max_copies_without(excluded: NodeId, candidates: &[Candidate]) -> usize {
         .iter()
         .filter(|candidate| candidate.id != excluded && candidate.offer.gives())
         .map(|candidate| candidate.owner);
+    // Try 1, 2, 3 and so on, until the nodes no longer suffice. All nodes of a guest count as one
+    // copy.
     (1..=usize::from(u8::MAX))
         .take_while(|copies| suffice(owners.clone(), *copies))
         .count()

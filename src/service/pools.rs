@@ -35,6 +35,7 @@ pub struct Pools {
 
 impl Pools {
     pub(crate) fn new(settings: &Settings) -> Self {
+        // Only a node that requires keys limits its event streams.
         let max_streams = if settings.is_locked {
             MAX_STREAMS
         } else {
@@ -149,8 +150,9 @@ impl Service {
         (Client::Links(key), Some(format!("link:{creator}")))
     }
 
-    /// Returns the id by which operators know the key behind `principal`. Returns `None` for an
-    /// admin or root key that this node does not have.
+    /// Returns the id by which operators know the access key that `principal` uses, or that created
+    /// its link. `key` is that key's internal number. Returns `None` for an admin or root key that
+    /// this node does not have.
     fn public_key_id(&self, principal: &Principal, key: u64) -> Option<String> {
         match key {
             ADMIN => self.settings.admin_key.as_ref().map(|key| key.id.clone()),

@@ -67,6 +67,8 @@ impl Service {
         if let Ok(verdict) = tokio::time::timeout(DELAY, &mut verdict).await {
             return Ok((verdict?, None));
         }
+        // The barrier is slow. Fetch meanwhile, but only if the local records already allow the
+        // read.
         let mut prefetch = None;
         if let Resource::Object(owner, bucket, key) = resource
             && self.allows(principal, Right::Read, resource)

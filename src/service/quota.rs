@@ -128,6 +128,7 @@ impl Quotas {
         announced: Option<u64>,
         demand: impl FnOnce() -> Option<Demand>,
     ) -> Result<UploadMeter, Error> {
+        // Receiving a small upload costs little, so it is checked only when it is written.
         if announced.is_some_and(|length| length <= SMALL_UPLOAD) {
             return Ok(UploadMeter { headroom: None });
         }
@@ -288,6 +289,9 @@ impl Quotas {
     /// A running write counts only by how much it exceeds the present content of its destination.
     /// So it is not counted twice once it is committed, and it counts in full if that content is
     /// deleted meanwhile.
+    ///
+    /// `demand` is the space that a new write needs, and `reserved` that of the writes in progress.
+    /// A destination is the object, upload or part that a write replaces.
     fn checked_usage_after(
         &self,
         reserved: &[Arc<Demand>],
@@ -403,7 +407,8 @@ impl Demand {
         self.bytes
     }
 
-    /// Returns the `reserved` demands in the same bucket, followed by this demand.
+    /// Returns the space demands of all writes that compete for this bucket's quota: those among
+    /// `reserved` that are in the same bucket, followed by this one.
     fn with_others_in_bucket<'a>(
         &'a self,
         reserved: &'a [Arc<Self>],

@@ -141,6 +141,8 @@ impl Service {
                 Err(error) => return Err(error.into()),
             };
 
+            // The bytes cannot be had. Unless the version was overwritten, that is the final
+            // answer.
             let is_overwritten = self.successor(&found).await?.is_some();
             if !is_overwritten {
                 let diagnosis = Box::pin(self.diagnose_unreadable(&found)).await?;
@@ -153,6 +155,7 @@ impl Service {
                 return Ok((found, selected, self.blobs.count(opened)));
             }
 
+            // Start again with the newest version.
             let Some(newer) = self.successor(&found).await? else {
                 return Err(error.into());
             };

@@ -252,6 +252,8 @@ impl Indicators {
 
     /// Returns whether the node should wait for data from other nodes before it serves.
     fn is_catching_up(self) -> bool {
+        // The node has yet to store the records that it missed while down, or has joined with an
+        // empty disk and not copied them yet.
         if self.awaits_reconciliation || self.is_unfilled {
             return true;
         }

@@ -277,6 +277,7 @@ impl Service {
         }
 
         // No site can have had a name without a dot, or a name that the API has had all that time.
+        // This node's configured names (`own_names`) always belong to the API.
         let declared_at = self.sites.table.read().hosts.declared.get(host).copied();
         let was_declared = declared_at.is_some_and(|time| time <= since);
         if !host.contains('.') || was_declared || captures_api(host, &self.settings.own_names) {

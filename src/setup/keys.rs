@@ -126,6 +126,7 @@ impl Plan<'_> {
         }
         let request = key_request(id, &entry)?;
 
+        // A key is exposed if an expelled node knows its secret.
         if let Some(ExistingKey { key, is_exposed }) = existing {
             if is_exposed && entry.secret.as_ref() == Some(&key.secret) {
                 return Err(invalid(

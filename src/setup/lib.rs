@@ -208,6 +208,8 @@ impl<'a> Plan<'a> {
         Box::pin(Self::new_unboxed(service, author, setup, prunes))
     }
 
+    /// Catches up with the log, and then plans the settings, sites, buckets and access keys, in
+    /// that order. Later steps check their entries against the planned settings.
     async fn new_unboxed(
         service: &'a Service,
         author: &Principal,
@@ -245,6 +247,8 @@ impl<'a> Plan<'a> {
         Box::pin(self.apply_unboxed())
     }
 
+    /// Carries out the plan, and returns the lines that describe the changes. Additions come before
+    /// removals, so that no bucket refers to a missing webhook.
     async fn apply_unboxed(mut self) -> Result<Vec<String>, Error> {
         let service = self.service;
         service

@@ -61,8 +61,8 @@ pub(crate) async fn prepare(
     Ok(())
 }
 
-/// Validates the site `name`, and returns it with its hidden secrets filled in from the current
-/// site, and with its passwords hashed.
+/// Validates the site `name`, and returns it as it is stored: each secret that the setup gives as
+/// the placeholder `HIDDEN` is taken from the current site, and the passwords are hashed.
 async fn stored_form(
     service: &Service,
     author: &Principal,
@@ -109,7 +109,8 @@ fn restore_origin_secrets(site: &mut SiteSettings, old_site: &SiteSettings) -> R
 }
 
 /// Fills in the hidden secrets of each rule from the old rule with the same path and host name. If
-/// there are several such rules, they are paired in their order. Blocks.
+/// there are several such rules, they are paired in their order. Blocks the thread, because it
+/// verifies passwords.
 fn restore_rule_secrets(rules: &mut [SiteRule], mut old_rules: Vec<SiteRule>) -> Result<(), Error> {
     for rule in rules {
         let position = old_rules
@@ -143,6 +144,7 @@ fn restore_secrets(rule: &mut SiteRule, old_rule: SiteRule) -> Result<(), Error>
         {
             Some(index) => *login = old_logins.remove(index),
             None if password == HIDDEN => return Err(missing()),
+            // A new password, which is hashed later.
             None => {}
         }
     }

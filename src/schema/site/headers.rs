@@ -105,7 +105,8 @@ impl HeaderRules {
                 }
             } else {
                 header_bytes += line.len();
-                // Otherwise the header would be added to the pattern before the invalid one.
+                // Skip the headers of an invalid pattern, or they would be added to the pattern
+                // before it.
                 if is_below_invalid_pattern {
                     continue;
                 }
@@ -160,6 +161,8 @@ impl HeaderRules {
             ));
         }
 
+        // A line replaces the values of earlier rules, unless it has a `+` or repeats a name under
+        // the same pattern. A header that can have only one value is always replaced.
         let is_removal = value.is_none();
         let is_single_valued = name == "content-type" || name == "content-encoding";
         let is_appended = has_plus || lines.iter().any(|earlier| earlier.name == name);
@@ -193,6 +196,7 @@ impl HeaderRules {
                     values.clear();
                 }
                 match &line.value {
+                    // A removal, `! Name`, adds no value.
                     None => {}
                     Some(value) if line.placeholders == 0 => values.push(value.clone()),
                     Some(value) => values.push(fill(value, &replacements)),

@@ -77,6 +77,7 @@ impl Glob {
 
     /// Returns whether the pattern matches one spelling of a path.
     fn matches_text(&self, path: &str) -> bool {
+        // The fixed start and end of the pattern rule out most paths cheaply.
         if !path.starts_with(&self.start) || !path.ends_with(&self.end) {
             return false;
         }
@@ -94,6 +95,9 @@ impl Spellings {
     /// Returns the spellings of a path as it was sent, without its query. Returns `None` if the
     /// path is unsafe: it lacks its first slash, some server may read a segment as `..`, or it is
     /// encoded too often.
+    ///
+    /// A spelling is a way in which some server may read the path. `plain` is the usual reading,
+    /// and `loose` has those of lenient servers.
     pub fn of_request(path: &str) -> Option<Self> {
         let decoded_once = decode(path);
         let fully_decoded = decode_repeatedly(&decoded_once);
@@ -156,6 +160,7 @@ impl Spellings {
 /// Returns the path of the script that a server would run for `path`, such as `/a.php` for
 /// `/a.php/b`. Returns `None` unless the path goes on after the name of a script.
 fn script_in(path: &str) -> Option<&str> {
+    // Each ending, such as `.php/`, includes the slash after the script's name.
     let slashes_after_scripts = SCRIPTS.iter().filter_map(|ending| {
         let start = path.find(ending)?;
         Some(start + ending.len() - 1)

@@ -215,6 +215,7 @@ impl Pattern {
         let mut captures = Vec::new();
         if let Some(host) = &self.host {
             let further_labels = url.host.strip_prefix(host.split('.'), &mut captures)?;
+            // A pattern that begins with `http://` matches only unencrypted requests.
             let has_wrong_scheme = self.is_plain_only && url.is_https;
             if !further_labels.is_empty() || has_wrong_scheme {
                 return None;
@@ -248,7 +249,8 @@ impl Pattern {
 }
 
 impl FinalSlash {
-    /// Returns what a pattern that begins with `=` demands, by the last character of its path.
+    /// Returns whether an exact pattern (one that begins with `=`) requires or forbids a final
+    /// slash in a request, by the last character of the pattern's `path`.
     fn of_exact(path: &str) -> Self {
         match path.chars().last() {
             Some('/') | None => Self::Required,
@@ -259,8 +261,9 @@ impl FinalSlash {
 }
 
 impl Splat {
-    /// Splits the path of a pattern into the segments before the one with the `*`, and the splat.
-    /// Without a `*`, it returns the whole path.
+    /// Splits the path of a pattern into the segments before the one with the `*`, and the splat:
+    /// the text before and after the `*`. So `/a/b*.js` gives `/a`, the prefix `b` and the suffix
+    /// `.js`. Without a `*`, it returns the whole path.
     fn split_off(path: &str) -> (&str, Option<Self>) {
         let Some((before_star, after_star)) = path.split_once('*') else {
             return (path, None);

@@ -122,11 +122,12 @@ impl Redirects {
             .any(|rule| rule.has_conditions() && rule.from.matches(parsed.url()).is_some())
     }
 
-    /// Routes a request. The first of these that exists wins: a forced rule; the path's own file; a
-    /// redirect; a file that is carried along from an earlier release; a rewrite or a proxy rule.
+    /// Routes a request. The first of these that exists wins: a forced rule (one with `!`); the
+    /// path's own file; a redirect; a file that is kept from an earlier release; a rewrite or a
+    /// proxy rule.
     ///
-    /// `has_file` returns whether the release has a file, and `is_carried` whether it carries one
-    /// along.
+    /// `has_file` returns whether the release has a file at a path, and `is_carried` whether it
+    /// keeps one there from an earlier release.
     pub fn route(
         &self,
         request: &VisitorRequest<'_>,
@@ -164,6 +165,7 @@ impl Redirects {
     ) -> Option<(&Rule, String)> {
         let parsed = ParsedRequest::new(request);
         let candidates = self.0.iter().filter(|rule| rule.is_forced || !has_own_file);
+        // `is_plain_only` marks a rule whose pattern begins with `http://`.
         let matches_http_rule = LazyCell::new(|| {
             candidates
                 .clone()
@@ -190,7 +192,8 @@ impl Redirects {
 fn fixed_prefix(target: &str) -> Option<String> {
     let (server, after_server) = split_url(target)?;
     let path = after_server.split(['?', '#']).next()?;
-    // A colon may begin a placeholder, and an allowed prefix cannot have the other two characters.
+    // The first piece is the leading slash. A segment with a colon may have a placeholder, and a
+    // prefix that a site allows for proxy rules cannot contain `*` or `,`.
     let fixed_segments: String = path
         .split_inclusive('/')
         .skip(1)

@@ -50,6 +50,7 @@ impl Service {
         if principal.check(Right::List, listing).is_err() {
             return false;
         }
+        // `Private` means that the principal's key, and not public access, allows the read.
         let exposure = self.authorize(principal, Right::Read, Resource::Blob(blob));
         matches!(exposure, Ok(Exposure::Private))
     }

@@ -156,6 +156,7 @@ fn guest_to_invite(name: &str, members: &[Member]) -> Result<Guest, Error> {
         .iter()
         .filter(|member| belongs_to_guest(member, name) && !member.is_expelled())
         .collect();
+    // Each node of a guest has a charter, which names that guest. Without one, the guest is new.
     let Some(charter) = existing_nodes.first().and_then(|node| node.charter()) else {
         return Ok(Guest {
             id: unused_owner_id(members)?,
@@ -163,6 +164,7 @@ fn guest_to_invite(name: &str, members: &[Member]) -> Result<Guest, Error> {
         });
     };
 
+    // A member's authority is the fingerprint of the network's key that admitted it.
     let current_authority = members.first().and_then(Member::authority);
     let is_admitted_under_current_secret = existing_nodes
         .iter()
@@ -206,6 +208,7 @@ fn entrances_for_newcomers(members: &[Member]) -> Vec<Entrance> {
         // A newcomer believes the first list of members that it gets, so it must get that list from
         // a node that it will trust.
         let has_trusted_owner = [me.owner(), OwnerId::FOUNDER].contains(&member.owner());
+        // Equal authorities mean that the same key of the network has admitted both nodes.
         let is_trusted = has_trusted_owner && member.authority() == me.authority();
         // All trusted nodes may be behind NAT, so the newcomer also needs this node's relays.
         let is_my_relay = me.relays().contains(&member.id);

@@ -65,6 +65,7 @@ impl Service {
 /// them those that have the owner's key.
 fn suggested_peers(mut members: Vec<Member>, owner: OwnerId) -> Vec<String> {
     members.retain(|member| member.state != MemberState::Forgotten && member.relays().is_empty());
+    // `false` sorts before `true`.
     members.sort_by_key(|member| (member.owner() != owner, !member.has_owner_key()));
     members
         .iter()

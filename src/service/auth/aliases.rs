@@ -41,6 +41,9 @@ pub struct LinkAliases {
 impl LinkAliases {
     /// Loads the aliases of the current keys, and revokes those of earlier keys. If the disk is
     /// full, the node still starts, and repeats the revocation at its next start.
+    ///
+    /// An alias is the random id by which shared links name the admin key or the root key that
+    /// created them. Revoking it ends those links on all nodes.
     pub async fn renew(folder: &Path, settings: &Settings, driver: &Handle) -> io::Result<Self> {
         let file = folder.join(FILE_NAME);
         let stored = read(&file)?;
@@ -85,6 +88,8 @@ impl LinkAliases {
 
     /// Marks the alias of the old admin key in a restored data folder as inherited, so that its
     /// links keep working under the next admin key.
+    ///
+    /// An alias is the random id by which shared links name the key that created them.
     pub fn inherit(folder: &Path) -> io::Result<()> {
         let file = folder.join(FILE_NAME);
         let stored = read(&file)?;
@@ -98,10 +103,12 @@ impl LinkAliases {
     }
 }
 
-/// Returns the alias that the file's content `stored` has for this key, or a new random alias if
-/// the key is new or has changed.
+/// Returns the alias of the admin or root key with that id and secret: the random id by which its
+/// shared links name it. The alias is taken from `stored`, the content of the file of aliases, or
+/// drawn anew if the key is new or has changed.
 fn alias_for_key(stored: &str, id: &str, secret: &Secret) -> io::Result<KeyId> {
     let new_alias = KeyId(u64::from_be_bytes(clock::random_bytes()?) | LINK_BIT);
+    // A line has an alias and a hash of its key, so it matches only if the key is unchanged.
     let stored_alias =
         aliases_in(stored).find(|alias| stored.contains(&format_line(*alias, id, secret)));
     Ok(stored_alias.unwrap_or(new_alias))
@@ -113,12 +120,15 @@ fn format_line(alias: KeyId, id: &str, secret: &Secret) -> String {
     format!("{alias} {hash}\n")
 }
 
-/// Returns the lines of `stored` that have inherited aliases, or nothing if the admin key that
-/// inherited them has changed. `admin` is the alias of the current admin key.
+/// Returns those lines of the file of aliases, `stored`, that a restore has marked as inherited.
+/// They keep the shared links of earlier admin keys working. Returns no lines if the admin key has
+/// changed since the restore; `admin` is the alias of the current one.
 fn inherited_lines(stored: &str, admin: Option<KeyId>) -> String {
     let Some(first_line) = stored.lines().next() else {
         return String::new();
     };
+    // The first line is that of the admin key. It has the mark only before the first start after a
+    // restore.
     let is_just_restored = first_line.ends_with(INHERITED);
     let is_same_admin_key = alias_in(first_line) == admin;
 
@@ -142,6 +152,9 @@ fn alias_in(line: &str) -> Option<KeyId> {
 
 /// Revokes the aliases that are in `old_content` but not in `new_content`, and then saves
 /// `new_content`. In this order, a failed revocation is repeated at the next start.
+///
+/// An alias is the id by which shared links name an admin or root key, so revoking it ends those
+/// links.
 async fn revoke_and_save(
     file: &Path,
     old_content: &str,

@@ -87,11 +87,13 @@ pub struct AuthState {
 }
 
 impl LedgerKey {
-    /// Converts the key for a check of its secret.
+    /// Returns the secret of an issued key, with the principal that a client gets if it proves that
+    /// it knows this secret.
     ///
-    /// An invalid key becomes [`Principal::Rejected`], so a client that proves the secret learns
-    /// the reason. But an invalid key with a chosen secret is an error at once: the operator may
-    /// use that secret again, so guesses at it must not escape the throttle.
+    /// For an expired or otherwise invalid key, that principal is [`Principal::Rejected`], which
+    /// tells the client the reason. But if a person has chosen the key's secret, this fails at once
+    /// and yields no secret: the operator may use that secret again, so nobody may test guesses
+    /// against it.
     fn into_known_key(self) -> Result<KnownKey, Invalid> {
         let secret = self.key.secret.clone();
         let principal = match self.validity {
@@ -120,7 +122,8 @@ impl AuthState {
 }
 
 impl Service {
-    /// Returns the principal of a client that sent no credential.
+    /// Returns the principal of a client that sent no credential. On an open node, which requires
+    /// no keys, such a client has all rights.
     pub fn anonymous(&self) -> Principal {
         if self.settings.is_locked {
             Principal::Anonymous
@@ -144,6 +147,8 @@ impl Service {
         }
 
         let lookup = self.find_key(id).await?;
+        // A secret that a person has chosen may be weak, so attempts at such a key are throttled
+        // before the secret is compared.
         let guessable_key = match &lookup {
             Ok(known) => known.principal.guessable_key(),
             Err(_) => None,
@@ -186,6 +191,7 @@ impl Service {
     /// Looks up a key or a session by its id. The caller verifies that the client knows the secret.
     pub async fn find_key(&self, id: &str) -> Result<Result<KnownKey, Invalid>, Error> {
         match SessionId::parse(id) {
+            // An open node requires no keys, and has no sessions.
             Some(session) if self.settings.is_locked => {
                 Box::pin(self.find_session_key(session)).await
             }
@@ -202,6 +208,8 @@ impl Service {
         if let Some(key) = self.find_configured_key(id) {
             return Ok(Ok(key));
         }
+        // Only a node that requires keys has issued ones. Their ids are generated or chosen by a
+        // person.
         let may_be_issued =
             self.settings.is_locked && (id.parse::<KeyId>().is_ok() || is_chosen_id(id));
         if !may_be_issued {
@@ -211,8 +219,8 @@ impl Service {
         Ok(lookup.and_then(LedgerKey::into_known_key))
     }
 
-    /// Looks up a key that is not in the ledger: the admin key, the root key, or the demo key of an
-    /// open node.
+    /// Looks up an access key that was not issued through the API: the admin key or the root key.
+    /// An open node, which requires no keys, knows only the demo key instead.
     fn find_configured_key(&self, id: &str) -> Option<KnownKey> {
         if !self.settings.is_locked {
             return (id == DEMO_KEY).then(|| KnownKey {
@@ -268,6 +276,7 @@ impl Service {
                     let validity = access.check_key(&key, self.now());
                     return Ok(Ok(LedgerKey { key, validity }));
                 }
+                // Pause below, and look again.
                 Err(Invalid::Unknown) => {}
                 Err(why) => return Ok(Err(why)),
             }

@@ -135,6 +135,8 @@ impl Service {
             secret = chosen.secret.clone();
         }
 
+        // The key records these two values, so that it ends when the network secret is replaced or
+        // a node that knew it is expelled.
         let (owner_key, expulsions) = self.key_generation()?;
         let key = IssuedKey {
             id,

@@ -84,6 +84,8 @@ impl Service {
         for entry in self.driver.access()?.ledger().entries() {
             comparison.add_key(entry.key.chosen_id.as_deref(), &entry.key.secret);
         }
+        // A generated secret cannot be guessed. A chosen one can, so `recognizes` limits the
+        // attempts.
         Ok(comparison.has_generated_secret || self.auth.leaks.recognizes(&comparison, address))
     }
 }
@@ -111,8 +113,9 @@ impl Comparison {
         }
     }
 
-    /// Compares the credential with one more key, and records what matches. A key without a chosen
-    /// id has a generated secret.
+    /// Compares the client's credential with one more access key of this network, and records what
+    /// matches. `chosen_id` is the key's id if a person has chosen the key, and `None` if it was
+    /// generated.
     fn add_key(&mut self, chosen_id: Option<&str>, secret: &Secret) {
         let has_secret = self
             .secrets
@@ -155,9 +158,11 @@ impl LeakGuard {
         }
     }
 
-    /// Returns whether the credential has a chosen secret, and counts it as a wrong guess
-    /// otherwise. Once `address` has used up its budget, the result is always false, so that
-    /// further guesses reveal nothing.
+    /// Returns whether the compared credential contains the secret of one of this network's access
+    /// keys that a person has chosen. Otherwise counts it as a wrong guess by `address`.
+    ///
+    /// The result tells a client whether it has guessed such a secret. So once `address` has made
+    /// `BUDGET` different wrong guesses within a minute, the result is always false.
     fn recognizes(&self, comparison: &Comparison, address: IpAddr) -> bool {
         let guess = self.hasher.hash_one(&comparison.secrets);
         let mut window = self.window.lock();
@@ -165,6 +170,8 @@ impl LeakGuard {
             *window = Window::new();
         }
 
+        // Credentials that name the id of a key have a separate budget, which the tokens of other
+        // applications cannot use up.
         let guesses = window
             .guesses
             .entry((subnet_of(address), comparison.has_chosen_id))

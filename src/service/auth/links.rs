@@ -46,8 +46,9 @@ pub struct LinkVisit<'a> {
 }
 
 impl Service {
-    /// Makes sure that the bucket of the shared object or folder has an incarnation, which
-    /// [`Self::sign_link`] needs. Does nothing for a blob outside buckets.
+    /// Makes sure that the bucket of the shared object or folder has an incarnation, the random id
+    /// that distinguishes it from other buckets of the same name. [`Self::sign_link`] binds a link
+    /// to that id. Does nothing for a blob outside buckets.
     pub async fn prepare_link(&self, shared: &Shared) -> Result<(), Error> {
         let bucket_name = match shared {
             Shared::Folder { bucket, .. } => Some(bucket.clone()),
@@ -199,8 +200,11 @@ impl Service {
         shared.ok_or(Error::Denied(Denial::Link(Invalid::Unknown)))
     }
 
-    /// Returns what a link shares, if its `target` is that of the object `key` or, with
-    /// `folder_length`, that of the folder whose prefix is the first so many bytes of `key`.
+    /// Checks whether a link opens the object `key`, and if so returns what the link shares.
+    ///
+    /// `target` is the link's hash of the shared name. Without `folder_length`, that name must be
+    /// `key` itself. With it, the name must be the folder that consists of the first
+    /// `folder_length` bytes of `key`.
     fn match_link_target(
         &self,
         target: BlobId,
@@ -306,8 +310,9 @@ impl Service {
         target.ok_or(Error::UnknownBucket)
     }
 
-    /// Returns the target of a link to a key or a prefix: a hash of the key's GUID and the
-    /// incarnation of its bucket. Returns `None` if the bucket does not exist or has no settings.
+    /// Returns the hash by which a link identifies an object key or a prefix. It includes the
+    /// bucket's incarnation, a random id, so the link does not open a later bucket of the same
+    /// name. Returns `None` if the bucket does not exist or has no settings.
     fn target_in(&self, bucket: &str, key: &str) -> Result<Option<BlobId>, Error> {
         let incarnation = self
             .buckets
@@ -344,6 +349,7 @@ fn folder_length(shared: &Shared) -> Result<Option<u16>, Error> {
     let Shared::Folder { prefix, .. } = shared else {
         return Ok(None);
     };
+    // In an encoded link, `u16::MAX` means that no folder is shared.
     match u16::try_from(prefix.len()) {
         Ok(length) if length < u16::MAX => Ok(Some(length)),
         Ok(_) | Err(_) => Err(Error::Object(ObjectError::Key)),

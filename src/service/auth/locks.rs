@@ -49,6 +49,8 @@ pub(super) fn check_without_right(
         return Err(Denial::NotDefaultRetention(default));
     }
 
+    // If the bucket sets no longest retention, `DAYS_WITHOUT_RIGHT` limits how far such a key may
+    // go beyond the default.
     let is_longer = requested.until.0 > default.until.0.saturating_add(TOLERANCE_MS);
     let bucket_has_limit = config.max_retention_days.is_some();
     if is_longer && !bucket_has_limit && exceeds(requested, DAYS_WITHOUT_RIGHT, now) {

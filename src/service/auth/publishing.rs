@@ -68,9 +68,9 @@ impl Service {
         }
     }
 
-    /// Checks that the principal cannot gain access to an earlier version of `key` by removing a
-    /// version. It passes if the principal may read the key anyway, or if no earlier version would
-    /// be public as the current one.
+    /// Checks that removing a version of the object `key` cannot give the principal access to an
+    /// earlier one, by making a version with public access the current one. The check passes if the
+    /// principal may read the object anyway, or if no earlier version would be public.
     ///
     /// Other versions may be removed at the same time, so every earlier version counts, and not
     /// only the next.

@@ -171,6 +171,8 @@ impl Service {
             Ok(parent) => parent,
             Err(why) => return Ok(Err(why)),
         };
+        // The parent is the access key that began the session. The session's secret is derived from
+        // the parent's.
         let secret = secret_of(session.text, &parent.secret);
         let principal = if matches!(parent.principal, Principal::Admin) {
             Principal::AdminSession

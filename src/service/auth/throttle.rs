@@ -75,8 +75,9 @@ impl Throttle {
         }
     }
 
-    /// Returns whether the sender has made too many guesses at the key with the number `key` in the
-    /// current minute.
+    /// Returns whether the sender has made too many wrong guesses in the current minute at the
+    /// secret of an access key, which the number `key` identifies. A limit of 0 turns throttling
+    /// off.
     pub fn blocks(&self, sender: Sender, key: u64) -> bool {
         if self.limit == 0 {
             return false;

@@ -65,8 +65,8 @@ impl UndecidedRequests {
             .any(|request| request.blob == blob && request.until > Instant::now())
     }
 
-    /// Removes and returns the oldest request with that blob and fingerprint. Removing it ensures
-    /// that only one new request at a time reuses its name.
+    /// Removes and returns the oldest request with that blob and fingerprint whose outcome is still
+    /// unknown. Removing it ensures that only one retry at a time reuses its idempotency key.
     fn take(&self, blob: BlobId, fingerprint: blake3::Hash) -> Option<Undecided> {
         let mut requests = self.0.lock();
         let now = Instant::now();
@@ -100,7 +100,8 @@ impl Blobs {
         Box::pin(self.write_unboxed(author, write, generation))
     }
 
-    /// Chooses the name of a write, and submits the write under that name.
+    /// Chooses the name of a write, which is its idempotency key, and submits the write under that
+    /// name. The log answers all requests of one name with the same verdict.
     async fn write_unboxed(
         &self,
         author: &Principal,
@@ -119,7 +120,8 @@ impl Blobs {
         {
             let completion = with_name(&write, format!("upload {upload}"));
             match self.driver.write(completion, generation).await {
-                // This may be the answer to an earlier request, so try again under another name.
+                // The log may be repeating its rejection of an earlier completion, so go on below,
+                // without that name.
                 Err(WriteError::Rejected(_)) => {}
                 result => return result.map_err(|error| self.write_error(error)),
             }
@@ -135,10 +137,11 @@ impl Blobs {
         result.map_err(|error| self.write_error(error))
     }
 
-    /// Submits a conditional write that its client has not named.
+    /// Submits a conditional write for which the client has sent no name (idempotency key).
     ///
-    /// If an equal request was undecided, this one is probably its retry, and reuses its name.
-    /// Otherwise the write gets a random name, which is remembered if the answer is undecided.
+    /// If an equal request has ended with an unknown outcome ("undecided"), this one is probably
+    /// its retry, and reuses its name. Otherwise the write gets a random name, which is remembered
+    /// in case its own outcome is unknown.
     async fn write_unnamed(
         &self,
         author: &Principal,
@@ -178,10 +181,11 @@ impl Blobs {
         result.map_err(|error| self.write_error(error))
     }
 
-    /// Submits a write under the name of an earlier request, and waits a while for a majority.
+    /// Submits a write under the name (idempotency key) of an earlier request whose outcome is
+    /// unknown, and waits a while for a majority.
     ///
-    /// Returns `None` if the answer may be that of the earlier request, and outdated: it is a
-    /// rejection, or names a version that has been replaced since.
+    /// The log answers a known name with its earlier verdict. Returns `None` if that answer may be
+    /// outdated: it is a rejection, or names a version that has been replaced since.
     async fn repeat(
         &self,
         write: Write,

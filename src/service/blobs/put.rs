@@ -100,7 +100,8 @@ impl Blobs {
     pub async fn admit(&self, client: Client, bytes: u64) -> Result<Permit, Error> {
         self.check_accepted().await?;
 
-        // The blocks of a large upload only pass through a node that does not keep everything.
+        // Unless this node keeps a copy of everything, it passes the blocks of a large upload on to
+        // other nodes, and needs room for only one.
         let only_passes_through =
             bytes > BLOCK_SIZE && !self.driver.look(|node, _| node.keeps_everything()).await?;
         let local_bytes = if only_passes_through {
@@ -212,12 +213,13 @@ impl Blobs {
         Ok(kept)
     }
 
-    /// Lets a copy of `source` refer to `blocks` of it where they are stored, without moving any
-    /// bytes.
+    /// Prepares a server-side copy that shares `blocks` with the file `source`, so that no bytes
+    /// are moved. Returns those blocks as the content for the copy's write, which `target`
+    /// describes.
     ///
-    /// Returns `None` if that is not safe. It is safe if the current log has written the source
-    /// into a strong bucket and will order the copy too, and if the blocks would survive the loss
-    /// of a disk.
+    /// Returns `None` unless sharing is safe. That needs three things: the current log has written
+    /// the source into a strong bucket, the log will order the copy too, and the blocks would
+    /// survive the loss of a disk.
     pub async fn take_over(
         &self,
         source: &Found,
@@ -325,11 +327,13 @@ impl Blobs {
             None => None,
         };
 
+        // An author who may only create gets a precondition below, so that nothing is replaced.
         let is_create_only = blob.is_some() && !may_replace(&author, &payload);
         let is_blob_at_object_guid =
             payload.object().is_none() && blob.is_some_and(BlobId::is_of_key);
         if is_create_only && is_blob_at_object_guid {
-            // An upload to a GUID is never an object, so a right in the bucket does not cover it.
+            // This would store a bare blob under the GUID of an object. The create right in the
+            // object's bucket does not allow that.
             return Err(Denial::Lacks(Right::Write).into());
         }
 
@@ -437,8 +441,8 @@ impl Blobs {
             return;
         };
 
-        // A retry writes no new record, so nothing else would save its bytes here. They may be
-        // needed, because the node of the first attempt may be gone.
+        // A block is normally saved with its record, but a retry writes no new record. So save the
+        // block here, because the node of the first attempt may be gone with its copy.
         if written.is_repeat
             && let Some(block) = payload.only_block()
             && let Err(error) = self.store.save_ahead(block.hash).await

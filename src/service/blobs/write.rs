@@ -213,6 +213,7 @@ impl Blobs {
         let _guard = tokio::task::spawn_blocking(move || hash.map(|hash| store.guard(hash)))
             .await
             .map_err(|_| Error::Stopped)?;
+        // `NoHolder` means that the block is not at this node, so fetch it and try again.
         for _ in 0..RESTORE_TRIES {
             match self.write(author, write.clone(), None).await {
                 Err(Error::NoHolder) => self.fetch(blob, version).await?,
@@ -222,8 +223,9 @@ impl Blobs {
         self.write(author, write, None).await
     }
 
-    /// Submits a write that reuses `payload`, which has several blocks. Temporary parts keep these
-    /// blocks until the write has taken them over.
+    /// Submits a write whose new version reuses `payload`, which has several blocks. Temporary
+    /// hidden records protect these blocks from garbage collection until the new version refers to
+    /// them.
     async fn rewrite_blocks(
         &self,
         author: &Principal,
@@ -271,7 +273,7 @@ impl Blobs {
             let mut attempt = write.clone();
             attempt.condition.0.push(Precondition::Unchanged(stamp));
             match self.write(author, attempt, None).await {
-                // Another edit came first, but has left the bytes unchanged.
+                // Another edit came first, but has left the bytes unchanged, so try again.
                 Err(Error::Precondition(_))
                     if self.stamp_of_winner_with(blob, extent)? != stamp => {}
                 result => return result,

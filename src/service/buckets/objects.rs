@@ -84,6 +84,9 @@ impl Buckets {
         let author = arrived.author.clone();
         self.require(bucket, required).await?;
         let mut reserved = self.blobs.reserve(Some(blob), arrived, options).await?;
+        // The write must fail if the bucket was replaced since the upload began. With a multipart
+        // upload's record among its sources, it also fails if that is gone, and deletes it
+        // otherwise.
         if let RequiredBucket::Incarnation(incarnation, upload_record) = *required {
             if let Some(upload_record) = upload_record {
                 reserved.write.sources.push(upload_record);
@@ -235,6 +238,8 @@ impl Buckets {
 
     /// Submits a write into a bucket. If the core finds no settings for the bucket, but the bucket
     /// has objects or may be created, writes its default settings and tries again.
+    ///
+    /// `write.name` is the client's idempotency key, if it has sent one.
     pub(super) async fn write(
         &self,
         author: &Principal,
@@ -258,8 +263,9 @@ impl Buckets {
                 Err(Error::UnknownBucket) => {
                     Box::pin(self.restore_settings(bucket, required)).await?;
                 }
-                // This may be the answer to an earlier request of the same name, which had the same
-                // bytes from other sources.
+                // The log may only be repeating its rejection of an earlier request of the same
+                // name, which took the same bytes from other records. So try again under the next
+                // name.
                 Err(Error::SourceGone) if write.name.is_some() && !is_last_attempt => {}
                 result => return result,
             }
@@ -274,6 +280,8 @@ impl Buckets {
     /// disputed.
     fn require_time(&self, bucket: &str, change: &Change) -> Result<(), Error> {
         let (time, _) = self.blobs.driver.network_time();
+        // While the voters' clocks are being measured, which takes two seconds at most, the write
+        // goes ahead.
         if time.may_begin_retention() || matches!(time, NetworkTime::Measuring(_)) {
             return Ok(());
         }
@@ -297,6 +305,7 @@ impl Buckets {
     ) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
         self.require(name, required).await?;
+        // A bucket without settings is found only if it has objects.
         self.bucket(name)?.ok_or(Error::UnknownBucket)?;
         self.write_first_settings(name, |_| ()).await?;
         Ok(())

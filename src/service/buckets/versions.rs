@@ -257,8 +257,9 @@ impl Service {
             self.blobs.quotas.charge(author, RECORD_OVERHEAD).await?;
         }
 
-        // The leader enforces locks, by the time and the permission to bypass them that the edit
-        // carries.
+        // The leader enforces object locks. The clearance tells it the current time, and whether
+        // the author may bypass governance mode. With the default time, no retention counts as
+        // ended.
         let mut clearance = Clearance::default();
         let changes_existing_version =
             matches!(action, Action::Destroy(_) | Action::Annotate { .. });
@@ -481,6 +482,7 @@ impl Service {
 
         match (past, current) {
             (None, None) => Ok(None),
+            // The key did not exist then, so add a delete marker.
             (None, Some(_)) => Ok(Some(Action::Mark)),
             (Some(past), Some(current)) if self.have_same_content(bucket, past, current)? => {
                 Ok(None)

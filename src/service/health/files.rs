@@ -166,7 +166,8 @@ impl FileChecker {
             let Some(file) = self.file_of(key.blob, record) else {
                 continue;
             };
-            // A file whose blocks are all at this node is available.
+            // The caller wants only unreadable files, and one whose blocks are all here is
+            // readable.
             if threshold >= Safety::Unavailable && self.blocks.has_all(file.payload.blocks())? {
                 continue;
             }
@@ -215,9 +216,9 @@ impl FileChecker {
             .await?)
     }
 
-    /// Returns the uncounted file in a record. Returns `None` for a hidden record, an object of
-    /// another owner, and a record whose winner has no bytes, such as a tombstone or the settings
-    /// of a bucket.
+    /// Returns the file in a record, with its copies not yet counted. Returns `None` for an
+    /// internal record such as a part of an upload, for an object of another owner, and for a
+    /// record whose current version has no bytes, such as a tombstone or the settings of a bucket.
     fn file_of(&self, blob: BlobId, record: &Record) -> Option<CheckedFile> {
         let is_foreign_object = blob.is_of_key() && blob.owner() != Some(self.owner);
         if blob.is_hidden() || is_foreign_object {
@@ -273,6 +274,8 @@ impl FileChecker {
 /// Classifies a file by the count of its copies and by its age. `have_all_answered` says whether
 /// every member has answered, so that there can be no other copies.
 fn safety_of(count: FileCopies, have_all_answered: bool, age: Duration) -> Safety {
+    // A block of the file has no copy (`is_gone`), only copies that have failed a read or a check
+    // (`suspect`), or too few copies (`is_short`).
     if have_all_answered && count.is_gone {
         Safety::Lost
     } else if have_all_answered && count.suspect == Some(SuspectCause::Mismatch) {

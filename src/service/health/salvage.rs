@@ -54,6 +54,7 @@ impl Service {
             self.barriers.pass().await?;
         }
         let lost = self.find(blob, None)?;
+        // End the read transaction before waiting for other nodes.
         lost.release();
         let Found {
             version,
@@ -65,6 +66,7 @@ impl Service {
 
         let mut survivors = Vec::new();
         for (older, holder) in self.surviving_versions(blob).await? {
+            // Only a version that the current record has overwritten counts as older.
             if record.covers(&older)
                 && let Some(replacement) = replacement_for(&payload, &older)
             {
@@ -112,6 +114,9 @@ impl Service {
 
     /// Finds an object whose record this node has dropped, but whose bytes it still keeps. Fails if
     /// salvaging the object would revive a removed bucket's content or hide a later version.
+    ///
+    /// A node drops a record that the other nodes lack, assuming that it was deleted while the node
+    /// was away. The bytes stay for a day, in case that was wrong.
     pub fn find_dropped(&self, blob: BlobId) -> Result<Survivor, Error> {
         let dropped = self.store.dropped(blob)?.ok_or_else(not_dropped)?;
         if self.is_foreign_object(blob) {
@@ -173,6 +178,8 @@ impl Service {
 
     /// Returns the next page of the ids of objects that this node has dropped, leaving out those of
     /// other owners. The result is empty after the last page.
+    ///
+    /// A node drops an object that the other nodes lack, assuming that it was deleted meanwhile.
     pub fn dropped(&self, mut after: Option<BlobId>) -> Result<Vec<BlobId>, Error> {
         loop {
             let page = self.store.dropped_page(after, 1000)?;
@@ -238,8 +245,9 @@ impl Service {
         Ok(members.await?)
     }
 
-    /// Uploads the survivor's content as a new version of its file. Fails if the file has changed
-    /// since the survivor was found.
+    /// Uploads the content of `survivor`, an older version whose bytes still exist, as a new
+    /// version of its lost or dropped file. Fails if the file has changed since the survivor was
+    /// found.
     pub async fn salvage(
         &self,
         author: Principal,
@@ -255,6 +263,7 @@ impl Service {
             ..
         } = survivor;
 
+        // `lost` is the record to replace. An object whose record was dropped has none.
         let precondition = match &lost {
             Some(record) => Precondition::Clock(record.join()),
             None => Precondition::Absent,
@@ -311,7 +320,8 @@ impl Service {
         }
     }
 
-    /// Opens the whole content of a survivor, at the node that has it.
+    /// Opens the whole content of a survivor, an older version whose bytes still exist, at the node
+    /// that has it.
     async fn open_survivor(&self, survivor: &Survivor) -> Result<Opened, Error> {
         let file = File {
             extent: survivor.payload.extent(),

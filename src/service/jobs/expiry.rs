@@ -65,6 +65,8 @@ pub(crate) async fn run(service: &Service) {
 
 /// Examines one batch of due tasks, and replaces them in the schedule by their follow-up tasks.
 /// Returns whether the next batch should follow without a pause.
+///
+/// Every node keeps a schedule, but only the one that is in charge of expiry deletes anything.
 async fn examine_due_tasks(service: &Service) -> Result<bool, Error> {
     // This local check comes first, so that an idle node calls no other nodes.
     if service.store.due_tasks(service.now(), 1)?.is_empty() {
@@ -185,8 +187,9 @@ impl Sweep<'_> {
         Ok(next_tasks)
     }
 
-    /// Returns the subject of a task that examines a key again, and remembers `sighting` until
-    /// then.
+    /// Returns the subject of a task that examines the object `key` again. The task carries
+    /// `sighting`, the time at which this node first saw the object's versions with unreliable
+    /// dates.
     fn key_subject(&self, bucket: &str, key: &str, sighting: Option<Sighting>) -> Subject {
         let owner = self.service.buckets.owner;
         match sighting {
@@ -223,6 +226,7 @@ impl Sweep<'_> {
                 limit: BATCH,
             };
             let page = self.service.store.versions(owner, bucket, query, None)?;
+            // Each key has exactly one latest version, so this yields each key once.
             let keys: Vec<String> = page
                 .versions
                 .into_iter()
@@ -236,7 +240,9 @@ impl Sweep<'_> {
         Ok(vec![])
     }
 
-    /// Asks the leader to archive the losing versions of a record, if it has any.
+    /// Resolves concurrent writes to an object in a bucket with versioning: asks the leader to keep
+    /// the losing versions as earlier versions of the key. Returns a task to check again, unless
+    /// the record needs no such resolution.
     async fn resolve_conflict(&self, blob: BlobId) -> Result<NextTasks, Error> {
         let buckets = &self.service.buckets;
         let record = self.service.store.blob(blob)?.unwrap_or_default();
@@ -257,6 +263,7 @@ impl Sweep<'_> {
             };
             let options = WriteOptions::default();
             match buckets.submit(&Principal::Admin, edit, &options).await {
+                // The edit fails with `UnknownVersion` once no losing version is left.
                 Ok(_) | Err(Error::UnknownVersion) => {}
                 Err(error) => return Err(error),
             }
@@ -267,6 +274,8 @@ impl Sweep<'_> {
 
     /// Deletes a blob if all its live versions have expired. If they expire later, returns a task
     /// for that time.
+    ///
+    /// Only the node that is in charge of expiry deletes. Any other node schedules another check.
     async fn examine_blob(
         &self,
         blob: BlobId,
@@ -309,6 +318,9 @@ impl Sweep<'_> {
 
     /// Deletes the versions of a key that have expired under `rules`. Returns a task for the time
     /// when the next one expires, if any will.
+    ///
+    /// Only the node that is in charge of expiry deletes. Any other node schedules another check.
+    /// `earlier_sighting` is when this node first saw the key's versions with unreliable dates.
     async fn apply_rules(
         &self,
         bucket: &str,
@@ -341,6 +353,7 @@ impl Sweep<'_> {
             };
 
             // If the key has changed since it was listed, that change has scheduled it again.
+            // Index 0 was the current version, and only the current version has the key's own GUID.
             let has_become_current = index > 0 && blob == buckets.id(bucket, key);
             if version.written() != listed.stamp || has_become_current {
                 continue;
@@ -409,6 +422,9 @@ impl Sweep<'_> {
 /// Classifies `versions[index]` for the lifecycle rules. `versions` are those of one key, the
 /// newest first. Returns `None` for a current delete marker that still hides other versions,
 /// because no rule applies to it.
+///
+/// `sighting` and `now` stand in for the date of a version whose writer did not know the network's
+/// time.
 fn standing_of(
     versions: &[ListedObject],
     index: usize,
@@ -431,11 +447,12 @@ fn standing_of(
     }
 }
 
-/// Returns when this node first saw those versions of a key whose dates are unconfirmed, or `None`
-/// if there are none.
+/// Returns when this node first saw those versions of an object whose dates are unconfirmed,
+/// because their writers did not know the network's time. Returns `None` if there are no such
+/// versions.
 ///
-/// The `earlier` sighting stays in use while any version that it covers exists. Newer versions have
-/// tasks of their own, because each change schedules its key.
+/// The `earlier` sighting stays in use while any version that it includes still exists. Newer
+/// versions need not be considered then, because each write schedules another task for its object.
 fn sighting_of(
     versions: &[ListedObject],
     earlier: Option<Sighting>,
@@ -456,9 +473,9 @@ fn sighting_of(
     Some(Sighting { newest, time })
 }
 
-/// Returns when this node first saw the newest version of a blob whose date is unconfirmed: the
-/// `earlier` sighting if it is of that version, or else `now`. Returns `None` if all dates are
-/// confirmed.
+/// Returns when this node first saw the newest version of a blob whose date is unconfirmed, because
+/// its writer did not know the network's time. That is the `earlier` sighting if it is of that
+/// version, or else `now`. Returns `None` if all dates are confirmed.
 fn sighting_of_blob(record: &Record, earlier: Option<Sighting>, now: WallTime) -> Option<Sighting> {
     let newest = record
         .versions()
@@ -472,8 +489,11 @@ fn sighting_of_blob(record: &Record, earlier: Option<Sighting>, now: WallTime) -
     }
 }
 
-/// Returns the time from which the lifecycle periods of a version count: its date if that is
-/// confirmed, and otherwise the time at which this node first saw it.
+/// Returns the time from which the lifecycle periods of a version count.
+///
+/// That is its date, unless its writer did not know the network's time. The periods then count from
+/// when this node first saw the version: the time of `sighting` if that includes the version, and
+/// otherwise `now`.
 fn start_of(version: &ListedObject, sighting: Option<Sighting>, now: WallTime) -> WallTime {
     if version.date.is_confirmed {
         return version.date.time;
@@ -493,8 +513,10 @@ fn expiry_of_blob(record: &Record, sighting: Option<Sighting>) -> Option<WallTim
     expiries.into_iter().max()
 }
 
-/// Returns when a version of a blob expires, or `None` if it never does. If its date is
-/// unconfirmed, its lifetime counts from when this node first saw it.
+/// Returns when a version of a blob expires, or `None` if it never does.
+///
+/// If its writer did not know the network's time, its date may be wrong. Its lifetime then counts
+/// from `sighting`, the time at which this node first saw it.
 fn expiry_of_version(version: &Version, sighting: Option<Sighting>) -> Option<WallTime> {
     let expires = version.expires()?;
     let date = version.date();

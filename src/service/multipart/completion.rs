@@ -107,7 +107,7 @@ impl MultipartUploads {
         }
 
         // The first request may have ended before the object had its second copy, or before it
-        // closed a plain upload.
+        // deleted the upload's record. That is a separate step unless the log orders the upload.
         let copies = self.buckets.confirm(bucket, key).await?;
         if !id.is_ordered() && self.may_change(id) && self.live_upload(id)?.is_some() {
             self.clean_up(id, bucket).await;
@@ -204,7 +204,8 @@ impl MultipartUploads {
 
         let mut parts_to_copy = Vec::new();
         for (part, copies) in parts.iter().zip(&counts.files) {
-            // A suspect piece counts as lost here, because the client still has the bytes.
+            // A copy that has failed a read or a check (a suspect one) counts as lost here, because
+            // the client still has the bytes. The count is complete if all members have answered.
             let is_lost = counts.is_complete && (copies.is_gone || copies.suspect.is_some());
             if is_lost {
                 // If the part is gone because the upload was closed, report that instead.
@@ -257,8 +258,10 @@ impl MultipartUploads {
             result => return result,
         }
 
-        // That fails if the upload has changed, if an earlier log wrote the parts, or if they are
-        // plain and the write has a condition. In the last two cases, the blocks get new parts.
+        // The parts could not be taken over. If the upload has changed, the next two checks fail.
+        // Otherwise the log cannot use the parts' records: an earlier log wrote them, or they were
+        // written outside the log and this write has a condition. So write new records for the same
+        // blocks, and try again.
         self.check_open(upload)?;
         self.check_parts_unchanged(completion)?;
         let blob = self.buckets.id(&object.bucket, &object.key);

@@ -65,8 +65,8 @@ pub(super) fn charged_key(client: Client) -> Option<ChargedKey> {
     }
 }
 
-/// Returns the client of the pool that the record of an upload names. This reverses
-/// [`charged_key`].
+/// Returns the client whose share of unfinished uploads an upload counts against, given the access
+/// key in the upload's record. This reverses [`charged_key`].
 fn client_of(charged: Option<ChargedKey>) -> Client {
     match charged {
         Some(charged) if charged.is_presigned => Client::Links(charged.key),
@@ -94,6 +94,8 @@ impl MultipartUploads {
 
     /// Brings the permits into line with the records: each live upload that began at this node
     /// holds one, and all other permits are released.
+    ///
+    /// A permit is one unit of the node's limit on unfinished multipart uploads.
     pub(super) fn update_permits(&self) -> Result<(), Error> {
         let mut held = self.permits.held.lock();
         let me = self.store.identity().id;

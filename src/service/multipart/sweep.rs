@@ -93,21 +93,23 @@ impl Service {
     }
 
     /// Returns whether this node is the one to remove an upload that has ended. That is normally
-    /// the node where the upload began.
+    /// the node where the upload began. Another node steps in only if that node is absent, and the
+    /// upload has received no part for a while.
     async fn is_responsible_for(&self, id: UploadId) -> Result<bool, Error> {
         if id.node == self.id() {
             return Ok(true);
         }
         if id.is_ordered() {
+            // The log orders the records of this upload, so any node can delete them.
             // While the upload's node is down, one live node acts for it.
             let is_node_down = self.own_nodes(Some(id.node)).await?.is_empty();
             Ok(is_node_down
                 && self.has_no_part_for(id, INTERRUPTED_MILLIS)?
                 && self.is_in_charge("unfinished uploads").await?)
         } else {
-            // Every node removes the parts of a forgotten node itself. A holder merges another
-            // node's tombstone of a part only once it has the object that took the part over, and
-            // that object may be lost too.
+            // The upload's node is gone for good, so every node removes its own records of the
+            // parts. Another node's deletion might never take effect here: it is merged only after
+            // the object that was made from the parts, and that object may be lost too.
             let is_node_lost = self.multipart.has_lost_its_node(id).await?;
             Ok(is_node_lost && self.has_no_part_for(id, ABANDONED_MILLIS)?)
         }
@@ -127,7 +129,8 @@ impl Service {
             return Ok(false);
         };
 
-        // An unconfirmed date may be wrong, so count from when this node first saw the upload.
+        // A date is unconfirmed if its writer did not know the network's time. It may be wrong, so
+        // count from when this node first saw the upload, which `sightings` remembers.
         let date = version.date();
         let begun = if date.is_confirmed {
             date.time
@@ -135,7 +138,8 @@ impl Service {
             *sightings.entry(id).or_insert(now)
         };
 
-        // A node that is cut off may have outdated rules, so expiry also needs a majority.
+        // A node that is cut off may have outdated rules. `agreed_time` succeeds only if a majority
+        // of the voters answers.
         let expiry = self.lifecycle_expiry(&upload, begun)?;
         if expiry.is_some_and(|expiry| expiry <= now) && self.agreed_time().await.is_ok() {
             return Ok(true);

@@ -25,6 +25,7 @@ impl Service {
         let voters = log.epoch.voters.len();
         let absent = absent_voters(&log.epoch, &members);
         let is_majority_alive = 2 * absent.len() < voters;
+        // `has_no_source` means that this node has looked in vain for a node with complete records.
         let will_catch_up = is_majority_alive && !log.has_no_source;
         check_lost(barrier, will_catch_up)?;
 

@@ -116,7 +116,7 @@ fn embedded_in(jpeg: &[u8]) -> Option<Vec<u8>> {
     let orientation = exif
         .orientation()
         .and_then(|number| number.try_into().ok())
-        .unwrap_or(1);
+        .unwrap_or(1); // In Exif, 1 means upright.
     Some([JPEG_START, &orientation_segment(orientation), segments].concat())
 }
 

@@ -116,6 +116,8 @@ impl JoinState {
     /// table.
     fn check(&self, duty: Duty) -> Result<(), Error> {
         match self {
+            // `Unfilled` means that the node has yet to copy the records, and `Unconfirmed` that it
+            // has yet to catch up after a restore.
             Self::Copying => match duty {
                 Duty::RootKey | Duty::Clients => Err(Error::Unfilled),
                 Duty::Jobs => Ok(()),

@@ -96,6 +96,7 @@ impl Service {
             // changed, or a link is stalled.
             let uploads = self.blobs.counts.admitted.get();
             let activity = Some((status.live_members, status.counters.fetches, uploads));
+            // A stalled link passes small messages, but drops large ones.
             if activity == last_activity && self.links.stalled().is_empty() {
                 continue;
             }

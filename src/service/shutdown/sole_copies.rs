@@ -172,12 +172,14 @@ impl SoleCopies {
     }
 }
 
-/// Looks up a live version that names the block with that hash. Returns the block's size and
-/// record, and the id of that version, or `None` if there is no such version.
+/// Looks up a live version that refers to the block with that hash. Returns the block's size and
+/// record, as the `Missing` that the core takes for counting copies, and the id of that version.
+/// Returns `None` if there is no such version.
 pub(crate) fn describe_block(
     store: &Store,
     hash: ContentHash,
 ) -> Result<Option<(Missing, VersionId)>, StoreError> {
+    // Take the first of the records that refer to the block.
     let Some(key) = store.claimants(hash, KeyHash(0), 1)?.pop() else {
         return Ok(None);
     };

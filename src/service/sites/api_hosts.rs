@@ -28,7 +28,7 @@ const MAX_NAME: usize = 253;
 
 impl Service {
     /// Returns the API's host names in this node's copy of the owner's settings, together with the
-    /// used names that it has yet to save.
+    /// undeclared names that clients have used at this node, and that it has yet to save.
     pub fn api_hosts(&self) -> Result<ApiHosts, Error> {
         let unsaved = self.sites.unsaved_hosts.lock().clone();
         let mut hosts = self.owner_settings()?.hosts;
@@ -107,7 +107,8 @@ impl Service {
         }
     }
 
-    /// Saves the used names that their first requests could not save. Never returns.
+    /// Periodically saves the undeclared host names under which clients have used the API, in case
+    /// saving them failed during the request. Never returns.
     pub(super) async fn keep_saving_used_hosts(&self) {
         loop {
             sleep(SAVE_PAUSE).await;

@@ -127,8 +127,8 @@ impl KeptFiles {
 }
 
 impl Service {
-    /// Returns whether a bucket is served as a site with releases. A public access block suspends
-    /// that.
+    /// Returns whether a bucket is served as a site with releases. A public access block that
+    /// ignores ACLs suspends the site.
     pub fn shows_releases(&self, bucket: &str) -> Result<bool, StoreError> {
         let Some(Bucket { config, .. }) = self.buckets.bucket(bucket)? else {
             return Ok(false);
@@ -136,9 +136,9 @@ impl Service {
         Ok(config.has_releases() && !config.access_block().ignore_acls)
     }
 
-    /// Loads the head of a series (the list of its releases) as this node knows it, or `None` if
-    /// there is none. Fails if a full disk may have made this node miss a newer head, which may
-    /// have a password.
+    /// Loads the head of a site's releases or previews, which is the object that lists them, or
+    /// `None` if this node knows none. Fails if a full disk may have made this node miss a newer
+    /// head, which may have a password.
     pub fn site_head<'a>(
         &'a self,
         bucket: &'a str,

@@ -94,8 +94,9 @@ impl Service {
         }
     }
 
-    /// Builds the next release of `head` and its index, with the files of the release that has that
-    /// number. Returns `None` if one of those files, or an index, is missing.
+    /// Builds a new release that has the same files as the earlier release `number`, and returns it
+    /// with its index of files. `head` lists the site's releases. Returns `None` if one of those
+    /// files, or an index, is missing.
     async fn repeat_release(
         &self,
         site: &str,
@@ -120,8 +121,9 @@ impl Service {
             }
         }
 
-        // Like any new release, this one carries over files from the live release, instead of those
-        // that the target had carried over.
+        // A release also serves the files of its predecessor that open browser tabs may still
+        // request. These must now come from the live release, and not from the target's
+        // predecessor.
         let mut index = loaded_target.index.clone();
         index.carried.clear();
         index.carry_from(&loaded_live.index, &live.passwords, self.now());

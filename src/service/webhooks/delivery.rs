@@ -136,8 +136,9 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
             return Ok(false);
         }
 
-        // Gossip may bring a batch before an earlier one. After the barrier, the queue has no gaps
-        // up to the last batch that was seen before it.
+        // Events must be sent in order, but gossip may bring a batch before an earlier one. So note
+        // the last batch, catch up with the log, and send only the batches up to that one: among
+        // those, none can be missing.
         let last_seen = self
             .oldest_batches(PAGE)?
             .last()
@@ -179,6 +180,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
             .retain(|(id, _)| ids.contains(id));
 
         let error = self.send(webhook, &batches).await;
+        // The webhook's settings show its latest error, so update them when that changes.
         if error != webhook.error {
             if let Some(error) = &error {
                 tracing::warn!(

@@ -220,6 +220,7 @@ impl Rule {
             target = format!("/{}", target.trim_start_matches('/'));
         }
 
+        // A rule with parameters drops the query, and is not checked for a loop.
         if !self.parameters.is_empty() {
             return Some(target);
         }
@@ -249,6 +250,7 @@ impl Rule {
             escape_captures(captures)
         };
 
+        // A parameter of the rule such as `id=:id` captures a value from the query.
         for (name, expected) in &self.parameters {
             if let Some(placeholder) = expected.strip_prefix(':') {
                 let value = request.query().values.get(name.as_str())?;

@@ -79,6 +79,7 @@ impl LinkOptions {
             );
             return Err(Error::Invalid("bad-link", why));
         }
+        // Only a link with a quota accepts uploads.
         let allows_nothing = !self.may_read && self.quota.is_none();
         if allows_nothing || self.quota == Some(0) {
             let why = "A link for uploads needs a quota above zero.";
@@ -117,6 +118,8 @@ impl Service {
         self.prepare_link(shared).await?;
 
         let seed = ContentHash(clock::entropy().map_err(Error::internal)?);
+        // A node without the network secret draws a random secret. The URL of such a link cannot be
+        // shown again later.
         let secret = match self.derive_secret(seed) {
             Some(secret) => secret,
             None => LinkSecret(clock::random_bytes().map_err(Error::internal)?),
@@ -158,6 +161,8 @@ impl Service {
         let mut links = Vec::new();
         for (link, validity) in self.checked_links().await? {
             if validity.is_ok() && rights.may_manage(&link) {
+                // The derived secret is wrong if the link got a random one, or was made under
+                // another network secret.
                 let secret = self
                     .derive_secret(link.seed)
                     .filter(|secret| secret.digest() == link.digest);
@@ -204,6 +209,7 @@ impl Service {
 
         let bucket_path = path_of(bucket, "");
         for (link, validity) in self.checked_links().await? {
+            // Only a link with a quota accepts uploads.
             let accepts_uploads = validity.is_ok() && link.quota.is_some();
             if accepts_uploads && link.path.starts_with(&bucket_path) {
                 let id = link.id();
@@ -240,6 +246,7 @@ impl Service {
     ) -> Result<Principal, Error> {
         let id = secret.id();
         let link = self.read_fresh_link(id, resource, freshness).await?;
+        // The link was found by its id alone, so check that the client has the whole secret.
         if link.digest != secret.digest() {
             return Err(Denial::Link(Invalid::Unknown).into());
         }
@@ -250,7 +257,8 @@ impl Service {
             self.check_password(secret, hash, visit).await?;
         }
         let shared = self.shared_by(link.target, link.folder, resource)?;
-        // A link that only accepts uploads must not reveal that either.
+        // A link that only accepts uploads must not reveal which GUIDs are in its folder, so it
+        // opens nothing by GUID.
         if !link.may_read && matches!(resource, Resource::Blob(_)) {
             return Err(Denial::Link(Invalid::Unknown).into());
         }

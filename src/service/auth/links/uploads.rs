@@ -288,8 +288,8 @@ impl Service {
         id: LinkId,
         new_usage: impl Fn(&StoredLink) -> Result<u64, Error>,
     ) -> Result<(), Error> {
-        // Without a majority, all uploads fail at this barrier together, instead of one after the
-        // other under the lock.
+        // Catch up with the log before taking the lock. If no majority answers, all uploads then
+        // fail together, instead of timing out one after the other under the lock.
         self.barriers.pass().await?;
         let _charging = self.auth.link_uploads.charging.lock().await;
 
