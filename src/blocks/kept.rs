@@ -156,7 +156,7 @@ impl Blocks {
 
         self.await_room(block.size).await?;
         // A fetch needs the key of any one record that names the block.
-        let mut record_keys = self.store.claimants(block.hash, KeyHash(0), 1)?;
+        let mut record_keys = self.store.referrers(block.hash, KeyHash(0), 1)?;
         let key = record_keys.pop().ok_or(Error::NoHolder)?;
         // The first wait queues the request, and the second is for the block.
         let arrival = self.driver.want(Missing::new(block, key)).await;

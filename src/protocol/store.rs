@@ -122,7 +122,7 @@ pub trait Store {
     -> Result<Vec<Missing>, StoreError>;
 
     /// Returns the keys of at most `limit` committed records that name a block, starting at `from`.
-    fn claimants(
+    fn referrers(
         &self,
         hash: ContentHash,
         from: KeyHash,
@@ -148,7 +148,7 @@ pub trait Store {
 
     /// Returns at most `limit` blocks that committed records name, whether they are stored here or
     /// not, in the order of their hashes, starting after `after`.
-    fn claimed(
+    fn referenced(
         &self,
         after: Option<ContentHash>,
         limit: usize,

@@ -3,7 +3,7 @@
 //!
 //! The calls of the core are in the table of [`gossip_cdn_protocol::wire`], and have the protocol
 //! version in their envelope. The calls here have bodies of their own, so the version is in the
-//! query: `/gossip/purges?v=4`. It is not a header, because the headers of a call to the cache come
+//! query: `/gossip/purges?v=9`. It is not a header, because the headers of a call to the cache come
 //! from a client and go on to an origin.
 //!
 //! [`Peers::request`] makes these calls, and [`PeerContext::admit`] checks the caller and the

@@ -145,7 +145,7 @@ impl Database {
         // Readers wait for this lock.
         let mut current = self.database.write();
         *current = None;
-        match crate::unless_damaged(|| self.open_with_overlays(&path)) {
+        match crate::catch_corruption(|| self.open_with_overlays(&path)) {
             Ok(database) => *current = Some(database),
             Err(error) => tracing::warn!(
                 %error,

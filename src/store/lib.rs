@@ -614,19 +614,19 @@ impl Store {
 
     /// Guards a block like [`Self::guard`], but allows its copy to be handed off and become cache.
     /// The copy is not evicted while it is guarded.
-    pub fn pin_as_cache(&self, hash: ContentHash) -> BlockGuard {
+    pub fn guard_as_cache(&self, hash: ContentHash) -> BlockGuard {
         self.guard(hash).into_cache_guard()
     }
 
     /// Guards a block for a reader that will open it later. This never waits, so a deletion that is
     /// under way still removes the block.
-    pub fn pin_for_reader(&self, hash: ContentHash) -> BlockGuard {
+    pub fn guard_for_reader(&self, hash: ContentHash) -> BlockGuard {
         BlockGuard::new(&self.shared, hash)
     }
 
     /// Guards the blocks that `persist` pins durably. Hold the guards until `persist` is committed,
     /// because a transfer may bring the bytes before that. This never waits.
-    pub fn pin_ahead(&self, persist: &Persist) -> Vec<BlockGuard> {
+    pub fn guard_ahead(&self, persist: &Persist) -> Vec<BlockGuard> {
         newly_pinned(persist)
             .map(|hash| BlockGuard::new(&self.shared, hash))
             .collect()
@@ -759,14 +759,14 @@ fn newly_pinned(persist: &Persist) -> impl Iterator<Item = ContentHash> {
     })
 }
 
-/// Runs `read` like [`unless_damaged`], and converts its error into a [`StoreError`].
+/// Runs `read` like [`catch_corruption`], and converts its error into a [`StoreError`].
 fn reading<T>(read: impl FnOnce() -> Result<T, Error>) -> Result<T, StoreError> {
-    unless_damaged(read).map_err(store_error)
+    catch_corruption(read).map_err(store_error)
 }
 
 /// Runs an `operation` on the database. redb may panic on a damaged page, so this turns a panic
 /// into [`Error::Corrupted`].
-fn unless_damaged<T>(operation: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+fn catch_corruption<T>(operation: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     match catch_unwind(AssertUnwindSafe(operation)) {
         Ok(result) => result,
         Err(_) => Err(Error::Corrupted("a database page is corrupt".to_owned())),

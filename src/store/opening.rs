@@ -56,7 +56,7 @@ use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
-use super::{Identity, OpenError, Options, Shared, Usage, log, unless_damaged};
+use super::{Identity, OpenError, Options, Shared, Usage, catch_corruption, log};
 
 /// The state of an open store, and what its writer needs.
 type Opened = (Arc<Shared>, mpsc::Receiver<Request>, Committer);
@@ -88,11 +88,11 @@ fn try_open(
     let database = Database::new(options.cache_bytes, Arc::clone(&health), faults);
     let hasher = ItemHasher::new(&options.cluster);
 
-    // Recover the last commit. redb panics on some kinds of damage, hence `unless_damaged`.
+    // Recover the last commit. redb panics on some kinds of damage, hence `catch_corruption`.
     let must_check = triage_if_due(&folder, &database, &hasher).map_err(to_open_error)?;
     let path = database_path(&folder)?;
-    let db = unless_damaged(|| database.open(&path)).map_err(to_open_error)?;
-    let content = unless_damaged(|| recover(&folder, &db, &options, &hasher, must_check))
+    let db = catch_corruption(|| database.open(&path)).map_err(to_open_error)?;
+    let content = catch_corruption(|| recover(&folder, &db, &options, &hasher, must_check))
         .map_err(to_open_error)?;
     let FolderContent {
         journal,
@@ -109,9 +109,9 @@ fn try_open(
 
     // Decide who the node is, and whether it may use this folder.
     let view = || recent.view(|| database.begin_read());
-    let identity = unless_damaged(|| next_identity(&view()?, &options)).map_err(to_open_error)?;
-    let usage = unless_damaged(|| view()?.meta(tables::USAGE)).map_err(to_open_error)?;
-    let refusal = unless_damaged(|| reason_to_refuse(&view()?, &identity, &options))
+    let identity = catch_corruption(|| next_identity(&view()?, &options)).map_err(to_open_error)?;
+    let usage = catch_corruption(|| view()?.meta(tables::USAGE)).map_err(to_open_error)?;
+    let refusal = catch_corruption(|| reason_to_refuse(&view()?, &identity, &options))
         .map_err(to_open_error)?;
     if let Some(refusal) = refusal {
         return Err(refusal);
@@ -119,7 +119,7 @@ fn try_open(
     let identity = replace_key_if_asked(identity, &options)?;
     let contacts = invited_contacts(&identity, options.entry.as_ref())?;
     let offered_space =
-        unless_damaged(|| offered_space(&view()?, &identity)).map_err(to_open_error)?;
+        catch_corruption(|| offered_space(&view()?, &identity)).map_err(to_open_error)?;
 
     let damages = Damages::default();
     damages.count(|counts| *counts = damage);
@@ -161,7 +161,7 @@ fn try_open(
     });
 
     let mut committer = Committer::new(Arc::clone(&shared), journal);
-    unless_damaged(|| begin_incarnation(&shared, &mut committer, identity, contacts))
+    catch_corruption(|| begin_incarnation(&shared, &mut committer, identity, contacts))
         .map_err(to_open_error)?;
     Ok((shared, requests, committer))
 }
@@ -237,9 +237,9 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
         database::drop_page_cache(&File::open(path)?);
     }
 
-    let db = unless_damaged(|| database.open(&folder.database()))?;
+    let db = catch_corruption(|| database.open(&folder.database()))?;
     let must_check = true;
-    let content = unless_damaged(|| recover(folder, &db, options, hasher, must_check))?;
+    let content = catch_corruption(|| recover(folder, &db, options, hasher, must_check))?;
 
     // Replace everything in memory that describes the folder.
     shared
@@ -264,7 +264,7 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
 
 /// Returns the identity of this node after its store was reopened in the same process. The key in
 /// memory is used only if the disk has none.
-pub(super) fn identity_again(shared: &Shared) -> Result<Identity, Error> {
+pub(super) fn identity_after_reopening(shared: &Shared) -> Result<Identity, Error> {
     let options = Options {
         fresh_key: shared.identity.lock().secret,
         ..shared.options.clone()
@@ -273,7 +273,7 @@ pub(super) fn identity_again(shared: &Shared) -> Result<Identity, Error> {
 }
 
 /// Cleans up after the first commit of a reopened store. The blocks of running uploads stay.
-pub(super) fn keep_pinned(shared: &Shared) -> Result<(), Error> {
+pub(super) fn sweep_after_reopening(shared: &Shared) -> Result<(), Error> {
     shared
         .guards
         .release_unguarded(unreferenced_blocks(&shared.view()?)?);
@@ -487,7 +487,7 @@ impl FolderContent {
             self.recent.freeze(0).put_into(transaction)?;
             rows::drop_damaged(transaction, damaged)
         })?;
-        let usage = tables::to_json(&[], &rows::remake(db, hasher)?)?;
+        let usage = tables::to_json(&[], &rows::rebuild_derived_rows(db, hasher)?)?;
         change(db, Durability::Immediate, |transaction| {
             transaction
                 .open_table(tables::META.definition)?
@@ -691,7 +691,7 @@ fn enrolment_rows(
 /// came, or have not come yet.
 fn unreferenced_blocks(view: &View) -> Result<Vec<ContentHash>, Error> {
     let mut hashes = Vec::new();
-    for row in view.range(tables::UNOWNED, ..)? {
+    for row in view.range(tables::UNREFERENCED, ..)? {
         let (hash, _) = row?;
         hashes.push(ContentHash(*hash.value()));
     }

@@ -216,7 +216,7 @@ impl gossip_cdn_protocol::Store for Store {
 
     /// Returns the keys of at most `limit` records in which a live version refers to the block,
     /// from `from` on.
-    fn claimants(
+    fn referrers(
         &self,
         hash: ContentHash,
         from: KeyHash,
@@ -264,12 +264,12 @@ impl gossip_cdn_protocol::Store for Store {
         reading(|| self.shared.view()?.names(hash))
     }
 
-    fn claimed(
+    fn referenced(
         &self,
         after: Option<ContentHash>,
         limit: usize,
     ) -> Result<Vec<ContentHash>, StoreError> {
-        reading(|| self.shared.view()?.claimed(after, limit))
+        reading(|| self.shared.view()?.referenced(after, limit))
     }
 
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError> {

@@ -337,7 +337,7 @@ fn cache_margin(usage: DiskUsage, room: u64) -> u64 {
 impl Shared {
     /// Returns whether spare files may be evicted. That requires a remote tier that this node still
     /// owns.
-    pub(crate) fn may_shed(&self) -> bool {
+    pub(crate) fn may_evict_spares(&self) -> bool {
         self.remote.get().is_some_and(|link| !link.is_lost())
     }
 
@@ -348,7 +348,7 @@ impl Shared {
         // An offloaded block takes local space only while it has a spare file.
         let local_blocks = (usage.block_bytes + remote.spare_bytes).saturating_sub(remote.bytes);
         let mut evictable_blocks = usage.cached_bytes;
-        if self.may_shed() {
+        if self.may_evict_spares() {
             evictable_blocks += remote.spare_bytes;
         }
         LocalBytes {
@@ -403,8 +403,8 @@ impl Shared {
         let evictable = self.evictable_in_folder();
         let folder = match self.file_system() {
             Ok(disk) => Capacity {
-                size: disk.size.saturating_sub(disk.closed_to_blocks()),
-                free: (disk.free + evictable).saturating_sub(disk.closed_to_blocks()),
+                size: disk.size.saturating_sub(disk.unavailable_to_blocks()),
+                free: (disk.free + evictable).saturating_sub(disk.unavailable_to_blocks()),
             },
             // If the disk cannot be measured, the node keeps what it has and accepts no more.
             Err(_) => Capacity {
@@ -509,7 +509,7 @@ impl Shared {
             used: in_folder,
             allowed: match self.file_system() {
                 Ok(disk) => {
-                    let must_stay_free = disk.closed_to_blocks().saturating_add(margin);
+                    let must_stay_free = disk.unavailable_to_blocks().saturating_add(margin);
                     (in_folder + disk.free).saturating_sub(must_stay_free)
                 }
                 Err(_) => in_folder,

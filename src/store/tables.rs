@@ -33,7 +33,7 @@ pub(super) type KeyBytes = [u8; 24];
 /// A stamp of 8 bytes and a GUID of 16.
 pub(super) type StampBytes = [u8; 24];
 /// A reference from a record to a block: the block's hash and the record's key.
-pub(super) type OwnerBytes = [u8; 56];
+pub(super) type ReferenceBytes = [u8; 56];
 /// A record key, the hash waited for, the hash retained.
 pub(super) type RetainedBytes = [u8; 88];
 
@@ -131,13 +131,13 @@ tables! {
     7 INLINE: &[u8; 32] => &[u8], "inline_v1";
     /// Every reference from a record to a block, by hash and record key. The value is true if a
     /// live version names the block, and false if the record only retains it.
-    8 OWNERS: &[u8; 56] => bool, "owners_v1";
+    8 REFERENCES: &[u8; 56] => bool, "owners_v1";
     /// Blocks of covered versions, retained until other bytes are here. The key is the record
     /// key, the hash waited for, and the hash retained.
     9 RETAINED: &[u8; 88] => (), "retained_v1";
     /// Blocks here that no record refers to: uploads whose record is still on its way. Swept at
     /// start.
-    10 UNOWNED: &[u8; 32] => (), "unowned_v1";
+    10 UNREFERENCED: &[u8; 32] => (), "unowned_v1";
     /// Blocks that live versions name and that are not here, with their size and a record that
     /// names them.
     11 MISSING: &[u8; 32] => (u64, &[u8; 24]), "missing_v1";
@@ -339,18 +339,18 @@ pub(super) fn collectable_of(bytes: &[u8; 40]) -> (Stamp, BlobId) {
 }
 
 /// Returns the key of the reference from the record `key` to the block `hash`.
-pub(super) fn owner_bytes(hash: ContentHash, key: &KeyBytes) -> OwnerBytes {
+pub(super) fn reference_key(hash: ContentHash, key: &KeyBytes) -> ReferenceBytes {
     join(&hash.0, key)
 }
 
 /// Returns the key of the record that holds a reference.
-pub(super) fn owner_key(bytes: &OwnerBytes) -> KeyBytes {
+pub(super) fn referrer_key(bytes: &ReferenceBytes) -> KeyBytes {
     let (_hash, record) = halves::<32, 24>(bytes);
     record
 }
 
 /// Returns the least and the greatest key that a reference to the block `hash` can have.
-pub(super) fn owners_of(hash: ContentHash) -> (OwnerBytes, OwnerBytes) {
+pub(super) fn reference_bounds(hash: ContentHash) -> (ReferenceBytes, ReferenceBytes) {
     (join(&hash.0, &[0; 24]), join(&hash.0, &[u8::MAX; 24]))
 }
 
@@ -379,7 +379,7 @@ pub(super) fn awaited_hash(bytes: &RetainedBytes) -> ContentHash {
 
 /// Returns the least and the greatest key of the blocks that the record `key` retains until
 /// `awaited` has arrived.
-pub(super) fn retained_until(
+pub(super) fn retained_until_bounds(
     key: &KeyBytes,
     awaited: ContentHash,
 ) -> (RetainedBytes, RetainedBytes) {
@@ -388,7 +388,7 @@ pub(super) fn retained_until(
 }
 
 /// Returns the least and the greatest key that the record `key` can have in [`RETAINED`].
-pub(super) fn retained_by(key: &KeyBytes) -> (RetainedBytes, RetainedBytes) {
+pub(super) fn retained_bounds(key: &KeyBytes) -> (RetainedBytes, RetainedBytes) {
     (join(key, &[0; 64]), join(key, &[u8::MAX; 64]))
 }
 
@@ -421,7 +421,7 @@ pub(super) fn pin_of(key: &[u8; 64], log: &[u8; 16], period: u64) -> Pin {
 }
 
 /// Returns the least and the greatest key that a pin of the block `hash` can have.
-pub(super) fn pins_of(hash: ContentHash) -> ([u8; 64], [u8; 64]) {
+pub(super) fn pin_bounds(hash: ContentHash) -> ([u8; 64], [u8; 64]) {
     (join(&hash.0, &[0; 32]), join(&hash.0, &[u8::MAX; 32]))
 }
 

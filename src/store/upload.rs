@@ -326,7 +326,7 @@ fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::R
     let generation = shared.generation();
     let row = shared.on_any_disk(size, &mut Vec::new(), |disk| {
         let data = disk.temporary()?;
-        let room = shared.claim_room_in(&data, size, size)?;
+        let room = shared.reserve_room_in(&data, size, size)?;
         data.file.write_around_cache(0, buffer)?;
         drop(room);
         shared.place(hash, size, &data, None)

@@ -100,7 +100,7 @@ impl Memtables {
 
     /// Returns a handle to the views that were opened since the last call. Its strong count is zero
     /// once all of them are dropped.
-    pub(super) fn present_readers(&self) -> Weak<()> {
+    pub(super) fn current_readers(&self) -> Weak<()> {
         Arc::downgrade(&self.write(|layers| std::mem::take(&mut layers.readers)))
     }
 
@@ -880,7 +880,7 @@ mod tests {
     fn claims(store: &Store) -> String {
         let view = store.shared.view().unwrap();
         let owners: Vec<_> = view
-            .range(tables::OWNERS, ..)
+            .range(tables::REFERENCES, ..)
             .unwrap()
             .map(|row| {
                 row.map(|(pair, live)| (*pair.value(), live.value()))
@@ -889,7 +889,7 @@ mod tests {
             .collect();
         let [inline, unowned] = [
             view.range(tables::INLINE, ..).unwrap().count(),
-            view.range(tables::UNOWNED, ..).unwrap().count(),
+            view.range(tables::UNREFERENCED, ..).unwrap().count(),
         ];
         format!("{owners:?} {inline} {unowned}")
     }

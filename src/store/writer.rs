@@ -19,7 +19,7 @@ use gossip_cdn_protocol::StoreError;
 use queue::{Request, answer};
 use tokio::sync::mpsc;
 
-use super::{Shared, Usage, store_error, unless_damaged};
+use super::{Shared, Usage, catch_corruption, store_error};
 
 /// Most requests in a batch. A guess: about what arrives during an fsync of a slow disk.
 const MAX_REQUESTS: usize = 1024;
@@ -60,7 +60,7 @@ impl Writer {
             // After an error the rows stay in the journal, where the next opening finds them.
             return Ok(());
         }
-        unless_damaged(|| self.committer.checkpoint()).map_err(store_error)
+        catch_corruption(|| self.committer.checkpoint()).map_err(store_error)
     }
 
     /// Handles and answers one request. An ordinary change is committed in a batch with those
@@ -79,7 +79,7 @@ impl Writer {
             return;
         }
         if let Request::Checkpoint(_) = request {
-            let result = unless_damaged(|| self.committer.checkpoint_all());
+            let result = catch_corruption(|| self.committer.checkpoint_all());
             if let Err(error) = &result {
                 self.committer.fail(error);
             }

@@ -74,7 +74,7 @@ impl Placement {
         };
         let references = records
             .store()
-            .claimants(block.hash, KeyHash(0), MAX_REFERENCES)?;
+            .referrers(block.hash, KeyHash(0), MAX_REFERENCES)?;
         for (index, key) in references.into_iter().enumerate() {
             // Only the first few records are read. Of the others, only the owner in the GUID
             // counts.

@@ -133,7 +133,7 @@ impl Placement {
         let has_backlog = cx.transfers.count() >= MAX_WANTS / 2 || self.shard_queue.is_crowded();
         if !has_backlog || self.copies.is_none() {
             let limit = MAX_COUNTED - hashes.len();
-            let read_page = |after| cx.records.store().claimed(after, limit);
+            let read_page = |after| cx.records.store().referenced(after, limit);
             hashes.extend(self.repair_queue.take_sweep_page(now, limit, read_page)?);
         }
         Ok(hashes)
@@ -196,12 +196,12 @@ impl Placement {
         hash: ContentHash,
     ) -> Result<Option<RecordKey>, StoreError> {
         let store = cx.records.store();
-        let mut keys = store.claimants(hash, KeyHash(0), MAX_REFERENCES)?;
+        let mut keys = store.referrers(hash, KeyHash(0), MAX_REFERENCES)?;
         if keys.len() == MAX_REFERENCES {
             // There may be more references. A page from a random position gives each of them a
             // chance.
             let start = KeyHash(cx.rng.random());
-            keys.extend(store.claimants(hash, start, MAX_REFERENCES)?);
+            keys.extend(store.referrers(hash, start, MAX_REFERENCES)?);
         }
 
         // Keep one random record of each owner.

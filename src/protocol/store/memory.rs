@@ -119,7 +119,7 @@ impl Store for MemoryStore {
         Ok(0)
     }
 
-    fn claimants(
+    fn referrers(
         &self,
         _hash: ContentHash,
         _from: KeyHash,
@@ -147,7 +147,7 @@ impl Store for MemoryStore {
         Ok(None)
     }
 
-    fn claimed(
+    fn referenced(
         &self,
         _after: Option<ContentHash>,
         _limit: usize,

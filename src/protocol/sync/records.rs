@@ -305,7 +305,7 @@ impl<S: Store> Records<S> {
 
     /// Returns whether a live version refers to the block, in the store or in the overlay.
     pub(crate) fn is_named(&self, hash: ContentHash) -> Result<bool, StoreError> {
-        let first_committed = self.store.claimants(hash, KeyHash(0), 1)?;
+        let first_committed = self.store.referrers(hash, KeyHash(0), 1)?;
         if !first_committed.is_empty() {
             return Ok(true);
         }

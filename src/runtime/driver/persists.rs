@@ -41,8 +41,8 @@ struct Queued {
     persist: Persist,
     /// What to announce once it is durable.
     events: Vec<EventData>,
-    /// Protects the blocks that the persist pins, until it is written.
-    pins: Vec<Pin>,
+    /// Protects the blocks that the persist guards, until it is written.
+    guards: Vec<BlockGuard>,
 }
 
 /// A persist that the writer has.
@@ -54,7 +54,7 @@ pub(super) struct Submitted {
     pub(super) events: Vec<EventData>,
     result: oneshot::Receiver<Result<(), StoreError>>,
     submitted_at: Instant,
-    _pins: Vec<Pin>,
+    _pins: Vec<BlockGuard>,
 }
 
 impl Persists {
@@ -80,7 +80,7 @@ impl Persists {
         self.queued.push_back(Queued {
             persist,
             events,
-            pins,
+            guards,
         });
     }
 
@@ -154,7 +154,7 @@ impl Persists {
             events: queued.events,
             result,
             submitted_at: Instant::now(),
-            _pins: queued.pins,
+            _pins: queued.guards,
         });
         room.persist(queued.persist, reply);
     }

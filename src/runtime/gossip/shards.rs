@@ -201,7 +201,7 @@ async fn compute_hashes(
     let _guard = store.guard_for_reader(block.hash);
 
     // A fetch needs the key of any one record that names the block.
-    let key = store.claimants(block.hash, KeyHash(0), 1).ok()?.pop()?;
+    let key = store.referrers(block.hash, KeyHash(0), 1).ok()?.pop()?;
     let transfer = driver.want(Missing::new(block, key)).await;
     transfer.await.ok()?;
 

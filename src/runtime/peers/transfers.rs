@@ -475,7 +475,7 @@ async fn fetch_large(
             throttle
                 .count(
                     part.range().end - part.range().start,
-                    fetch_part(route, shards, missing, part),
+                    fetch_range(route, shards, missing, part),
                 )
                 .await
         };
@@ -489,14 +489,14 @@ async fn fetch_large(
 
 /// Downloads, verifies and writes one range of a large block. If the holder has only shards, reads
 /// the shards of all holders.
-async fn fetch_part(
+async fn fetch_range(
     route: &Route,
     shards: &ShardReader,
     missing: &Missing,
     part: RangeRequest,
 ) -> Result<(), FetchError> {
     if shards.is_located() {
-        return join_part(shards, missing, part).await;
+        return join_range(shards, missing, part).await;
     }
     let request = BlockRequest {
         hash: missing.hash,
@@ -506,7 +506,7 @@ async fn fetch_part(
     let mut pace = Pace::start();
     let mut response = post(route, "/gossip/block", request).await?;
     if response.status() == ONLY_SHARDS {
-        return join_part(shards, missing, part).await;
+        return join_range(shards, missing, part).await;
     }
 
     let (chunks, received) = mpsc::channel(MAX_BUFFERED_CHUNKS);
@@ -540,7 +540,11 @@ async fn fetch_part(
 
 /// Decodes the beginning of `part`, a range of a large block, from shards, and writes it. The
 /// caller's loop asks for the rest afterwards.
-async fn join_part(shards: &ShardReader, missing: &Missing, part: RangeRequest) -> Result<(), FetchError> {
+async fn join_range(
+    shards: &ShardReader,
+    missing: &Missing,
+    part: RangeRequest,
+) -> Result<(), FetchError> {
     let part = Arc::new(part.shortened());
     let reads = runs(Stripe::covering(&part.range()), MAX_STRIPES).map(|stripes| {
         let part = Arc::clone(&part);

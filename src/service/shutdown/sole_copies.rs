@@ -111,7 +111,7 @@ impl SoleCopies {
         let deadline = Instant::now() + SCAN_TIME;
         let mut after = None;
         while !self.is_complete && Instant::now() < deadline {
-            let page = self.store.claimed(after, MAX_COUNTED)?;
+            let page = self.store.referenced(after, MAX_COUNTED)?;
             self.check_blocks(&page).await?;
             after = page.last().copied();
             self.is_complete = page.len() < MAX_COUNTED;
@@ -180,7 +180,7 @@ pub(crate) fn describe_block(
     hash: ContentHash,
 ) -> Result<Option<(Missing, VersionId)>, StoreError> {
     // Take the first of the records that refer to the block.
-    let Some(key) = store.claimants(hash, KeyHash(0), 1)?.pop() else {
+    let Some(key) = store.referrers(hash, KeyHash(0), 1)?.pop() else {
         return Ok(None);
     };
     let record = store.record(key)?.unwrap_or_default();

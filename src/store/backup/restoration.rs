@@ -33,7 +33,7 @@ use crate::view::{Memtables, View};
 use crate::writer::committer::Committer;
 use crate::writer::queue::{BlockRow, Request};
 use crate::{
-    DiskSetting, INLINE_MAX, OpenError, Options, Shared, Store, opening, tables, unless_damaged,
+    DiskSetting, INLINE_MAX, OpenError, Options, Shared, Store, catch_corruption, opening, tables,
 };
 
 /// Memory for the database's pages, in bytes.
@@ -324,7 +324,7 @@ impl Imported {
 
 /// Runs `act`, which uses the database in `dir`, and converts its errors and panics.
 fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<T, OpenError> {
-    unless_damaged(act).map_err(|error| {
+    catch_corruption(act).map_err(|error| {
         if let Error::Io(source) = error {
             return OpenError::Io {
                 path: dir.to_owned(),

@@ -114,10 +114,10 @@ impl Store {
 
 /// Returns whether a blob of `owner`, or a blob without an owner, refers to the block.
 fn is_needed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool, Error> {
-    let (first, last) = tables::owners_of(hash);
-    for row in view.range(tables::OWNERS, &first..=&last)? {
+    let (first, last) = tables::reference_bounds(hash);
+    for row in view.range(tables::REFERENCES, &first..=&last)? {
         let (reference, _is_live) = row?;
-        let blob = tables::key_of(&tables::owner_key(reference.value())).blob;
+        let blob = tables::key_of(&tables::referrer_key(reference.value())).blob;
         if blob.owner().is_none_or(|blob_owner| blob_owner == owner) {
             return Ok(true);
         }

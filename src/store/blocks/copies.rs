@@ -66,7 +66,7 @@ impl View {
 
     /// Returns whether an undecided write has pinned a block.
     pub(crate) fn is_pinned(&self, hash: ContentHash) -> Result<bool, Error> {
-        let (first, last) = tables::pins_of(hash);
+        let (first, last) = tables::pin_bounds(hash);
         let mut pins = self.range(tables::PINS, &first..=&last)?;
         Ok(pins.next().transpose()?.is_some())
     }
@@ -78,11 +78,11 @@ impl View {
         hash: ContentHash,
         from: KeyBytes,
     ) -> Result<impl Iterator<Item = Result<KeyBytes, Error>>, Error> {
-        let first = tables::owner_bytes(hash, &from);
-        let (_, last) = tables::owners_of(hash);
-        let references = self.range(tables::OWNERS, &first..=&last)?;
+        let first = tables::reference_key(hash, &from);
+        let (_, last) = tables::reference_bounds(hash);
+        let references = self.range(tables::REFERENCES, &first..=&last)?;
         Ok(references.filter_map(|row| match row {
-            Ok((key, is_live)) if is_live.value() => Some(Ok(tables::owner_key(key.value()))),
+            Ok((key, is_live)) if is_live.value() => Some(Ok(tables::referrer_key(key.value()))),
             Ok(_) => None,
             Err(error) => Some(Err(error)),
         }))
@@ -104,7 +104,7 @@ impl View {
 
     /// Lists at most `limit` blocks that records refer to, in the order of their hashes, beginning
     /// after the hash `after`. Costs one seek for each block, however many records refer to it.
-    pub(crate) fn claimed(
+    pub(crate) fn referenced(
         &self,
         mut after: Option<ContentHash>,
         limit: usize,
@@ -127,13 +127,13 @@ impl View {
     ) -> Result<Option<ContentHash>, Error> {
         // A key in this table is the hash of a block, followed by the key of a record.
         let last_skipped_key = after.map(|hash| {
-            let (_first, last) = tables::owners_of(hash);
+            let (_first, last) = tables::reference_bounds(hash);
             last
         });
         let start = last_skipped_key
             .as_ref()
             .map_or(Bound::Unbounded, Bound::Excluded);
-        let mut references = self.range(tables::OWNERS, (start, Bound::Unbounded))?;
+        let mut references = self.range(tables::REFERENCES, (start, Bound::Unbounded))?;
         let Some(row) = references.next() else {
             return Ok(None);
         };
@@ -146,7 +146,7 @@ impl View {
     /// overwritten version until this block arrives, or this node's copy was damaged.
     pub(crate) fn awaits(&self, hash: ContentHash) -> Result<bool, Error> {
         for key in self.naming(hash, FIRST_KEY)? {
-            let (first, last) = tables::retained_until(&key?, hash);
+            let (first, last) = tables::retained_until_bounds(&key?, hash);
             let mut retained = self.range(tables::RETAINED, &first..=&last)?;
             if retained.next().transpose()?.is_some() {
                 return Ok(true);

@@ -137,7 +137,7 @@ impl Guards {
     }
 
     /// Returns whether the block has a guard that is not a cache guard.
-    pub(crate) fn forbid_handoff(&self, hash: ContentHash) -> bool {
+    pub(crate) fn forbids_handoff(&self, hash: ContentHash) -> bool {
         let state = self.state.lock();
         let all_guards = state.counts.get(&hash).copied().unwrap_or(0);
         let cache_guards = state.cache_counts.get(&hash).copied().unwrap_or(0);

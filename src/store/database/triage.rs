@@ -26,8 +26,8 @@ use super::Database;
 use super::checked::{Checked, Observer, PAGE, sums_path};
 use super::health::is_disk_error;
 use super::overlay::Overlay;
+use crate::catch_corruption;
 use crate::tables::{self, rows};
-use crate::unless_damaged;
 use crate::view::Memtables;
 
 /// The tables whose rows have a hash of their own, or are compared with the records after a triage.
@@ -94,7 +94,7 @@ impl Database {
     pub(crate) fn triage(&self, path: &Path, hasher: &ItemHasher) -> Result<(), Error> {
         // This creates the file of checksums if there is none.
         let file = self.open_files(path)?;
-        let is_intact = match unless_damaged(|| is_tree_intact(path)) {
+        let is_intact = match catch_corruption(|| is_tree_intact(path)) {
             Ok(is_intact) => is_intact,
             Err(error) if is_disk_error(&error) => return Err(error),
             Err(_) => false,
@@ -106,7 +106,7 @@ impl Database {
                 file.accept(page)?;
             }
         } else {
-            let damaged_pages = unless_damaged(|| find_damaged_pages(path, hasher))?;
+            let damaged_pages = catch_corruption(|| find_damaged_pages(path, hasher))?;
             // The new checksums hide the damage. So first make sure that the records are checked at
             // the next start, even after a crash.
             File::create(unchecked_path(path))?;
@@ -188,7 +188,7 @@ fn find_damaged_pages(path: &Path, hasher: &ItemHasher) -> Result<BTreeSet<u64>,
 
     // The hash of a record does not cover the SHA-256 of its content. So a damaged page may hold a
     // wrong record although all hashes match.
-    let records = rows::check_share(&view, hasher, 0..=u8::MAX)?;
+    let records = rows::check_partitions(&view, hasher, 0..=u8::MAX)?;
     if records.damaged.is_empty() && !mismatches.is_empty() {
         return Err(corrupt("a record"));
     }

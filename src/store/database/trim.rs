@@ -329,7 +329,7 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
 /// of an earlier commit is left. Returns false if the file system cannot punch holes.
 fn sweep(shared: &Shared, length: u64) -> io::Result<bool> {
     let marks = &shared.database.marks;
-    let readers = shared.recent.present_readers();
+    let readers = shared.recent.current_readers();
     while readers.strong_count() > 0 && !marks.is_cancelled() {
         std::thread::sleep(Duration::from_millis(10));
     }

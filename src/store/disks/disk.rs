@@ -99,7 +99,7 @@ impl Condition {
     fn free(&self) -> u64 {
         let kept_free = if self.is_shared {
             // The data folder on the same file system needs room for records too.
-            self.file_system.closed_to_blocks()
+            self.file_system.unavailable_to_blocks()
         } else {
             self.file_system.reserve
         };

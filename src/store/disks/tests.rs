@@ -308,11 +308,11 @@ async fn an_upload_whose_bytes_have_changed_on_its_disk_is_not_moved() {
 async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
     let machine = Machine::new(&[64]);
     let bytes = machine.put(1, LARGE).await;
-    let timeout_error = [
+    let hanging = [
         machine.root(0).join("blocks").join(shelf_and_name(&bytes)),
         machine.root(0).join("disk.json"),
     ];
-    for path in &timeout_error {
+    for path in &hanging {
         let pipe = path.with_extension("pipe");
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
         fs::hard_link(path, path.with_extension("real")).unwrap();
@@ -333,7 +333,7 @@ async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
     assert!(machine.states() == [DiskState::Offline] && !machine.store().holds(hash).unwrap());
     machine.put(2, 100).await;
 
-    for path in &timeout_error {
+    for path in &hanging {
         let _wakes_the_readers = fs::File::options()
             .read(true)
             .write(true)

@@ -33,7 +33,7 @@ use crate::journal::{CAPACITY, Journal};
 use crate::tables::{self, inline, rows};
 use crate::view::memtable::Memtable;
 use crate::view::{Memtables, View, read_rows};
-use crate::{INLINE_MAX, Store, opening, shards, unless_damaged};
+use crate::{INLINE_MAX, Store, catch_corruption, opening, shards};
 
 const PREFIX: &str = "damaged-";
 /// The files and folders that are set aside, in order. Once the last is gone, the data folder
@@ -150,14 +150,15 @@ impl Store {
     /// number of records. That is 0 if the store cannot be opened, or belongs to another network.
     fn import(&self, folder: &Path) -> Result<usize, StoreError> {
         let mismatches = Arc::<MismatchCounter>::default();
-        let Ok(database) = unless_damaged(|| mismatches.open(&folder.join("store.redb"))) else {
+        let Ok(database) = catch_corruption(|| mismatches.open(&folder.join("store.redb"))) else {
             return Ok(0);
         };
-        let journaled = unless_damaged(|| self.read_journal(folder, &database)).unwrap_or_default();
+        let journaled =
+            catch_corruption(|| self.read_journal(folder, &database)).unwrap_or_default();
         let old_view = || journaled.view(|| Ok(database.begin_read()?));
 
         let old_credentials: Option<NodeCredentials> =
-            unless_damaged(|| old_view()?.meta(tables::CREDENTIALS)).unwrap_or_default();
+            catch_corruption(|| old_view()?.meta(tables::CREDENTIALS)).unwrap_or_default();
         let old_network = old_credentials.map(|credentials| credentials.network.id);
         let network = self
             .identity()
@@ -172,7 +173,7 @@ impl Store {
         }
 
         // redb may panic when it closes a damaged database.
-        drop(unless_damaged(move || {
+        drop(catch_corruption(move || {
             drop(database);
             Ok(())
         }));
@@ -188,7 +189,7 @@ impl Store {
         partition: u8,
     ) -> Result<usize, StoreError> {
         let mismatches_before = mismatches.count();
-        let read = unless_damaged(|| {
+        let read = catch_corruption(|| {
             let view = old_view()?;
             let records = rows::intact_records(&view, &self.shared.hasher, partition)?;
             Ok((records, view))
@@ -296,7 +297,7 @@ impl Store {
         for block in records.iter().flat_map(|(_, record)| record.blocks()) {
             if block.size > INLINE_MAX as u64 {
                 self.adopt(block.hash);
-            } else if let Ok(Some(bytes)) = unless_damaged(|| inline::get(old_view, block.hash)) {
+            } else if let Ok(Some(bytes)) = catch_corruption(|| inline::get(old_view, block.hash)) {
                 small_writes.push(self.put_verified(block.hash, bytes));
             }
         }

@@ -59,7 +59,7 @@ impl<'a> Sink<'a> {
             let step = STEP.min(self.arrival.size.saturating_sub(offset));
             self.room = Some((
                 self.shared
-                    .claim_room_in(&self.arrival.data, self.arrival.size, step)?,
+                    .reserve_room_in(&self.arrival.data, self.arrival.size, step)?,
                 offset + step,
             ));
         }

@@ -237,7 +237,7 @@ impl Offloader {
             // Without --space, cache makes way only as the disk fills. Booking nothing waits for
             // that.
             tokio::runtime::Handle::current().block_on(booking.extend(0))?;
-            let _room = shared.claim_room(STEP as u64)?;
+            let _room = shared.reserve_room(STEP as u64)?;
             let chunk = read_verified(reader, offset..size.min(offset + STEP as u64))?;
             temporary.file.write_around_cache(offset, &chunk)?;
         }

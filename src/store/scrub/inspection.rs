@@ -165,7 +165,7 @@ impl Store {
                 if shared.queue.is_closed() {
                     return Err(redb::Error::DatabaseClosed);
                 }
-                checked.join(rows::check_share(
+                checked.join(rows::check_partitions(
                     &view,
                     &shared.hasher,
                     partition..=partition,

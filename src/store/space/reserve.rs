@@ -78,7 +78,7 @@ impl FileSystem {
     }
 
     /// Returns the bytes that blocks must leave free: the reserve and the headroom.
-    pub(crate) fn closed_to_blocks(self) -> u64 {
+    pub(crate) fn unavailable_to_blocks(self) -> u64 {
         self.reserve.saturating_add(self.headroom)
     }
 }
@@ -116,7 +116,7 @@ impl Shared {
             return Ok(disk.free >= bytes);
         }
         let unavailable = disk
-            .closed_to_blocks()
+            .unavailable_to_blocks()
             .saturating_add(reserved + queued + table_growth);
         Ok(disk.free >= bytes.saturating_add(unavailable))
     }
@@ -133,7 +133,7 @@ impl Shared {
 
     /// Reserves `bytes` in the data folder for a write to a block file, so that no other writer
     /// counts on the same room. Fails with [`io::ErrorKind::StorageFull`] if there is no room.
-    pub(crate) fn claim_room(&self, bytes: u64) -> io::Result<Reservation<'_>> {
+    pub(crate) fn reserve_room(&self, bytes: u64) -> io::Result<Reservation<'_>> {
         // Reserve first and check afterwards, so that concurrent callers see each other's bytes.
         self.reserved_bytes.fetch_add(bytes, Ordering::SeqCst);
         let reservation = Reservation {
@@ -146,14 +146,14 @@ impl Shared {
 
     /// Reserves room for writing `written` more bytes to `file`, on whichever disk it is. The file
     /// is to have `length` bytes in all.
-    pub(crate) fn claim_room_in(
+    pub(crate) fn reserve_room_in(
         &self,
         file: &TempFile,
         length: u64,
         written: u64,
     ) -> io::Result<Reservation<'_>> {
         if !file.disk().is_further() {
-            return self.claim_room(written);
+            return self.reserve_room(written);
         }
         // A further disk keeps its own account, so nothing is reserved in the data folder.
         file.grow(self.usage_of(file.disk()), length, written)?;
@@ -183,7 +183,7 @@ impl Shared {
 
     /// Returns whether the disk has little or no room for blocks.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.free_beyond(FileSystem::closed_to_blocks) < NEARLY_FULL
+        self.free_beyond(FileSystem::unavailable_to_blocks) < NEARLY_FULL
     }
 
     /// Returns how many bytes are free beyond the disk's `threshold`, minus those by which the
@@ -250,10 +250,10 @@ mod tests {
         )
         .unwrap();
         let most = store.shared.space().room / 3 * 2;
-        let first = store.shared.claim_room(most).unwrap();
-        assert!(store.shared.claim_room(most).is_err());
+        let first = store.shared.reserve_room(most).unwrap();
+        assert!(store.shared.reserve_room(most).is_err());
         drop(first);
-        assert!(store.shared.claim_room(most).is_ok());
+        assert!(store.shared.reserve_room(most).is_ok());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::Record;
 use redb::{Error, Key, Value};
 
 use super::indexes::{self, Action, IndexRows};
-use super::{KeyBytes, OwnerBytes, StoreTable};
+use super::{KeyBytes, ReferenceBytes, StoreTable};
 use crate::bucket_usage::{Counters, UsageChanges};
 use crate::view::View;
 use crate::{Usage, tables};
@@ -54,7 +54,7 @@ impl Digest {
         }
 
         for hash in BTreeSet::from_iter(record.blocks().map(|block| block.hash)) {
-            self.add_live_reference(&tables::owner_bytes(hash, key));
+            self.add_live_reference(&tables::reference_key(hash, key));
         }
     }
 
@@ -107,7 +107,7 @@ impl Digest {
     /// subtracted. So the two cancel out if the table is right.
     fn add_references(&mut self, view: &View) -> Result<(), Error> {
         let mut previous_hash = None;
-        for row in view.range(tables::OWNERS, ..)? {
+        for row in view.range(tables::REFERENCES, ..)? {
             let (reference, is_live) = row?;
             if !is_live.value() {
                 continue;
@@ -128,8 +128,8 @@ impl Digest {
         Ok(())
     }
 
-    fn add_live_reference(&mut self, reference: &OwnerBytes) {
-        self.apply(Action::Add, tables::OWNERS, reference, true);
+    fn add_live_reference(&mut self, reference: &ReferenceBytes) {
+        self.apply(Action::Add, tables::REFERENCES, reference, true);
     }
 
     /// Adds the counters that follow from the records.
@@ -244,7 +244,7 @@ mod tests {
             |transaction| flip(transaction, tables::CONFLICTS),
             |transaction| flip(transaction, tables::OBJECTS),
             |transaction| flip(transaction, tables::BUCKET_USAGE),
-            |transaction| flip(transaction, tables::OWNERS),
+            |transaction| flip(transaction, tables::REFERENCES),
             |transaction| flip(transaction, tables::MISSING),
         ];
         let mut fixture = filled().await.reopened();

@@ -30,10 +30,10 @@ use redb::{Database, Durability, Error, ReadableDatabase, WriteTransaction};
 use super::digest::Digest;
 use super::{encoding, summary};
 use crate::blocks::guards::Guards;
-use crate::tables::{self, KeyBytes, OwnerBytes, RetainedBytes};
+use crate::tables::{self, KeyBytes, ReferenceBytes, RetainedBytes};
 use crate::view::{Memtables, View};
 use crate::writer::commit::Batch;
-use crate::{Usage, opening, unless_damaged};
+use crate::{Usage, catch_corruption, opening};
 
 /// Most threads that check rows. A guess: more would wait for the same disk. Only these threads and
 /// that of [`crate::writer::checkpoint`] are not created by the node's `app` module. They end
@@ -85,7 +85,7 @@ impl Checked {
     /// Returns whether the stored indexes and the stored summary match the rows that were checked.
     /// A corrupt page of the database counts as a mismatch.
     pub(crate) fn matches_indexes(&self, view: &View) -> Result<bool, Error> {
-        let compared = unless_damaged(|| {
+        let compared = catch_corruption(|| {
             let digest = Digest::of_indexes(view)?;
             let summary = summary::kept(view, self.summary.sketch().hasher())?;
             let summary_matches = summary.is_none_or(|stored| stored == self.summary);
@@ -110,7 +110,7 @@ pub(crate) fn check(
         .min(MOST_THREADS);
     thread::scope(|scope| {
         let threads: Vec<_> = shares(thread_count)
-            .map(|share| scope.spawn(|| check_share(&view()?, hasher, share)))
+            .map(|share| scope.spawn(|| check_partitions(&view()?, hasher, share)))
             .collect();
 
         let mut checked = Checked::new(hasher);
@@ -134,7 +134,7 @@ fn shares(count: u8) -> impl Iterator<Item = RangeInclusive<u8>> {
 }
 
 /// Checks the rows of the records in these partitions.
-pub(crate) fn check_share(
+pub(crate) fn check_partitions(
     view: &View,
     hasher: &ItemHasher,
     partitions: RangeInclusive<u8>,
@@ -185,8 +185,8 @@ pub(crate) fn item(key: &KeyBytes, row: &[u8]) -> Result<Item, Error> {
     })
 }
 
-/// Removes the `damaged` records with all their references, and everything that [`remake`]
-/// rebuilds. The blocks of these records stay.
+/// Removes the `damaged` records with all their references, and everything that
+/// [`rebuild_derived_rows`] rebuilds. The blocks of these records stay.
 pub(crate) fn drop_damaged(
     transaction: &WriteTransaction,
     damaged: &[KeyBytes],
@@ -196,7 +196,7 @@ pub(crate) fn drop_damaged(
 }
 
 /// Removes the `damaged` records, and the rows by which they retain blocks. Also removes the
-/// references of all live versions, because [`remake`] adds those again.
+/// references of all live versions, because [`rebuild_derived_rows`] adds those again.
 fn remove_records(transaction: &WriteTransaction, damaged: &[KeyBytes]) -> Result<(), Error> {
     let mut records = transaction.open_table(tables::RECORDS.definition)?;
     for key in damaged {
@@ -204,9 +204,9 @@ fn remove_records(transaction: &WriteTransaction, damaged: &[KeyBytes]) -> Resul
     }
 
     let damaged: BTreeSet<&KeyBytes> = damaged.iter().collect();
-    let mut references = transaction.open_table(tables::OWNERS.definition)?;
-    references.retain(|reference: &OwnerBytes, is_live| {
-        let is_of_damaged_record = damaged.contains(&tables::owner_key(reference));
+    let mut references = transaction.open_table(tables::REFERENCES.definition)?;
+    references.retain(|reference: &ReferenceBytes, is_live| {
+        let is_of_damaged_record = damaged.contains(&tables::referrer_key(reference));
         !is_live && !is_of_damaged_record
     })?;
     let mut retained = transaction.open_table(tables::RETAINED.definition)?;
@@ -246,7 +246,10 @@ fn clear_derived_tables(transaction: &WriteTransaction) -> Result<(), Error> {
 /// missing blocks. Returns the new counters.
 ///
 /// Its commits are not durable. The caller's next durable commit brings them to the disk.
-pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, Error> {
+pub(crate) fn rebuild_derived_rows(
+    database: &Database,
+    hasher: &ItemHasher,
+) -> Result<Usage, Error> {
     let begin_read = || Ok(database.begin_read()?);
     let stored: Usage = Memtables::default()
         .view(begin_read)?

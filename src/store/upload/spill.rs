@@ -87,7 +87,7 @@ impl Spill {
             ..
         } = &mut self.written;
         let room =
-            shared.claim_room_in(data, *length + buffer.len() as u64, buffer.len() as u64)?;
+            shared.reserve_room_in(data, *length + buffer.len() as u64, buffer.len() as u64)?;
         data.file.write_around_cache(*length, buffer)?;
         drop(room);
         self.tree.update(buffer)?;

@@ -25,7 +25,7 @@ use crate::database::checked::PAGE;
 use crate::tables::summary;
 use crate::view::Memtables;
 use crate::view::memtable::Memtable;
-use crate::{Shared, tables, unless_damaged};
+use crate::{Shared, catch_corruption, tables};
 
 /// The part of the journal that a checkpoint covers.
 #[derive(Debug, Clone, Copy)]
@@ -68,7 +68,7 @@ impl Checkpoint {
         shared.is_checkpointing.store(true, Ordering::Relaxed);
         let checkpoint = move || {
             let result =
-                unless_damaged(|| put(&shared, &rows, until, shared.database.largest_commit()));
+                catch_corruption(|| put(&shared, &rows, until, shared.database.largest_commit()));
             shared.is_checkpointing.store(false, Ordering::Release);
             // The rows that arrived meanwhile may need the next checkpoint.
             shared.queue.wake();

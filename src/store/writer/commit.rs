@@ -175,7 +175,7 @@ impl<'guards> Batch<'guards> {
         }
         self.apply_floors(persist)?;
         for change in &persist.pins {
-            self.change_guard(*change)?;
+            self.change_pin(*change)?;
         }
         for (hash, change) in persist.keeping.iter() {
             self.change_keeping(*hash, *change)?;
@@ -372,7 +372,7 @@ impl<'guards> Batch<'guards> {
             self.remove_location(hash, size)?;
         }
         self.rows.remove(tables::BLOCKS, &hash.0);
-        self.rows.remove(tables::UNOWNED, &hash.0);
+        self.rows.remove(tables::UNREFERENCED, &hash.0);
         self.outcome.usage.blocks = self.outcome.usage.blocks.saturating_sub(1);
         self.outcome.usage.block_bytes = self.outcome.usage.block_bytes.saturating_sub(size);
         self.withdraw_from_remote(hash, size)
@@ -394,8 +394,8 @@ impl<'guards> Batch<'guards> {
 
     /// Deletes a block that is here, unless something refers to it or still uses it.
     ///
-    /// An unreferenced block that has to stay for now is noted in [`tables::UNOWNED`], so that the
-    /// next start deletes it if nothing else does.
+    /// An unreferenced block that has to stay for now is noted in [`tables::UNREFERENCED`], so that
+    /// the next start deletes it if nothing else does.
     fn delete_block_if_garbage(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         if self.references(hash)?.are_durable() {
             return Ok(());
@@ -404,7 +404,7 @@ impl<'guards> Batch<'guards> {
         // lock.
         let must_stay = self.keep_covered(hash)? || !self.guards.condemn(hash);
         if must_stay {
-            self.rows.insert(tables::UNOWNED, &hash.0, ());
+            self.rows.insert(tables::UNREFERENCED, &hash.0, ());
             return Ok(());
         }
 
@@ -413,7 +413,7 @@ impl<'guards> Batch<'guards> {
         self.unlist_block(hash, size)?;
         // Shards of the block may be left, which readers still need.
         if self.has_piece(hash)? {
-            self.rows.insert(tables::UNOWNED, &hash.0, ());
+            self.rows.insert(tables::UNREFERENCED, &hash.0, ());
         }
         Ok(())
     }
@@ -965,11 +965,11 @@ mod tests {
             let wait = ContentHash(*rest.first_chunk().unwrap());
             let hash = tables::retained_hash(row.value());
             assert!(
-                rows.has(tables::OWNERS, &tables::owner_bytes(hash, key))
+                rows.has(tables::REFERENCES, &tables::reference_key(hash, key))
                     .unwrap()
             );
             assert_eq!(
-                rows.get(tables::OWNERS, &tables::owner_bytes(wait, key))
+                rows.get(tables::REFERENCES, &tables::reference_key(wait, key))
                     .unwrap()
                     .map(|row| row.value()),
                 Some(true)
@@ -992,11 +992,13 @@ mod tests {
             here.is_subset(&referenced),
             "nothing is here that no record refers to"
         );
-        assert!(hashes(rows, tables::UNOWNED).is_empty() && hashes(rows, tables::INLINE) == here);
-        for row in rows.range(tables::OWNERS, ..).unwrap() {
+        assert!(
+            hashes(rows, tables::UNREFERENCED).is_empty() && hashes(rows, tables::INLINE) == here
+        );
+        for row in rows.range(tables::REFERENCES, ..).unwrap() {
             let (pair, live) = row.unwrap();
             let hash = ContentHash(*pair.value().first_chunk().unwrap());
-            let record = &heard.records[&tables::key_of(&tables::owner_key(pair.value()))
+            let record = &heard.records[&tables::key_of(&tables::referrer_key(pair.value()))
                 .blob
                 .0
                 .as_u128()];

@@ -28,7 +28,7 @@ use crate::blocks::damage::Noted;
 use crate::database::health::Degraded;
 use crate::journal::Journal;
 use crate::space::reserve;
-use crate::{Identity, Shared, opening, store_error, unless_damaged};
+use crate::{Identity, Shared, catch_corruption, opening, store_error};
 
 /// Writes the journal, and moves its rows into the tables.
 pub(crate) struct Committer {
@@ -139,7 +139,7 @@ impl Committer {
     /// cleans up.
     fn open_again(&mut self) -> Result<(), Error> {
         self.journal = opening::reopen(&self.shared)?;
-        unless_damaged(|| {
+        catch_corruption(|| {
             let identity = opening::identity_after_reopening(&self.shared)?;
             self.begin_generation(identity, BTreeSet::new(), Vec::new())?;
             opening::sweep_after_reopening(&self.shared)
@@ -162,7 +162,7 @@ impl Committer {
             answer_all(batch, &Err(error));
             return None;
         }
-        match unless_damaged(|| self.commit(&batch, released, noted)) {
+        match catch_corruption(|| self.commit(&batch, released, noted)) {
             Ok(outcome) => {
                 self.on_committed(&outcome);
                 self.shared.damages.clear(noted);
@@ -225,7 +225,7 @@ impl Committer {
         let mut changes = self.begin(released)?;
         // Set damaged copies aside first, because this batch may bring their replacements.
         for (hash, evidence) in noted {
-            changes.on_damage_report(*hash, evidence, self.shared.may_shed())?;
+            changes.on_damage_report(*hash, evidence, self.shared.may_evict_spares())?;
         }
         // Add the blocks before the records, so that no record of this commit finds them missing.
         // The order does not affect durability: the whole commit is atomic.

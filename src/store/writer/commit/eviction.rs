@@ -29,7 +29,7 @@ impl Batch<'_> {
         let space = &shared.space;
         for &(disk, bytes) in excess {
             let remaining = self.sweep(tables::CACHE, disk, bytes, space, Self::remove_cache)?;
-            if shared.may_shed() {
+            if shared.may_evict_spares() {
                 self.sweep(
                     tables::SPARE,
                     disk,

@@ -50,7 +50,7 @@ impl Batch<'_> {
     fn hand_off(&mut self, hash: ContentHash, piece: Piece, confirmed: Names) -> Result<(), Error> {
         // A cache guard does not prevent a handoff.
         let references = retention::References {
-            is_in_use: self.guards.forbid_handoff(hash),
+            is_in_use: self.guards.forbids_handoff(hash),
             ..self.references(hash)?
         };
         if !references.allow_handoff(piece, confirmed, self.rows.names(hash)?) {

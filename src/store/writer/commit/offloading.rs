@@ -166,7 +166,8 @@ impl Batch<'_> {
     }
 
     /// Handles damage to an offloaded block, which may exist both as a local file and as an object:
-    /// stops using the damaged one. `may_shed` says whether the remote tier can be relied on.
+    /// stops using the damaged one. `may_evict_spares` says whether the remote tier can be relied
+    /// on.
     ///
     /// Returns true if the block can still be read from the other one, and false if it cannot or is
     /// not offloaded.
@@ -175,7 +176,7 @@ impl Batch<'_> {
         hash: ContentHash,
         size: u64,
         evidence: &Evidence,
-        may_shed: bool,
+        may_evict_spares: bool,
     ) -> Result<bool, Error> {
         let Some(serial) = self.lookup(tables::OFFLOADED, hash)? else {
             return Ok(false);
@@ -186,7 +187,7 @@ impl Batch<'_> {
 
         // Deleting a damaged spare file is an eviction, and so needs a reliable remote tier. If the
         // file is gone already, there is nothing to lose.
-        let uses_object = !is_object_damaged && (may_shed || is_file_gone);
+        let uses_object = !is_object_damaged && (may_evict_spares || is_file_gone);
         if uses_object {
             if self.guards.condemn_files(hash) {
                 tracing::error!(

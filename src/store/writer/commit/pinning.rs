@@ -14,7 +14,7 @@ use crate::tables;
 
 impl Batch<'_> {
     /// Stores or removes the pin of an undecided write.
-    pub(super) fn change_guard(&mut self, change: PinChange) -> Result<(), Error> {
+    pub(super) fn change_pin(&mut self, change: PinChange) -> Result<(), Error> {
         match change {
             PinChange::Add(Pin {
                 hash,
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_partial_transfer_lasts_as_long_as_its_guard() {
+    async fn a_partial_transfer_lasts_as_long_as_its_pin() {
         let fixture = Fixture::new();
         let source = Fixture::new();
         let bytes = noise(300_000, 1);

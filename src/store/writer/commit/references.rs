@@ -63,12 +63,12 @@ impl Batch<'_> {
         size: u64,
     ) -> Result<(), Error> {
         self.rows
-            .insert(tables::OWNERS, &tables::owner_bytes(hash, key), true);
+            .insert(tables::REFERENCES, &tables::reference_key(hash, key), true);
         if self.has_piece(hash)? {
             // Whatever is stored of the block is no longer garbage.
             self.candidates.remove(&hash);
-            if self.rows.has(tables::UNOWNED, &hash.0)? {
-                self.rows.remove(tables::UNOWNED, &hash.0);
+            if self.rows.has(tables::UNREFERENCED, &hash.0)? {
+                self.rows.remove(tables::UNREFERENCED, &hash.0);
             }
             self.guards.on_referenced(hash);
         }
@@ -84,7 +84,7 @@ impl Batch<'_> {
         // The record no longer needs this block, so its older blocks must not wait for it.
         self.release(key, hash)?;
         self.rows
-            .insert(tables::OWNERS, &tables::owner_bytes(hash, key), false);
+            .insert(tables::REFERENCES, &tables::reference_key(hash, key), false);
         self.remove_reference_if_unused(key, hash)?;
         self.update_missing(hash)
     }
@@ -96,16 +96,16 @@ impl Batch<'_> {
         key: &KeyBytes,
         hash: ContentHash,
     ) -> Result<(), Error> {
-        let reference = tables::owner_bytes(hash, key);
+        let reference = tables::reference_key(hash, key);
         let is_live = self
             .rows
-            .get(tables::OWNERS, &reference)?
+            .get(tables::REFERENCES, &reference)?
             .is_some_and(|is_live| is_live.value());
         if is_live || self.is_retained(key, hash)? {
             return Ok(());
         }
 
-        self.rows.remove(tables::OWNERS, &reference);
+        self.rows.remove(tables::REFERENCES, &reference);
         self.candidates.insert(hash);
         // After an overwrite, but not after a delete, the block may stay a little longer for
         // readers at other nodes.
@@ -156,12 +156,12 @@ impl Batch<'_> {
 
     /// Returns the records that refer to a block.
     fn referrers(&self, hash: ContentHash) -> Result<Vec<Referrer>, Error> {
-        let (first, last) = tables::owners_of(hash);
+        let (first, last) = tables::reference_bounds(hash);
         let mut referrers = Vec::new();
-        for row in self.rows.range(tables::OWNERS, &first..=&last)? {
+        for row in self.rows.range(tables::REFERENCES, &first..=&last)? {
             let (reference, is_live) = row?;
             referrers.push(Referrer {
-                key: tables::owner_key(reference.value()),
+                key: tables::referrer_key(reference.value()),
                 is_live: is_live.value(),
             });
         }
@@ -183,11 +183,11 @@ impl Batch<'_> {
 
     /// Returns everything that protects a block from garbage collection.
     pub(super) fn references(&self, hash: ContentHash) -> Result<References, Error> {
-        let (first, last) = tables::owners_of(hash);
-        let mut referrers = self.rows.range(tables::OWNERS, &first..=&last)?;
+        let (first, last) = tables::reference_bounds(hash);
+        let mut referrers = self.rows.range(tables::REFERENCES, &first..=&last)?;
         let has_referrer = referrers.next().transpose()?.is_some();
         Ok(References {
-            is_claimed: has_referrer,
+            is_used_by_record: has_referrer,
             is_pinned: self.is_pinned(hash)?,
             is_deferred: self.rows.has(tables::DEFERRED, &hash.0)?,
             is_in_use: self.guards.is_guarded(hash),
@@ -292,7 +292,7 @@ impl Batch<'_> {
         key: &KeyBytes,
         awaited: ContentHash,
     ) -> Result<Vec<ContentHash>, Error> {
-        let (first, last) = tables::retained_until(key, awaited);
+        let (first, last) = tables::retained_until_bounds(key, awaited);
         let rows = self.rows.keys_between(tables::RETAINED, &first, &last)?;
         Ok(rows.iter().map(tables::retained_hash).collect())
     }
@@ -310,7 +310,7 @@ impl Batch<'_> {
         key: &KeyBytes,
         hash: ContentHash,
     ) -> Result<Vec<RetainedBytes>, Error> {
-        let (first, last) = tables::retained_by(key);
+        let (first, last) = tables::retained_bounds(key);
         let mut rows = Vec::new();
         let mut start = Bound::Included(first);
         loop {
@@ -325,7 +325,7 @@ impl Batch<'_> {
             if self.rows.has(tables::RETAINED, &row)? {
                 rows.push(row);
             }
-            let (_, end_of_group) = tables::retained_until(key, awaited);
+            let (_, end_of_group) = tables::retained_until_bounds(key, awaited);
             start = Bound::Excluded(end_of_group);
         }
     }
@@ -433,7 +433,7 @@ impl Batch<'_> {
             }
             if !is_live {
                 self.rows
-                    .remove(tables::OWNERS, &tables::owner_bytes(hash, &key));
+                    .remove(tables::REFERENCES, &tables::reference_key(hash, &key));
             }
         }
         Ok(())

@@ -33,7 +33,7 @@ impl Batch<'_> {
         self.outcome.usage.lost_shards += 1;
         if self.is_here(file)? {
             self.unmark_cache(file)?;
-            self.rows.remove(tables::UNOWNED, &file.0);
+            self.rows.remove(tables::UNREFERENCED, &file.0);
             self.guards.on_referenced(file);
             self.on_shard_found(file)?;
         }
@@ -128,10 +128,10 @@ impl Batch<'_> {
             self.forget_damage(block)?;
             if self.guards.is_still_read(block) {
                 // The shards stay until the readers are done, or until the next start.
-                self.rows.insert(tables::UNOWNED, &block.0, ());
+                self.rows.insert(tables::UNREFERENCED, &block.0, ());
                 continue;
             }
-            self.rows.remove(tables::UNOWNED, &block.0);
+            self.rows.remove(tables::UNREFERENCED, &block.0);
             for (shard, _) in shards {
                 self.unlist_shard(block, shard)?;
             }

@@ -20,12 +20,12 @@ impl Batch<'_> {
     /// Acts on a report that the copy of a block is damaged. The copy no longer counts as here, and
     /// whatever is left of its bytes stays as a suspect.
     ///
-    /// `may_shed` says whether the remote tier can be relied on.
+    /// `may_evict_spares` says whether the remote tier can be relied on.
     pub(crate) fn on_damage_report(
         &mut self,
         hash: ContentHash,
         evidence: &Evidence,
-        may_shed: bool,
+        may_evict_spares: bool,
     ) -> Result<(), Error> {
         let Some(copy) = self.rows.copy(hash)? else {
             return self.update_suspect(hash, evidence);
@@ -34,7 +34,7 @@ impl Batch<'_> {
             return Ok(());
         }
         let location = self.rows.location(hash)?;
-        let is_still_readable = self.fail_over(hash, copy.size, evidence, may_shed)?;
+        let is_still_readable = self.fail_over(hash, copy.size, evidence, may_evict_spares)?;
         if is_still_readable {
             return Ok(());
         }
@@ -168,9 +168,9 @@ impl Batch<'_> {
         }
         // Note whatever had to stay, so that the next start deletes it if nothing else does.
         if self.has_piece(hash)? {
-            self.rows.insert(tables::UNOWNED, &hash.0, ());
+            self.rows.insert(tables::UNREFERENCED, &hash.0, ());
         } else {
-            self.rows.remove(tables::UNOWNED, &hash.0);
+            self.rows.remove(tables::UNREFERENCED, &hash.0);
         }
         Ok(())
     }

@@ -111,7 +111,7 @@ impl Memory {
 }
 
 /// The blocks that are named on a disk by a version that is expected to stay.
-fn claimed(
+fn referenced(
     disk: &Platter,
     expected: &BTreeMap<BlobId, BTreeSet<VersionId>>,
 ) -> impl Iterator<Item = ContentHash> {
@@ -206,7 +206,7 @@ impl Checker {
             .extend(before.rows().chain(before.coded_blocks()));
         // If a covering version is lost, the version that it covered is live again, and its bytes
         // may be gone already.
-        let here = self.claimed(disks.iter().copied());
+        let here = self.referenced(disks.iter().copied());
         let all = self
             .made
             .values()

@@ -103,7 +103,7 @@ impl Store for View {
             .collect())
     }
 
-    fn claimants(
+    fn referrers(
         &self,
         hash: ContentHash,
         from: KeyHash,
@@ -138,7 +138,7 @@ impl Store for View {
         Ok(self.0.borrow().names(hash))
     }
 
-    fn claimed(
+    fn referenced(
         &self,
         after: Option<ContentHash>,
         limit: usize,

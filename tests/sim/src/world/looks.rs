@@ -51,7 +51,7 @@ impl World {
         let platters: Vec<_> = running.iter().map(|host| host.disk.platter()).collect();
         let here = self
             .checker
-            .claimed(platters.iter().map(|platter| &**platter));
+            .referenced(platters.iter().map(|platter| &**platter));
         let gap = running.iter().find_map(|host| {
             self.checker.gap(
                 host.number,

@@ -371,7 +371,7 @@ impl World {
             keeps.hashes = self.hosts[number]
                 .disk
                 .view()
-                .claimed(None, MAX_COUNTED)
+                .referenced(None, MAX_COUNTED)
                 .into_iter()
                 .flatten()
                 .collect();

@@ -358,12 +358,12 @@ pub(super) fn code_of(host: &Host, settings: NetworkSettings, hash: ContentHash)
             .blocks()
             .any(|block| block.hash == hash && code.applies_to(block.size))
     };
-    let claimants = host
+    let referrers = host
         .disk
         .view()
-        .claimants(hash, KeyHash(0), usize::MAX)
+        .referrers(hash, KeyHash(0), usize::MAX)
         .ok()?;
-    claimants
+    referrers
         .into_iter()
         .all(|key| key.blob.owner() == Some(OwnerId::FOUNDER) && is_large(key))
         .then_some(code)
