@@ -1,5 +1,5 @@
 //! Tracks what this node's replica of the log is currently doing, for status reports. The state
-//! names are those of the table in proposal 0013, where a "transaction" is one round of Paxos.
+//! names are those of the founding documents, where a "transaction" is one round of Paxos.
 //!
 //! Four activities can run concurrently, and each has its own state: leading a round (as leader),
 //! voting in a round (as participant), fetching missing parts of the log, and serving the log to a
