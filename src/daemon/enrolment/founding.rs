@@ -65,10 +65,18 @@ impl Opening<'_> {
         if let JoinState::Waiting(waiting) = state {
             return Ok(waiting);
         }
+        // A restored node that is already taking over has only its old ids left to remember.
+        let mut restore = state.restore().cloned();
+        if restore.is_none() && !state.old_ids().is_empty() {
+            restore = Some(Restore {
+                old_ids: state.old_ids().to_vec(),
+                ..Restore::default()
+            });
+        }
         let waiting = Waiting {
             key: SecretKey::from(self.fresh_key),
             plan: None,
-            restore: state.restore().cloned(),
+            restore,
         };
         self.state_file
             .set_state(JoinState::Waiting(waiting.clone()))?;

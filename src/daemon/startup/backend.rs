@@ -81,7 +81,8 @@ impl Backend {
             &state_file.state(),
         );
         let driver_store = store.clone();
-        let build = move || build_driver(core, driver_store, transfers, lan, inbox);
+        let join_state = state_file.clone();
+        let build = move || build_driver(core, join_state, driver_store, transfers, lan, inbox);
         let driver_ended = spawn_driver(&driver_thread.handle(), build, health.guard()).await?;
 
         let archiving = archive::run(store.clone(), dir.to_owned(), driver.joined());
@@ -180,6 +181,7 @@ fn named_credentials(identity: Identity, name: Option<String>) -> Option<Credent
 /// Builds the driver of the protocol core. Call this on the thread on which the driver will run.
 fn build_driver(
     config: node::Config,
+    state_file: StateFile,
     store: Store,
     transfers: Transfers,
     lan: Option<Lan>,
@@ -193,7 +195,16 @@ fn build_driver(
 
     let clock = Clock::new();
     let core_store = store.clone();
-    let build = Box::new(move || build_core(config.clone(), &core_store, clock));
+    let build = Box::new(move || {
+        let mut config = config.clone();
+        // A later core has heard from no member yet. Once the node has joined, that core must not
+        // take a member that is down for a predecessor.
+        if state_file.state() == JoinState::Member {
+            config.is_joining = false;
+            config.old_ids.clear();
+        }
+        build_core(config, &core_store, clock)
+    });
     Driver::new(inbox, build, clock, store, peers, transfers, lan)
 }
 
