@@ -371,7 +371,8 @@ pub fn make_dir(path: &Path) -> io::Result<()> {
         Some(_) | None => Path::new("."),
     };
     make_dir(parent)?;
-    DirBuilder::new().mode(0o700).create(path)?;
+    // With `recursive`, it is no error if another node has just created the same folder.
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     sync_dir(parent)
 }
 
