@@ -73,10 +73,11 @@ pub(crate) fn key_id(request: &HttpRequest) -> String {
     }
 }
 
-/// Authenticates a request, and counts it against its client's limit of concurrent requests.
+/// Authenticates a request, and counts it against its client's limit of concurrent requests. Only a
+/// locked node checks credentials; an open one lets everybody in.
 ///
-/// `key` and `blob` are what the path names. They are stored in the request, together with the
-/// principal, for the extractors.
+/// `key` is the object key and `blob` the GUID that the path names. They are stored in the request,
+/// together with the principal, for the extractors.
 pub(crate) async fn admit(
     request: &HttpRequest,
     service: &Service,
@@ -162,8 +163,9 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Authorizes a request like [`check`], but after the read barrier that the request needs. Use it
-/// when the response depends on the stored state of `resource`.
+/// Authorizes a request like [`check`], but first waits until this node is as up to date as the
+/// request needs (a read barrier). Use it when the response depends on the stored state of
+/// `resource`.
 pub(crate) async fn check_fresh(
     request: &HttpRequest,
     right: Right,
@@ -179,7 +181,8 @@ pub(crate) async fn check_fresh(
         let (exposure, prefetch) = service
             .authorize_download(&principal, &freshness, resource, range_of)
             .await?;
-        // The route's read uses the bytes that were fetched ahead.
+        // `authorize_download` may have begun to fetch the content. Leave that in the request, for
+        // the route to use.
         if let Some(prefetch) = prefetch {
             request.extensions_mut().insert(prefetch);
         }
@@ -193,9 +196,10 @@ pub(crate) async fn check_fresh(
     Ok(())
 }
 
-/// Returns how fresh the reads of a request must be. The request must have passed [`admit`].
+/// Returns how up to date the reads of a request must be. The request must have passed [`admit`].
 ///
-/// The value is stored in the request, so that all its reads know whether a barrier has passed.
+/// The value also remembers whether the request has passed a read barrier, which waits for all
+/// acknowledged writes. It is stored in the request, so that all its reads share that one wait.
 pub(crate) fn freshness(request: &HttpRequest) -> Rc<Freshness> {
     if let Some(freshness) = request.extensions().get::<Rc<Freshness>>() {
         return Rc::clone(freshness);
@@ -240,15 +244,20 @@ pub(crate) fn allow(request: &HttpRequest, exposure: Exposure) {
     *strictest = exposure.max(*strictest);
 }
 
-/// Removes from a response whatever the client, a shared cache or another origin must not get. Adds
-/// the HTTP Basic challenge to a 401 response, except for browsers.
+/// Finishes the response of any route: removes whatever the client, a shared cache or another
+/// origin must not get. Adds the HTTP Basic challenge to a 401 response, except for browsers.
+///
+/// Each successful access check stores an `Exposure` in the request, which says who else may see
+/// the response. A success without one was never authorized, and is replaced with an error.
 pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
     let status = response.status();
     let exposure = request.extensions().get::<Exposure>().copied();
     match exposure {
         Some(exposure) => exposure.confine(response.headers_mut()),
+        // An error may have occurred before the access check, so it passes unchanged.
         None if status.is_client_error() || status.is_server_error() => {}
-        // The default service lists the methods of a path. Health checks of proxies ask for that.
+        // So does the list of a path's methods, which the default service sends without an access
+        // check. Health checks of proxies ask for it.
         None if status == StatusCode::NO_CONTENT && request.method() == Method::OPTIONS => {}
         // No extractor has authorized the request, so fail closed.
         None => {
@@ -342,16 +351,17 @@ pub(crate) fn link_query(request: &HttpRequest) -> Option<String> {
     Some(format!("{}={token}", link::PARAMETER))
 }
 
-/// Determines who sent a request to a locked node. `resource` is the object or blob that the path
-/// names.
+/// Determines who sent a request to a locked node (one that requires access keys). `resource` is
+/// the object or blob that the path names.
 ///
 /// An access key takes precedence. A shared link is used only if the client could not otherwise
-/// read `resource`, or uploads without a key.
+/// read `resource`, or uploads without an access key.
 async fn authenticate(
     request: &HttpRequest,
     service: &Service,
     resource: Option<Resource<'_>>,
 ) -> Result<Principal, Error> {
+    // The `Authorization` header has either an access key or the password of a shared link.
     let credential = credential(request.headers());
     let password = credential
         .as_deref()
@@ -386,13 +396,13 @@ async fn authenticate(
         return authenticate_link(request, service, &visit, resource).await;
     }
 
+    // A client without an access key may read a blob outside buckets only if its record says that
+    // it is public. The record of a new blob may still be on its way, so wait for it.
     if let Resource::Blob(blob) = resource
         && !blob.is_of_key()
         && !has_key
     {
-        // Only the record says whether a blob is public, so wait for the record of a new blob to
-        // arrive. For an object, whose GUID can be guessed, this wait would reveal whether it
-        // exists.
+        // Objects get no such wait: their GUIDs can be guessed, so it would reveal which exist.
         service.blobs.record(blob).await?;
     }
     Ok(principal)
@@ -424,6 +434,7 @@ async fn authenticate_key(
         });
     }
     if matches!(principal, Principal::Admin) {
+        // This exempts the operator's address from the limit on TLS handshakes.
         gossip::on_operator(request);
     }
     Ok(principal)
@@ -459,7 +470,8 @@ async fn authenticate_link(
         .await?;
 
     if matches!(principal, Principal::Link(_)) {
-        // The route's reads reuse any barrier that the check of the link has passed.
+        // Checking the link may have waited for this node to catch up (a read barrier). Store
+        // `freshness`, so that the route's reads do not wait again.
         request.extensions_mut().insert(Rc::new(freshness));
         if visit.password.is_some() {
             cookies::issue(request, service);
@@ -468,8 +480,8 @@ async fn authenticate_link(
     Ok(principal)
 }
 
-/// Returns whether a request for an origin contains a Gossip CDN access key, which must not be
-/// forwarded there.
+/// Returns whether a request that is about to be proxied to an origin server contains an access key
+/// of this network, which the origin must not see.
 pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> Result<bool, Error> {
     if request.headers().get_all(header::AUTHORIZATION).count() > MAX_CREDENTIALS {
         return Err(Error::Invalid(
@@ -484,8 +496,8 @@ pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> Result<bo
         .is_some_and(|value| value.as_bytes().to_ascii_lowercase().starts_with(b"bearer"));
     let address = request::sender_of(request).address;
     for credential in possible_credentials(request.headers()) {
-        // No application has a bearer token with the id of the root key, so such a token counts as
-        // a key even if its secret is wrong.
+        // A bearer token with the id of the root key cannot be meant for the origin, so it counts
+        // as our access key even if its secret is wrong.
         if is_bearer && has_root_key_id(service, &credential) {
             return Ok(true);
         }

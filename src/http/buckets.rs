@@ -450,7 +450,8 @@ fn bad_settings(detail: &str) -> Error {
     Error::Invalid("bad-settings", detail.to_owned())
 }
 
-/// Rejects strong consistency on a guest's node, whose buckets cannot have it.
+/// Rejects a request for strong consistency on the node of a guest (an invited owner), whose
+/// buckets are always eventually consistent.
 fn check_consistency(service: &Service, requested: Option<Consistency>) -> Result<(), Error> {
     if requested == Some(Consistency::Strong) && !service.barriers.orders_buckets() {
         let why = "This node belongs to a guest, whose buckets are always eventual.";

@@ -99,7 +99,10 @@ pub(crate) fn of_request(request: &HttpRequest, error: Error) -> HttpError {
 }
 
 /// Builds the error response for an upload or a message whose body may not have been read to its
-/// end. The body is kept alive for as long as the connection.
+/// end.
+///
+/// The body is handed to the connection. The server then closes the connection after the response,
+/// instead of reading a body of any length to its end.
 pub(crate) fn refuse_upload(request: &HttpRequest, error: Error, body: Body) -> HttpResponse {
     if matches!(error, Error::BodyStalled(_))
         && let Ok(state) = State::of(request)

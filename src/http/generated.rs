@@ -6,7 +6,8 @@ use gossip_cdn_schema::preconditions::ReadOutcome;
 use gossip_cdn_server::preconditions::preconditions_of;
 use gossip_cdn_service::Error;
 
-/// Fails if `If-Match` names a tag, because none can match (RFC 9110 section 13.1.1).
+/// Checks the preconditions of a request for a generated response, such as a listing. That has no
+/// entity tag, so this fails if `If-Match` names one (RFC 9110 section 13.1.1).
 pub(crate) fn check_preconditions(request: &HttpRequest) -> Result<(), Error> {
     match preconditions_of(request.headers()).of_response(None, None) {
         ReadOutcome::Failed => Err(Error::Precondition(None)),

@@ -179,7 +179,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(readiness::readyz);
     routes.add(endpoints::openapi);
     mount_buckets(routes);
-    // Last, so that a key never hides another route.
+    // `/BUCKET/KEY` matches almost any path, so it comes last and hides no other route.
     mount_objects(routes);
 }
 
@@ -197,7 +197,8 @@ fn mount_blobs(routes: &mut Routes<'_>) {
     routes.add(versions::versions);
     routes.add(holders::holders);
     routes.add(holders::qr);
-    // After `/versions`, `/holders` and `/qr`, which are never the name in a link.
+    // The routes for `/blobs/{id}/{name}` must follow `/versions`, `/holders` and `/qr`, or they
+    // would take those words for a file name.
     routes.add(download::preflight_named);
     routes.add(download::index);
     routes.add(upload::replace_named);
@@ -397,8 +398,10 @@ pub async fn admit(
     Ok(response)
 }
 
-/// Responds with `error` to a request that reaches no route. Its unread body is kept alive for as
-/// long as the connection.
+/// Responds with `error` to a request that reaches no route.
+///
+/// The unread body is handed to the connection. The server then closes the connection after the
+/// response, instead of reading a body of any length to its end.
 async fn reject(mut request: ServiceRequest, error: Error) -> actix_web::Result<ServiceResponse> {
     let problem = errors::of_request(request.request(), error);
     let payload = request.extract::<actix_web::web::Payload>().await?;
@@ -409,8 +412,8 @@ async fn reject(mut request: ServiceRequest, error: Error) -> actix_web::Result<
     Ok(request.error_response(problem))
 }
 
-/// Parses the key or blob that a request names, and authenticates the request. Refuses
-/// preconditions on anything but a file, because no other route evaluates them.
+/// Parses the object key or the blob GUID in a request's path, and authenticates the request.
+/// Refuses preconditions on anything but a file, because no other route evaluates them.
 async fn examine(request: &HttpRequest) -> Result<(), Error> {
     let service = auth::service_of(request)?;
     let key = KeyPath::parse(request, service)?;

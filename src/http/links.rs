@@ -30,8 +30,8 @@ fn as_seen(request: &HttpRequest, own_address: &str) -> String {
     }
 
     let connection = request.connection_info();
-    // The command line sends the admin key over node-to-node TLS, which browsers cannot use. So
-    // such a connection does not count as HTTPS.
+    // Node-to-node TLS, over which the command line sends the admin key, does not count as HTTPS,
+    // because a browser could not open such a link. `caller_of` recognises those connections.
     let is_https =
         request.conn_data::<Encrypted>().is_some() && gossip::caller_of(request).is_none();
     let scheme = if is_https {

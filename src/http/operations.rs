@@ -23,7 +23,8 @@ pub fn note_kind(request: &HttpRequest) {
     note(request, |details| details.kind = kind);
 }
 
-/// Derives the labels of a request from its method and path.
+/// Returns the API and the operation under which the metrics count a request, judging by its method
+/// and path.
 fn kind_of(request: &HttpRequest) -> RequestKind {
     let method = request.method();
     let path = request.path();
@@ -69,7 +70,8 @@ pub(crate) fn is_for_file(request: &HttpRequest) -> bool {
     }
 }
 
-/// Returns the labels of a request for a file or a folder.
+/// Returns the API and the operation under which the metrics count a request for a file or a
+/// folder.
 pub(crate) fn file_request_kind(api: &'static str, method: &Method) -> RequestKind {
     let operation = match *method {
         Method::GET => "download",
@@ -88,9 +90,11 @@ pub(crate) fn note_subject(request: &HttpRequest, service: &Service, key: Option
     note(request, |details| details.counted_for = subject);
 }
 
-/// Returns the bucket that a request is for, or [`Subject::Blobs`] for any other file. Returns
-/// `None` if the request is not for a file or a folder, or if its path names another owner's
-/// bucket.
+/// Returns what the traffic statistics count a request for: its bucket, or [`Subject::Blobs`] for a
+/// file outside buckets. `key` is the bucket and the object key in the request's path, if any.
+///
+/// Returns `None` if the request is not for a file or a folder, or if its path names another
+/// owner's bucket.
 fn subject_of(request: &HttpRequest, service: &Service, key: Option<&KeyPath>) -> Option<Subject> {
     if let Some(path) = key {
         // `PUT /NAME` looks like the path of a bucket, but uploads a blob.

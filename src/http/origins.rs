@@ -69,6 +69,8 @@ pub(crate) async fn purge(
     let (host, path) = query.host_and_path()?;
     auth::audit(&request, Action::Admin);
     request::note(&request, |details| details.subject = Some(host.clone()));
+    // A permission can name a host as if it were a bucket. Any other name needs the right on the
+    // whole node.
     let resource = if is_host_name(&host) {
         Resource::Bucket(&host)
     } else {

@@ -180,11 +180,12 @@ fn render_status(status: &Status, file_count: u64) -> String {
     )
 }
 
-/// Renders the upload section: a form on an open node, and only a curl command on a locked one.
+/// Renders the upload section: a form on an open node, and only a curl command on a locked one,
+/// which requires an access key.
 fn render_upload_form(service: &Service, base_url: &str) -> String {
     let base_url = Text(base_url);
     let form = if service.settings.is_locked {
-        // A plain form cannot send a header, and the key must not be in a cookie.
+        // An HTML form cannot send the access key in a header, and the key must not be in a cookie.
         format!(
             "<p class=\"soft\">Uploading to this node requires an access key. From a terminal: \
              <code>curl -u ID:SECRET -T FILE {base_url}/</code></p>"

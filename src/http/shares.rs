@@ -242,6 +242,7 @@ pub(crate) async fn share(
 ) -> Result<HttpResponse, HttpError> {
     audit(&request, Action::Admin);
     let shareable = find_shareable(&request, &service, &query, Right::Read).await?;
+    // This gives the bucket, if there is one, the incarnation that `sign_link` needs.
     service.prepare_link(&shareable.shared).await?;
     let seconds = query.seconds.unwrap_or(WEEK);
     let token = service.sign_link(&principal, &shareable.shared, seconds)?;
@@ -357,7 +358,8 @@ async fn find_shareable(
     let exposure = service
         .authorize_fresh(&principal, &freshness(request), right, resource)
         .await?;
-    // What is public today may be private tomorrow, so the key itself must have the right.
+    // The check also passes if the resource is public. But it may be private tomorrow, so the
+    // access key itself must have the right. Only then is the exposure `Private`.
     let is_granted_by_key = exposure == Exposure::Private;
     if !is_granted_by_key {
         return Err(Denial::Lacks(right).into());
@@ -444,10 +446,11 @@ async fn path_to(service: &Service, shared: &Shared) -> Result<String, Error> {
 }
 
 /// Returns the path of a link to `blob`. Fails if the blob is unknown or deleted, or is an earlier
-/// version of an object.
+/// (archived) version of an object.
 async fn path_to_file(service: &Service, blob: BlobId) -> Result<String, Error> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let Some(winner) = record.winner() else {
+        // A GUID that is derived from a bucket and a key names an object.
         if blob.is_of_key() {
             let why = "There is no such object. To share a folder, end its name with a slash.";
             return Err(Error::NotFound("unknown-key", why.to_owned()));
@@ -460,7 +463,8 @@ async fn path_to_file(service: &Service, blob: BlobId) -> Result<String, Error> 
         return Err(Error::Conflict("earlier-version", why.to_owned()));
     }
 
-    // A version that lost against a concurrent delete can still be read, and so it can be shared.
+    // Even if the winner is a deletion, a concurrent write that lost against it can still be read,
+    // and so it can be shared.
     let has_content = record
         .versions()
         .iter()

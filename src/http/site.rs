@@ -47,8 +47,8 @@ pub(crate) struct FolderQuery {
     after: Option<String>,
 }
 
-/// Responds to a `GET` or `HEAD` of an object or a folder. The caller must have authorized the
-/// read.
+/// Responds to a `GET` or `HEAD` of an object or a folder. If that is missing or deleted, sends the
+/// bucket's `404.html` where possible. The caller must have authorized the read.
 pub(crate) async fn respond(
     request: &HttpRequest,
     service: &Data<Service>,
@@ -66,7 +66,8 @@ pub(crate) async fn respond(
         result => return result,
     };
 
-    // The bucket's error page could leak a shared link in the URL to another server.
+    // A request with a shared link gets no error page, because the page could leak the link in its
+    // URL to another server.
     let page = path.with_key("404.html".to_owned());
     let may_send_page = auth::carried_link(request).is_none()
         && auth::check(request, Right::Read, page.resource()).is_ok();
@@ -79,6 +80,7 @@ pub(crate) async fn respond(
         }
     }
 
+    // If not even the bucket's top folder exists, report an unknown path, not a missing object.
     let top_folder = path.with_key(String::new());
     if has_folder(service, &top_folder)? {
         Err(not_found)
@@ -97,9 +99,10 @@ async fn serve_file(
 ) -> Result<HttpResponse, Error> {
     let started = Instant::now();
     let blob = path.id();
-    let winner = service.find_live(blob)?;
-    if winner.is_none() {
-        // The object may appear during this barrier, so the following code looks it up again.
+    let current = service.find_live(blob)?;
+    // This node may be behind, so catch up (a read barrier) before concluding that the object is
+    // missing. `has_object` and `download::find` below then look again.
+    if current.is_none() {
         service
             .barriers
             .after_miss(&auth::freshness(request), path.resource())
@@ -118,8 +121,8 @@ async fn serve_file(
     query.version = query
         .version
         .filter(|version| version.parse::<VersionId>().is_ok());
-    let found = match winner.filter(|_| query.version.is_none()) {
-        Some(winner) => winner,
+    let found = match current.filter(|_| query.version.is_none()) {
+        Some(current) => current,
         None => download::find(request, service, blob, &query).await?,
     };
     Download {
@@ -136,8 +139,8 @@ async fn serve_file(
 
 /// Returns whether the client should be redirected from `/docs` to the folder `/docs/`.
 ///
-/// A program that sends neither a key nor a query may be an anonymous S3 client. It expects a 404,
-/// because a folder is not an object.
+/// All clients are, except a program that sends neither an access key nor a query, outside a site.
+/// That may be an anonymous S3 client, which expects a 404 because a folder is not an object.
 fn expects_folder_redirect(
     request: &HttpRequest,
     service: &Service,
@@ -161,7 +164,8 @@ async fn serve_folder(
     let listing = Resource::Listing(path.owner, &path.bucket, &path.key);
     let is_site = policy == ContentPolicy::Site;
 
-    // If there is nothing to show, this node may be behind. Pass a read barrier, and look again.
+    // If there is nothing to show, this node may be behind. `after_miss` lets it catch up, and
+    // returns true if it is worth looking again.
     let mut exists = has_folder(service, path)?;
     let mut has_index = has_object(service, &index)?;
     let has_content = exists && (has_index || auth::check(request, Right::Read, listing).is_ok());

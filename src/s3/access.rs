@@ -116,8 +116,9 @@ impl AccessCheck {
         self.named_key.get().is_some()
     }
 
-    /// Returns the verdict on a request that has been handled. A request that was refused before
-    /// its sender was known gets the strictest verdict.
+    /// Returns what the access check has decided about the response: who may cache it, and which
+    /// web pages may read it. A request that was refused before its sender was known gets the
+    /// strictest verdict.
     pub(crate) fn verdict(&self) -> &Verdict {
         self.verdict.get_or_init(|| Verdict {
             exposure: Exposure::Private,
@@ -142,7 +143,8 @@ impl AccessCheck {
         let mut call = Call::new(request, login.principal);
         let authorized = call.authorize(operation, bucket, key).await;
 
-        // A page that may read the response may also read a refusal, so the verdict comes first.
+        // Record who may read the response before failing, because a web page that may read a
+        // success may also read a refusal.
         let exposure = *authorized.as_ref().unwrap_or(&Exposure::Private);
         let is_public = PUBLIC.contains(&operation) && exposure == Exposure::Public;
         let readable_by = if login.is_proven || is_public || has_allowed_origin(request) {
@@ -166,8 +168,9 @@ impl AccessCheck {
         {
             call.import = Some(Box::pin(call.admit_import(header, bucket)).await?);
         }
-        // An operation on an object leaves this to `Call::bucket`, so that a read that finds its
-        // object reads no settings.
+        // Create the buckets that the node's settings name. An operation on an object leaves this
+        // to `Call::bucket`, so that a read that finds its object need not read the bucket's
+        // settings.
         if key.is_none() {
             call.create_implicit_buckets(bucket).await?;
         }
@@ -181,8 +184,8 @@ impl AccessCheck {
         Ok(call)
     }
 
-    /// Sets the verdict on a form that is posted to `bucket`. Any page may post a form, so any page
-    /// may learn why it was refused.
+    /// Records who may read the response to a form that is posted to `bucket`. Any web page may
+    /// post a form, so any page may learn why it was refused.
     pub(crate) fn begin_form(&self, bucket: &str) {
         self.verdict.get_or_init(|| Verdict {
             exposure: Exposure::Private,
@@ -232,7 +235,8 @@ impl Call {
             .map_err(access_error)
     }
 
-    /// Checks that the client may read a resource, and passes the barrier that the read needs.
+    /// Checks that the client may read a resource, after waiting until this node is as up to date
+    /// as the read needs (a read barrier). Returns who else may see the response.
     pub(super) async fn check_read(&self, resource: Resource<'_>) -> Result<Exposure, ApiError> {
         self.service
             .authorize_fresh(&self.principal, &self.freshness, Right::Read, resource)
@@ -270,14 +274,16 @@ impl Call {
         Ok(())
     }
 
-    /// Checks the right that the operation has declared. An operation that has declared none is not
-    /// implemented.
+    /// Checks that the client has the right that `operation` needs on the bucket or the object
+    /// `key`. Returns who else may see the response. Fails with NotImplemented for an unknown
+    /// operation.
     async fn authorize(
         &self,
         operation: &str,
         bucket: Option<&str>,
         key: Option<&str>,
     ) -> Result<Exposure, ApiError> {
+        // Only a few operations can work without an access key, and none with a wrong one.
         if !PUBLIC.contains(&operation) || matches!(self.principal, Principal::Rejected(_)) {
             self.principal
                 .require_key()
@@ -304,6 +310,7 @@ impl Call {
             }
         };
 
+        // A download may begin to fetch its range while it is being authorized.
         if operation == "GetObject" {
             let range_of = |size| {
                 let range = s3s::dto::Range::parse(self.request.header("range")?).ok()?;
@@ -317,6 +324,7 @@ impl Call {
             self.prefetch.set(prefetch);
             return Ok(exposure);
         }
+        // A read first lets this node catch up, as far as the request needs.
         if right.is_reading() {
             return self
                 .service

@@ -56,6 +56,7 @@ pub fn serve(
     Box::pin(serve_unboxed(received))
 }
 
+/// Answers an S3 request, and records it for the log and the metrics.
 async fn serve_unboxed(mut received: ServiceRequest) -> actix_web::Result<ServiceResponse> {
     note(received.request(), |details| {
         details.kind = RequestKind::other("s3");
@@ -79,7 +80,8 @@ async fn serve_unboxed(mut received: ServiceRequest) -> actix_web::Result<Servic
     if let Some(bucket) = &access.verdict().bucket {
         metrics::count_for_bucket(&request.http, response.status(), bucket);
     }
-    // Otherwise the server would read the rest of a refused upload, however long that is.
+    // Hand the unread body of a refused request to the connection, which then closes after the
+    // response. Otherwise the server would read the rest of the body, however long that is.
     if !response.status().is_success()
         && let Some(given_up) = received.conn_data::<RefusedBody>()
     {
@@ -91,6 +93,7 @@ async fn serve_unboxed(mut received: ServiceRequest) -> actix_web::Result<Servic
 /// Returns the bucket for which the traffic statistics count a request, even if it is refused.
 /// Returns `None` for a forwarded request, because the node that forwards it has counted it.
 fn traffic_subject(request: &Request) -> Option<Subject> {
+    // A request counts as forwarded only if a trusted node has sent it.
     if let Some(caller) = caller_of(&request.http)
         && validation::may_be_forwarded(&request.http)
         && let Ok(Some(true)) = request.service.trusts(caller)
@@ -132,6 +135,7 @@ fn answer_preflight(request: &Request) -> Option<HttpResponse> {
 /// Validates a request and runs its operation. Counts a wrong signature as a failed login.
 async fn handle(access: &Rc<AccessCheck>) -> Result<Response, ApiError> {
     let request = &access.request;
+    // The caller has already answered a proper CORS preflight.
     if request.http.method() == Method::OPTIONS {
         return Err(api_error!(
             InvalidRequest,
@@ -148,6 +152,7 @@ async fn handle(access: &Rc<AccessCheck>) -> Result<Response, ApiError> {
         run_s3s(access, Hooks::new(access, plain_sender)).await
     };
 
+    // A success is returned at once. A failure may have been a guess at a secret.
     let error_code = match &result {
         Ok(Response::S3s(response)) if !response.status().is_success() => code_in(response),
         Err(error) => Some(error.code().to_owned()),
@@ -181,7 +186,8 @@ fn new_service(hooks: &Hooks) -> S3ServiceBuilder {
     service
 }
 
-/// Replaces what `s3s` has written, if the operation has returned a [`Substitute`].
+/// Replaces what `s3s` has written, if the operation has attached a [`Substitute`]: a response that
+/// `s3s` cannot produce itself. Any other response passes unchanged.
 fn apply_substitute(mut response: s3s::HttpResponse) -> Result<Response, ApiError> {
     match response.extensions_mut().remove() {
         None => {}

@@ -52,7 +52,8 @@ impl Call {
         Ok(result?)
     }
 
-    /// Returns the bucket of that name, with settings that are as fresh as the request needs.
+    /// Returns the bucket of that name. Unlike `Self::bucket`, it first waits until this node is as
+    /// up to date as the request needs (a read barrier), so that the settings are current.
     pub(super) async fn fresh_bucket(&self, name: &str) -> Result<Bucket, ApiError> {
         self.service
             .barriers

@@ -38,9 +38,13 @@ pub(super) fn keeps_cache_headers(
     (has_stored_header || has_requested_header) && is_public(config, object)
 }
 
-/// Sets the caching headers of a finished response, by the rules of this module.
+/// Sets the headers that say whether caches may store a finished response. `exposure` says who may
+/// see it besides the client.
 pub(super) fn restrict(access: &AccessCheck, exposure: Exposure, headers: &mut HeaderMap) {
     let request = &access.request;
+    // The response to an unsigned request is never stored. The native API answers the same URLs, so
+    // a cache could serve S3's XML to a website's visitors. Under a bucket's own host name, only S3
+    // answers, so that cannot happen.
     if !access.has_named_key() && bucket_in_host(&request.http).is_none() {
         headers.insert(
             header::CACHE_CONTROL,
@@ -54,11 +58,13 @@ pub(super) fn restrict(access: &AccessCheck, exposure: Exposure, headers: &mut H
         header::VARY,
         const { HeaderValue::from_static("Authorization, Origin") },
     );
+    // S3 clients read an object's metadata with a signed `HEAD`, so it keeps the stored headers.
     if request.http.method() == Method::HEAD && request.header("authorization").is_some() {
         return;
     }
 
-    // The stored values may be replaced below, so an import reads them under other names.
+    // The object's own caching headers may be replaced below. Repeat them under other names, so
+    // that an import can still read them.
     for (name, other_name) in STORED_HEADERS {
         if let Some(value) = headers.get(name).cloned() {
             headers.insert(HeaderName::from_static(other_name), value);

@@ -290,7 +290,7 @@ impl<'a> BodyVerifier<'a> {
     /// Adds a chunk to the length and the digests, and returns it. Fails if the body is now too
     /// long.
     pub(super) fn update(&mut self, chunk: Bytes) -> Result<Bytes, ApiError> {
-        // `s3s` has passed on the bytes that it held.
+        // A chunk has come out of `s3s`, so its buffer is empty again.
         self.call.request.body_memory.buffered.set(0);
 
         self.length += chunk.len() as u64;

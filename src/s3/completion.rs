@@ -38,7 +38,8 @@ pub(super) async fn complete_multipart_upload(
         return Ok(response.into_response());
     }
 
-    // `input` has no parts, because `s3s` cannot parse all their checksums.
+    // Parse the list of parts from the raw XML. `input` lacks it, because `s3s` does not know all
+    // checksum algorithms.
     let Some(listed_parts) = call.xml.as_deref().and_then(parse_part_list) else {
         return Err(api_error!(MalformedXML, "The list of parts is not valid."));
     };
@@ -109,9 +110,10 @@ async fn complete(
         .map_err(|error| write_error(&call.request, error))
 }
 
-/// Returns the checksum that the client expects the object to have, if it has sent one. The
-/// algorithm of that checksum replaces the one in `upload`. Fails if the request names an algorithm
-/// or a type of checksum that the object will not have.
+/// Reconciles the checksum headers of a CompleteMultipartUpload with the checksum that was planned
+/// when `upload` began. Returns the checksum that the client expects, if it has sent one.
+///
+/// Fails if the request names an algorithm or a type of checksum that the object will not have.
 fn agree_on_checksum<'a>(
     request: &'a Request,
     upload: &mut Upload,
@@ -122,6 +124,8 @@ fn agree_on_checksum<'a>(
         .filter(|name| !name.is_empty());
     let expected = algorithm.and_then(|algorithm| checksum_header(request, algorithm.header()));
 
+    // A checksum that the client sends decides the algorithm. The planned type stays, if there is
+    // one.
     if let Some(algorithm) = algorithm
         && let Some(expected) = expected
     {
@@ -136,6 +140,7 @@ fn agree_on_checksum<'a>(
         upload.checksum = Some((algorithm, checksum_type));
     }
 
+    // Whatever the request names must match the plan as it is now.
     let agrees = match upload.checksum {
         Some((planned_algorithm, planned_type)) => {
             algorithm.is_none_or(|algorithm| algorithm == planned_algorithm)
@@ -283,6 +288,7 @@ async fn full_object_checksum(
     algorithm: Algorithm,
     completion: &Completion,
 ) -> Result<Option<Checksum>, Error> {
+    // This is `None` if some part has no checksum of this algorithm.
     let digests_and_sizes: Option<Vec<_>> = completion
         .parts
         .iter()
@@ -295,6 +301,7 @@ async fn full_object_checksum(
         return Ok(combined);
     }
 
+    // The algorithm is not a CRC, or a part lacks its checksum, so read all the bytes.
     let mut checksummer = Checksummer::new(Some(algorithm));
     for part in &completion.parts {
         let opened = service.open_part(&completion.upload, part).await?;

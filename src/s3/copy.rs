@@ -136,8 +136,8 @@ async fn copy(
     }
 }
 
-/// Writes a copy that shares the blocks of `source`, or forwards the request to a node that has
-/// them. Returns `None` if the source must be read instead.
+/// Writes a copy that shares the stored blocks of `source`, or forwards the request to a node that
+/// has them. Returns `None` if the caller must read the source and store it like an upload instead.
 async fn copy_by_reference(
     call: &Call,
     source: &Found,
@@ -148,9 +148,10 @@ async fn copy_by_reference(
     if let Some(original) = payload.object() {
         copy_digests(original, &mut new.object);
     }
+    // End the source's read transaction before the waits below.
     source.release();
 
-    // A copy that will be refused must not make this node fetch its source.
+    // Check the size and the quotas first, so that a refused copy fetches nothing.
     blobs.check_size(payload.size)?;
     let demand = || Some(blobs.quotas.demand_of(&new.object));
     blobs
@@ -173,7 +174,8 @@ async fn copy_by_reference(
         )))
     };
 
-    // Between strong buckets, the blocks can stay where they are.
+    // First choice: between strongly consistent buckets, the copy refers to the blocks where they
+    // are. If the source's record is gone by the time of the write, go on to the other ways.
     if let Some(kept) = blobs.take_over(source, payload.extent(), target).await? {
         let options = conditional_write_options(call)?;
         let result = write_version(call, new.clone(), kept, options).await;
@@ -182,11 +184,13 @@ async fn copy_by_reference(
         }
     }
 
+    // Second choice: let a node that has a large source make the copy.
     if is_better_forwarded(call, payload, &new.object.bucket)?
         && let Some(response) = forward::copy(call, source.blob).await?
     {
         return Ok(Some(response.into_response()));
     }
+    // Last choice: fetch the blocks that are not here, and write the copy at this node.
     let kept = match blobs.keep(payload, target).await {
         Ok(kept) => kept,
         // The source may have been replaced, and a read then finds its new version.
@@ -205,7 +209,8 @@ fn copy_digests(original: &Object, copy: &mut Object) {
     copy.part_md5s.clone_from(&original.part_md5s);
 }
 
-/// Returns whether a copy asks for a checksum of all bytes that its source does not have.
+/// Returns whether a copy must compute a checksum: the request names an algorithm, and the source's
+/// `existing` checksum is not a full-object checksum of that algorithm.
 fn needs_new_checksum(request: &Request, existing: Option<&Checksum>) -> Result<bool, ApiError> {
     let Some(algorithm) = requested_algorithm(request)? else {
         return Ok(false);
@@ -216,8 +221,8 @@ fn needs_new_checksum(request: &Request, existing: Option<&Checksum>) -> Result<
     Ok(!is_reusable)
 }
 
-/// Returns whether a copy into `bucket` should run at another node: the bucket is eventual, and the
-/// source is large and not stored here.
+/// Returns whether a copy into `bucket` should run at a node that has the source. That is so if the
+/// bucket is eventually consistent, and the source is large and not stored here.
 fn is_better_forwarded(call: &Call, source: &Payload, bucket: &str) -> Result<bool, Error> {
     let service = &call.service;
     if service.barriers.is_strong(Resource::Bucket(bucket))? || source.size <= MAX_FETCHED {

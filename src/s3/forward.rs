@@ -77,6 +77,8 @@ async fn to_home(
     let service = &call.service;
     let id = parse_id(upload.id)?;
     let home = id.node;
+    // Any node can handle an upload whose records go through the replicated log. And a request that
+    // another node has forwarded is not forwarded again.
     if id.is_ordered() || home == service.id() || is_from_node(call) {
         return Ok(None);
     }
@@ -93,6 +95,8 @@ async fn to_home(
         let may_wait = Instant::now() < deadline;
         match service.home_of(home, may_wait).await? {
             Home::Running(target) => {
+                // `None` means that the home gave no response. If it has completed the upload all
+                // the same, this node can answer the completion itself.
                 return match send_while_alive(call, home, target).await {
                     Some(response) => Ok(Some(response)),
                     None if !is_completion => Err(not_responding(home)),
@@ -101,6 +105,7 @@ async fn to_home(
                     None => Err(Error::Undecided.into()),
                 };
             }
+            // The home is not running, but a completed upload no longer needs it.
             _ if is_completion && is_completed()? => return Ok(None),
             Home::Forgotten => return Err(Error::UnknownUpload.into()),
             Home::Away if may_wait => tokio::time::sleep(RETURN_POLL).await,

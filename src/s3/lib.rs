@@ -287,6 +287,7 @@ fn millis_since_epoch(time: &Timestamp) -> Option<u64> {
         .ok()?;
     let seconds: f64 = str::from_utf8(&text).ok()?.parse().ok()?;
 
+    // `as_millis` rounds down, so add half a millisecond to round to the nearest.
     let duration = Duration::try_from_secs_f64(seconds + HALF_A_MILLISECOND).ok()?;
     duration.as_millis().try_into().ok()
 }

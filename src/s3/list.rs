@@ -375,7 +375,8 @@ pub(super) async fn list_multipart_uploads(
     input: dto::ListMultipartUploadsInput,
 ) -> OperationResult<dto::ListMultipartUploadsOutput> {
     let listing = Listing::new(call, &input.bucket, input.max_uploads).await?;
-    // Rights on objects alone, as MinIO's `writeonly` has, must not show what others upload.
+    // An access key that may only write objects, like MinIO's `writeonly`, must not see what others
+    // upload. So such a key also needs the list right.
     if let Some(key) = call.principal.issued_key()
         && !key.scope.allows_creating(&input.bucket)
     {

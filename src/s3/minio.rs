@@ -66,6 +66,7 @@ impl MinioRequest {
         };
 
         let is_ready = match self {
+            // The node counts as live once it has applied its setup file.
             Self::Live => service.settings.unapplied.check().is_ok(),
             Self::Ready => matches!(service.obstacle(ready).await, Ok(None)),
             Self::Cluster => matches!(service.obstacle_to_strong_buckets(ready).await, Ok(None)),
@@ -74,6 +75,7 @@ impl MinioRequest {
                     .json(json!({ "Code": "NotImplemented", "Message": message }));
             }
         };
+        // A graceful shutdown waits for the load balancers that have seen this node ready.
         if is_ready && let Some(client) = request.peer_addr() {
             service.shutdown.on_ready(client.ip());
         }

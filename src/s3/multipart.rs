@@ -245,10 +245,12 @@ async fn copy_part_by_reference(
         return Ok(None);
     }
 
+    // End the source's read transaction before the waits below.
     source.release();
     let service = &call.service;
     let (target, _) = service.multipart.target_of(upload, number);
     let _permit = service.blobs.admit(call.request.client(), 0).await?;
+    // Refer to the source's blocks where they are. That is `None` if it would not be safe.
     let Some(kept) = service.blobs.take_over(source, extent, target).await? else {
         return Ok(None);
     };
@@ -280,6 +282,7 @@ fn known_digests(payload: &Payload, range: &Range<u64>) -> Option<Digests> {
         });
     }
 
+    // `part_md5s` has the 16-byte MD5s of all parts, one after the other.
     let (md5s, _) = object.part_md5s.0.as_chunks();
     let mut parts = object.part_list().into_iter().zip(md5s);
     let (part, md5) = parts.find(|(part, _)| part.range == *range)?;
@@ -289,7 +292,8 @@ fn known_digests(payload: &Payload, range: &Range<u64>) -> Option<Digests> {
     })
 }
 
-/// Returns the blocks that hold a range of an object. Returns `None` if they hold other bytes too.
+/// Returns the stored blocks that hold exactly a range of an object. Returns `None` if the range
+/// begins or ends in the middle of a block.
 fn whole_blocks(payload: &Payload, range: Range<u64>) -> Option<Extent> {
     let length = range.end - range.start;
     let whole_object = payload.extent();

@@ -120,10 +120,11 @@ pub(super) fn check(request: &Request, parameters: Parameters) -> Result<(), Api
     check_common(request)
 }
 
-/// Checks that each name in the query is a declared parameter or a declared header, or does not
-/// belong to S3.
+/// Checks each name in the query. It must be a query parameter or a header that the operation
+/// declares in `parameters`, or else a name that means nothing to S3, such as a cache buster.
 fn check_query(request: &Request, parameters: Parameters) -> Result<(), ApiError> {
-    // This reads the whole request, so it must not be repeated for each parameter.
+    // Whether the request has a header or a parameter that only S3 clients send. That scans the
+    // whole request, so it is computed once.
     let has_s3_marks = marks::has_s3_marks(&request.http);
     for (name, value) in &request.parameters {
         if let Some(declared) = find_query(parameters, name) {
@@ -164,6 +165,7 @@ fn check_header_in_query(
 
     match declared.place {
         Place::Anywhere => declared.check_value(value),
+        // `header_or_query` reads the query only if the URL is presigned with SigV4.
         Place::HeaderOrQuery if request.header_or_query(&header_name) == Some(value) => {
             declared.check_value(value)
         }
@@ -180,12 +182,13 @@ fn check_header_in_query(
     }
 }
 
-/// Returns whether a lowercase name in the query belongs to S3.
+/// Guesses whether an undeclared, lowercase query parameter means something to S3, so that it must
+/// be refused instead of ignored. S3 gets new parameters every year, so no list is complete.
 ///
-/// S3 gets new names every year, and they look like those that it has: words of letters and
-/// hyphens. A word without a value selects an operation, like `?annotation`. A word with a value
-/// may also be a cache buster, so it counts only in a write, where ignoring it could do harm. A
-/// plain link to a public object may have any query that S3 has not taken.
+/// An unknown name without a value may select an operation, like `?annotation`. One with a value
+/// may be a cache buster, so it counts only in a write, where ignoring it could do harm. In a read,
+/// an unknown name counts only if the request evidently comes from an S3 client (`has_s3_marks`),
+/// because a link to a public object may have any query.
 fn is_s3_word(request: &Request, name: &str, value: &str, has_s3_marks: bool) -> bool {
     // S3 leaves the other names that start with `x-` to its users.
     if name.starts_with("x-") {
@@ -235,7 +238,7 @@ fn check_common(request: &Request) -> Result<(), ApiError> {
         }
     }
 
-    // The only class keeps at least as many copies as reduced redundancy promises.
+    // There is only one storage class. It also fulfils a request for reduced redundancy.
     if let Some(class) = request.header_or_query("x-amz-storage-class")
         && !matches!(class, "" | "STANDARD" | "REDUCED_REDUNDANCY")
     {

@@ -117,7 +117,8 @@ async fn find_current(call: &Call, bucket: &str, key: &str) -> Result<Found, Api
         return Ok(found);
     }
 
-    // This node may be behind, so look again if it has now passed a read barrier.
+    // This node may be behind. `after_miss` waits for all acknowledged writes if the request needs
+    // that, and returns true if it is worth looking again.
     let has_caught_up = service
         .barriers
         .after_miss(&call.freshness, Resource::Bucket(bucket))
@@ -209,7 +210,8 @@ impl VersionInfo {
         })
     }
 
-    /// Adds this information to the result of a read.
+    /// Adds the version's headers to the result of a read, even to an error. Marks a successful
+    /// response as cacheable if the object is public and has caching headers.
     fn add_to<T>(self, result: OperationResult<T>) -> OperationResult<T> {
         let mut response = with_headers(result, self.headers)?;
         if self.keeps_cache_headers {

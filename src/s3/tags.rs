@@ -124,7 +124,8 @@ pub(super) async fn get_object_tagging(
     input: dto::GetObjectTaggingInput,
 ) -> OperationResult<dto::GetObjectTaggingOutput> {
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
-    // The response has no version id unless the object stores the stamp of its upload.
+    // A version id is derived from `written`, the timestamp of the upload. An object that does not
+    // store it gets no id in the response.
     let version_id = object
         .written
         .is_some()

@@ -91,6 +91,7 @@ pub(super) fn bucket_of_form(request: &HttpRequest) -> Option<String> {
     // With the final slash, a bucket such as `metrics` is not taken for the node's own route.
     let path_with_slash = format!("{}/", path.strip_suffix('/').unwrap_or(path));
     match split(&path_with_slash) {
+        // The path has no owner and no object key.
         Some((None, bucket, "")) => Some(bucket.to_owned()),
         Some(_) | None => None,
     }
@@ -259,7 +260,8 @@ fn check_signature(request: &Request) -> Result<(), ApiError> {
     }
 }
 
-/// Checks an `Authorization` header, which has a SigV2 signature, a plain key or a SigV4 signature.
+/// Checks the form of an `Authorization` header. It has a SigV2 signature, a SigV4 signature, or a
+/// plain key: an access key that is sent as `ID:SECRET`, as in the native API.
 fn check_authorization_header(request: &Request, authorization: &str) -> Result<(), ApiError> {
     if authorization.starts_with("AWS ") {
         return check_v2_date(request);
@@ -273,6 +275,7 @@ fn check_authorization_header(request: &Request, authorization: &str) -> Result<
         return Ok(());
     }
 
+    // Anything else must be a SigV4 signature, with exactly one list of signed headers.
     let sections: Vec<&str> = authorization.split("SignedHeaders=").collect();
     let [_, after_keyword] = sections[..] else {
         return Err(api_error!(
@@ -359,7 +362,8 @@ fn check_v2_date(request: &Request) -> Result<(), ApiError> {
     let in_gmt = text.replace("+0000", "GMT").replace("UTC", "GMT");
     let date = match httpdate::parse_http_date(&in_gmt) {
         Ok(date) => date,
-        // A date with the wrong day of the week counts as a wrong time, rather than as no date.
+        // A date that has a year but does not parse, such as one with the wrong day of the week, is
+        // treated as 1970. So it fails below as a wrong time, rather than as a missing date.
         Err(_) if has_year_since_1970(text) => UNIX_EPOCH,
         Err(_) => {
             return Err(api_error!(

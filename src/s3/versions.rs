@@ -141,7 +141,8 @@ impl Call {
             let config = self.local_config(&object.bucket)?;
             let (id, date) = match object.imported {
                 Some(Imported { id, date }) => (id, date),
-                // A stamp is ahead of its date if it follows one from a wrong clock.
+                // The stamp may lie in the future if it follows one from a node with a wrong clock,
+                // so the date is capped at the present.
                 None => (
                     ObjectVersionId::Stamp(stamp),
                     stamp.wall().min(self.service.now()),

@@ -205,8 +205,8 @@ pub(super) fn write_target(call: &Call, object: &Object) -> Result<Target, ApiEr
         .target(Some(blob), Some(&object.bucket), &options)?)
 }
 
-/// Writes a version of an object whose bytes are `kept`. A bucket that the node's settings name is
-/// created if it is missing.
+/// Writes the version that makes an object visible. `kept` stands for its bytes, which are already
+/// stored. A missing bucket is created only if the node's settings name it.
 pub(super) async fn write_version(
     call: &Call,
     new: NewObject,

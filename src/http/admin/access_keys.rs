@@ -274,6 +274,7 @@ pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) ->
         | Principal::Link(_)
         | Principal::Rejected(_) => (CallerKind::Open, None),
     };
+    // Only issued keys have limited permissions. Every other caller that gets here is an admin.
     let may = match principal.issued_key() {
         Some(key) => permissions(key),
         None => vec![Right::Admin.name().to_owned()],

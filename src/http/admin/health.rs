@@ -152,6 +152,8 @@ pub(crate) async fn at_risk(
         && let Some(page) = pages.try_next().await?
     {
         for file in page.files {
+            // The response says whether some listed file, though unreadable now, is not known to be
+            // lost.
             if matches!(file.safety, Safety::Unavailable | Safety::Damaged) {
                 recoverable = true;
             }

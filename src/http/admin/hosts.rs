@@ -81,6 +81,8 @@ pub(crate) async fn change_hosts(
 /// A route that changes host names calls this first, so that the change does not lock out its own
 /// client. For other routes, the name is recorded after the request has been handled.
 pub(super) async fn note_own_host(request: &HttpRequest, service: &Service) {
+    // Only a name that a site could take away needs recording, and only for a client with a valid
+    // access key or link.
     if let Some(name) = service.sites.api_names.unreserved_name(request.head())
         && let Some(key) = key_of(request)
     {

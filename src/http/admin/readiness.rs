@@ -57,14 +57,15 @@ pub(crate) async fn readyz(
     } else {
         service.obstacle(&ready).await?
     };
-    match obstacle {
-        None => {}
-        Some((Unreadiness::Stopping, _)) => return Err(Error::Stopped.into()),
-        Some((state, why)) => return Err(HttpError(endpoints::not_ready(state.code(), why))),
+    if let Some((state, why)) = obstacle {
+        if matches!(state, Unreadiness::Stopping) {
+            return Err(Error::Stopped.into());
+        }
+        return Err(HttpError(endpoints::not_ready(state.code(), why)));
     }
 
-    // A graceful shutdown waits for the load balancers that have seen this node ready. Another node
-    // is no load balancer.
+    // Remember the client, because a graceful shutdown waits for the load balancers that have seen
+    // this node ready. Skip other nodes, which are not load balancers.
     if let Some(client) = request.peer_addr()
         && gossip::caller_of(&request).is_none()
     {

@@ -101,6 +101,8 @@ pub(crate) async fn sites(_may: MayRead, service: Data<Service>) -> HttpResponse
             bucket: None,
             origin: None,
         };
+        // A host name either redirects to the site's main one, or is served from the site's bucket
+        // and origins.
         if settings.redirect_from.contains(&site.name)
             && let Some(main_domain) = settings.main_domain()
         {
@@ -360,6 +362,7 @@ pub(crate) async fn explain(
     all_sites: Data<Sites>,
     worker: Data<Worker>,
 ) -> Result<HttpResponse, HttpError> {
+    // An exposed node needs no access key and listens beyond loopback, so anybody could use this.
     if service.settings.is_exposed {
         return Err(needs_lock().into());
     }
@@ -438,6 +441,7 @@ fn origin_name_for(site: &SiteSettings, server: &str) -> String {
 
     let authority = server.rsplit("//").next().unwrap_or_default();
     let mut name = authority.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    // Append a digit until the name is unused.
     while site.origins.contains_key(&name) {
         name.push('2');
     }
@@ -501,6 +505,8 @@ async fn update_site(
 ) -> Result<HttpResponse, HttpError> {
     let service = auth::service_of(request)?;
     let principal = auth::principal(request);
+    // Applies `change` to the settings of the site's bucket, and checks that the result may be
+    // stored.
     let configure = |config: &mut BucketConfig| {
         let site = change(config.site.as_ref())?;
         if let Some(site) = &site {
@@ -517,6 +523,7 @@ async fn update_site(
         .buckets
         .check_configure_even_if_new(name, configure)
         .await?;
+    // A site's bucket accepts no uploads by links, so a new site would break such a link.
     service.check_no_upload_link(name).await?;
     if mode == Mode::DryRun {
         return Ok(HttpResponse::Ok().json(RolloutResponse::default()));

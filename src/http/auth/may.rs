@@ -140,8 +140,8 @@ fn bucket_in(request: &HttpRequest) -> Result<String, Error> {
     bucket_name(request.match_info().query("bucket")).map(str::to_owned)
 }
 
-/// Returns the key or blob that [`super::admit`] has stored in the request. Fails if the path names
-/// none.
+/// Returns the `KeyPath` or the `BlobId` that [`super::admit`] has parsed from the path and stored
+/// in the request. Fails if the path names none.
 fn parsed<T: Clone + 'static>(request: &HttpRequest) -> Result<T, Error> {
     request
         .extensions()
@@ -169,7 +169,8 @@ impl<const RIGHT: usize, T: Target> May<RIGHT, T> {
     async fn prove(request: &HttpRequest) -> Result<Self, Error> {
         let target = T::of(request)?;
         let right = Right::ALL[RIGHT];
-        // Even a write by GUID reads, because only the record has the bucket and the key.
+        // A check that depends on stored state must first let this node catch up. That includes a
+        // write by GUID, because only the blob's record says to which bucket and key it belongs.
         let reads_record = right == Right::Read || matches!(target.resource(), Resource::Blob(_));
         if reads_record {
             check_fresh(request, right, target.resource()).await?;

@@ -31,6 +31,7 @@ impl<S> Watched<S> {
         request: &HttpRequest,
         service: &Data<Service>,
     ) -> Result<Self, Error> {
+        // An open node has no access keys, so there is nothing to watch.
         let has_key = service.settings.is_locked && super::principal(request).require_key().is_ok();
         let key = has_key.then(|| super::key_id(request));
         let _permit = service.pools.admit_stream(client_of(request))?;
@@ -46,17 +47,24 @@ impl<S> Watched<S> {
 }
 
 impl<S: Source> Source for Watched<S> {
+    /// Returns the next event, or ends the stream if the client's access key is no longer valid.
+    ///
+    /// The server cancels this future to send each keep-alive, and then calls it again. So all
+    /// progress is stored in `self`.
     async fn next(&mut self) -> Next {
         let Some(key) = &self.key else {
             return self.source.next().await;
         };
-        // A stream without events checks its key after each keep-alive.
+        // The previous call was cancelled while it waited for an event. Check the key now, or a
+        // stream without events would never notice a revocation.
         if self.is_idle
             && let Some(end) = end_if_invalid(&self.service, key).await
         {
             return end;
         }
 
+        // Wait for an event, unless a cancelled call has left one. It is held back until the key
+        // has been checked again.
         if self.pending.is_none() {
             // The flag stays set if this future is cancelled while it waits.
             self.is_idle = true;

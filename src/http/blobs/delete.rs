@@ -115,6 +115,7 @@ async fn remove(
         return Err(file_name_mismatch());
     }
 
+    // An object of this node's owner is deleted through its bucket, and anything else as a blob.
     let bucket = match record.place() {
         Some((bucket, _key)) if !service.is_foreign_object(blob) => Some(bucket),
         Some(_) | None => None,

@@ -295,8 +295,9 @@ async fn serve(
 
 /// Looks up the version of `blob` that `query` selects.
 ///
-/// If the blob is unknown and the request has passed no read barrier, waits briefly, because the
-/// record may still be on its way to this node.
+/// If the blob is unknown, waits briefly, because its record may still be on its way to this node.
+/// That is needless if the request has passed a read barrier, which waits for all acknowledged
+/// writes.
 pub(crate) async fn find(
     request: &HttpRequest,
     service: &Service,
@@ -309,9 +310,11 @@ pub(crate) async fn find(
         .map(str::parse::<VersionId>)
         .transpose()?;
     match service.find(blob, version) {
+        // Go on to the wait below.
         Err(Error::UnknownBlob) if !freshness(request).has_passed_barrier() => {}
         result => return result,
     }
+    // `record` waits a moment for a blob that is unknown here.
     match service.blobs.record(blob).await? {
         Some(_) => service.find(blob, version),
         None => Err(Error::UnknownBlob),
@@ -365,8 +368,9 @@ impl Download<'_> {
 
         let now = service.now();
         let preconditions = preconditions_of(request.headers());
-        // The service calls this again for the new version if `found` is overwritten and its bytes
-        // are gone.
+        // For one version, this either ends the request early (304, `HEAD` or an error) or chooses
+        // the ranges to read. `service.read` calls it for `found`, and again for the newer version
+        // if `found` has been overwritten and its bytes are gone.
         #[expect(
             clippy::result_large_err,
             reason = "the error is a whole response, such as 304, which a box would slow down"
@@ -391,6 +395,7 @@ impl Download<'_> {
             ))
         };
 
+        // The access check may already have begun to fetch the content.
         let prefetch = request.extensions_mut().remove();
         match service.read(found.with(prefetch), plan_read).await {
             Ok((found, plan, opened)) => Ok(self.response_with_body(&found, plan, opened, now)),
@@ -537,6 +542,7 @@ fn protect_link<'a>(
     };
 
     let media_type = &representation.payload.media_type;
+    // A passive type, such as plain text, is one that browsers can safely display.
     let is_passive = disposition::is_passive(media_type, representation.in_browser);
     // A PDF can have scripts and links. That is harmless only if the shared link opens nothing but
     // this file.
@@ -637,6 +643,7 @@ fn cache_status(opened: &Opened) -> HeaderValue {
     if opened.is_hit {
         return HeaderValue::from_static(HIT);
     }
+    // The bytes only pass through this node, which does not store them.
     if !opened.is_kept() {
         return HeaderValue::from_static(PASSED_ON);
     }
@@ -648,10 +655,10 @@ fn cache_status(opened: &Opened) -> HeaderValue {
     HeaderValue::from_static(MISS)
 }
 
-/// Returns a response body with the bytes of `range`.
+/// Returns a response body with the bytes of `range`: one buffer if they are few and already in
+/// memory, and otherwise a stream.
 fn body_of(opened: &Opened, range: Range<u64>) -> BoxBody {
-    // actix-web may copy a body that it gets as one buffer, so only small bodies are passed that
-    // way.
+    // actix-web may copy a body that it gets as one buffer, so `at_once` returns only short ranges.
     match opened.at_once(&range) {
         Some(bytes) => bytes.boxed(),
         None => SizedStream::new(range.end - range.start, Box::pin(opened.stream(range))).boxed(),

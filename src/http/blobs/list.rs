@@ -72,7 +72,7 @@ pub(crate) async fn list(
         .collect();
     if wants_copies {
         let counts = service.count_copies(&page).await?;
-        // There is a count for each blob that has content, which a deleted one does not.
+        // `counts` has no entries for deleted blobs, which are those without a size.
         let blobs_with_content = blobs.iter_mut().filter(|blob| blob.size.is_some());
         for (blob, count) in blobs_with_content.zip(counts) {
             blob.copies = Some(count);

@@ -407,6 +407,8 @@ async fn store_raw(upload: &Upload, target: Target) -> Result<HttpResponse, Erro
     let length = body::content_length(headers);
     service.blobs.check_size(length.unwrap_or(0))?;
     let quotas = &service.blobs.quotas;
+    // The meter charges each chunk to the quotas. `bucket_demand` is the space that an object needs
+    // in its bucket besides its content.
     let bucket_demand = || object.map(|object| quotas.demand_of(object));
     let mut meter = quotas.meter(&author, length, bucket_demand).await?;
 
@@ -472,8 +474,9 @@ fn metadata_of(
         return Ok((PayloadKind::Object(Arc::clone(object)), detector));
     }
 
-    // A client that cannot read a blob must not learn its name, or publish what others will write
-    // to it.
+    // The rest is for a blob outside buckets. A client that may write this blob but not read it
+    // must not make it public, which would publish what others write to it later. Nor does its
+    // upload inherit the old name and type, which the response would reveal.
     let is_write_only = target.blob.is_some() && !auth::may_read_target(request);
     if is_write_only && query.public.is_some() && query.is_public(service, None)? {
         return Err(Denial::Lacks(Right::Read).into());

@@ -42,8 +42,9 @@ pub(crate) async fn versions(
 ) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let winner = record.winner().ok_or(Error::UnknownBlob)?;
-    // A path with a bucket and a key would name an object of this node's owner, so another owner's
-    // object is described only by its GUID.
+    // The payload gives the URL its bucket and key. Such a URL always names an object of this
+    // node's owner, so leave the payload out for another owner's object, which then gets a URL by
+    // GUID.
     let own_payload = match winner.content.payload() {
         Some(payload) if !service.is_foreign_object(blob) => Some(payload),
         Some(_) | None => None,

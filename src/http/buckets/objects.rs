@@ -227,7 +227,8 @@ pub(crate) async fn delete_object(
         return Err(Error::Invalid("no-key", detail).into());
     }
     if !service.barriers.is_strong(path.resource())? {
-        // Wait for the record of a new object, which may still be on its way to this node.
+        // In an eventually consistent bucket, the record of a new object may still be on its way to
+        // this node. `record` waits a moment for it.
         service.blobs.record(path.id()).await?;
     }
 

@@ -93,6 +93,9 @@ impl Files for SiteBucket<'_> {
         problem
     }
 
+    /// Admits a visitor's request that will be proxied to an origin server. Fails if it has an
+    /// access key of this network, which the origin must not see. That check is skipped if
+    /// `has_site_password` is true.
     fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error> {
         note(self.request, |details| {
             details.kind = operations::file_request_kind("cache", self.request.method())
@@ -110,6 +113,8 @@ impl Files for SiteBucket<'_> {
         Ok(())
     }
 
+    /// Admits a visitor's request for the files of `series` (the site's releases, or its previews),
+    /// which everybody may read.
     fn admit_for_release(&self, series: Series) -> Result<(), Error> {
         auth::admit_visitor(self.request, self.service)?;
         // The visitor may read the files of the series, as if it had a shared link to their folder.
@@ -123,6 +128,8 @@ impl Files for SiteBucket<'_> {
         Ok(())
     }
 
+    /// Answers a request that needs none of the site's files: one for an asset of the node, or one
+    /// that is not a `GET` or `HEAD`. Returns `None` for any other request.
     fn without_file(&self) -> Option<Result<HttpResponse, Problem>> {
         match *self.request.method() {
             Method::GET | Method::HEAD => {
@@ -141,6 +148,7 @@ impl Files for SiteBucket<'_> {
         }
     }
 
+    /// Answers directly from the objects of the bucket, for a site that has no releases.
     async fn plain(&self) -> HttpResponse {
         let mut response = self
             .serve_plain_bucket()
@@ -150,6 +158,8 @@ impl Files for SiteBucket<'_> {
         response
     }
 
+    /// Answers with `status` and the object `key`, which holds a file of one of the site's
+    /// releases.
     async fn object(&self, key: String, status: u16) -> Result<HttpResponse, Error> {
         let path = KeyPath {
             owner: self.service.buckets.owner,
@@ -187,8 +197,9 @@ impl SiteBucket<'_> {
         let escaped_key = request.path().strip_prefix('/').unwrap_or_default();
         let path = &KeyPath::new(service.buckets.owner, &name.record.name, escaped_key)?;
         auth::admit(request, service, Some(path.clone()), None).await?;
+        // An open node (one without access keys) treats every client as fully authorized. But a
+        // site's visitors need reads only as fresh as those of anonymous clients.
         if !service.settings.is_locked {
-            // The visitors of a site read as anonymous clients, even on an open node.
             request
                 .extensions_mut()
                 .insert(Rc::new(Freshness::anonymous()));
@@ -226,11 +237,11 @@ impl SiteBucket<'_> {
         Ok(response)
     }
 
-    /// Loads the rules of a plain bucket, and returns them with the route that they choose for
-    /// `path`.
+    /// Loads the rules of a site that is served directly from its bucket, and returns them with the
+    /// route that they choose for `path`.
     ///
-    /// If the path does not lead to its own file, this node may be behind. So the lookup is
-    /// repeated after a read barrier.
+    /// Any route but the file at `path` may only mean that this node lacks a recent write. So the
+    /// lookup is then repeated after the node has caught up (a read barrier).
     async fn find_route(&self, path: &KeyPath) -> Result<(Arc<Rules>, Route), Error> {
         let barriers = &self.service.barriers;
         let freshness = auth::freshness(self.request);
@@ -263,7 +274,8 @@ impl SiteBucket<'_> {
             let exists = super::has_object(service, &path.with_key(key.into())).unwrap_or(false);
             exists && may_read(key)
         };
-        // Only a release can carry files over from an earlier one.
+        // The router also asks whether a file was carried over from an earlier release. This site
+        // has no releases, so none was.
         let is_carried = |_key: &str| false;
         let route = with_asked(request, &name.host, |asked| {
             rules.redirects.route(asked, has_file, is_carried)
@@ -273,8 +285,9 @@ impl SiteBucket<'_> {
 
     /// Responds with `status` and the object at `path`.
     ///
-    /// Ranges and preconditions are ignored unless the status is 200. They are also ignored if the
-    /// client validates its copy only by a date, and `dates` are unreliable.
+    /// Ranges and preconditions apply only if the status is 200. Even then, the whole object is
+    /// sent if the client validates its copy by a date alone and `dates` are unreliable, as they
+    /// are for a release, which can be rolled back to older files.
     async fn send_object(
         &self,
         path: &KeyPath,

@@ -234,6 +234,7 @@ fn may_list_parent(service: &Service, reader: &Principal, folder: &KeyPath) -> b
     let Some(without_slash) = folder.key.strip_suffix('/') else {
         return false;
     };
+    // Cut off the last segment, so that `a/b` becomes `a/`.
     let parent = without_slash.trim_end_matches(|letter| letter != '/');
     let listing = Resource::Listing(folder.owner, &folder.bucket, parent);
     service.allows(reader, Right::Read, listing)

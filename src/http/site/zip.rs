@@ -107,6 +107,7 @@ fn body_stream(
             Err(error) => Some(Err(error)),
         }
     });
+    // This stream runs the writer, and yields one item only if that fails.
     let errors = stream::once(writer).filter_map(ready);
     let chunks = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
     stream::select(chunks, errors)

@@ -23,6 +23,7 @@ impl Framing {
     /// Creates the framing for `ranges` of `payload`. `media_type` is the `Content-Type` of each
     /// range.
     pub(crate) fn new(payload: &Payload, media_type: &str, ranges: Vec<Range<u64>>) -> Self {
+        // The boundary must not occur in the content, so take it from the content's own hash.
         let boundary: String = payload.hash.to_string().chars().take(32).collect();
         let mut framed_ranges = Vec::with_capacity(ranges.len());
         for range in ranges {

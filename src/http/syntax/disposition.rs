@@ -110,8 +110,11 @@ pub(crate) fn is_inline(media_type: &str) -> bool {
     }
 }
 
-/// Returns whether a file of `media_type` reaches the client as plain text, or with a type in
-/// [`INLINE`]. Unlike [`is_inline`], this trusts no other type of text.
+/// Returns whether a browser can safely display a file of `media_type`: the file is sent as plain
+/// text, or its type is in [`INLINE`]. `in_browser` says whether the client is a browser, which
+/// gets most text types as `text/plain`.
+///
+/// This is stricter than [`is_inline`], which also accepts other text types.
 pub(crate) fn is_passive(media_type: &str, in_browser: bool) -> bool {
     // A browser uses the last type of a list, which could be any type.
     if media_type.contains(',') {
@@ -192,6 +195,8 @@ pub(crate) fn of_payload(policy: ContentPolicy, payload: &Payload, must_save: bo
     let Some(object) = payload.object() else {
         return content_disposition(media_type, payload.file_name(), must_save);
     };
+    // A web page is displayed even if its type is not among the safe ones. On a site, every file
+    // counts as a page.
     let is_page = match policy {
         ContentPolicy::Site => true,
         ContentPolicy::Sandbox => PAGES.contains(&&*essence(media_type)),

@@ -24,9 +24,11 @@ pub(super) struct Login {
     pub(super) is_proven: bool,
 }
 
-/// Verifies a key that was sent as in the native API, and returns its principal. Returns `None` if
-/// the request has no such key. A web page cannot sign, because browsers offer no cryptography over
-/// plain HTTP.
+/// Verifies an access key that was sent as `ID:SECRET`, as in the native API, instead of a
+/// signature. Returns its principal, or `None` if the request has no such key.
+///
+/// This exists for web pages, which cannot sign because browsers offer no cryptography over plain
+/// HTTP.
 pub(crate) async fn authenticate_plain_key(
     request: &Request,
 ) -> Result<Option<Principal>, ApiError> {
@@ -34,6 +36,7 @@ pub(crate) async fn authenticate_plain_key(
     let Some(key) = credential(request.http.headers()) else {
         return Ok(None);
     };
+    // An open node has no access keys, so there is nothing to verify.
     if !service.settings.is_locked {
         return Ok(Some(service.anonymous()));
     }
@@ -68,8 +71,10 @@ impl AccessCheck {
         }
     }
 
-    /// Identifies the sender of a request whose signature is right or absent. Unless a secret key
-    /// proves the sender, the request must also have an allowed origin and host name.
+    /// Identifies the sender of a request whose signature is right or absent.
+    ///
+    /// The request must also have an allowed origin and host name, unless its signature proves the
+    /// sender. That holds only on a locked node, because an open one accepts a well-known demo key.
     pub(super) fn log_in(
         &self,
         credential: Credential<'_>,
@@ -96,9 +101,11 @@ impl AccessCheck {
         })
     }
 
-    /// Handles a request that has failed with `error_code`. Counts it as a failed login if its
-    /// signature was wrong. Fails if the sender may not try its key now, because the original error
-    /// would reveal whether the signature was right.
+    /// Throttles guesses at secrets, after a request has failed with `error_code`. Counts the
+    /// request as a failed login if its signature was wrong.
+    ///
+    /// Fails if the sender has made too many guesses at its access key. That error must replace the
+    /// original one, which would reveal whether the signature was right.
     pub(crate) async fn check_failed_login(
         &self,
         error_code: Option<&str>,
@@ -106,6 +113,8 @@ impl AccessCheck {
         let Some(named_key) = self.named_key.get() else {
             return Ok(());
         };
+        // A request whose key was accepted is charged to that key, and has failed for another
+        // reason.
         let is_unproven = matches!(self.request.client(), Client::Address(_) | Client::Node(_));
         if !is_unproven {
             return Ok(());
@@ -116,6 +125,7 @@ impl AccessCheck {
         let (_, key_id) = service.identify(&named_key.principal, sender.address);
         note(&self.request.http, |details| details.rejected_key = key_id);
 
+        // A key is guessable if a person has chosen its secret.
         let guessable_key = named_key.principal.guessable_key();
         if let Some(key) = guessable_key {
             service.auth.throttle.admit(sender, key).await?;
@@ -153,6 +163,7 @@ fn invalid_key_error(request: &Request, reason: Invalid) -> ApiError {
 fn admit_sender(request: &Request, principal: &Principal, operation: &str) -> Result<(), ApiError> {
     let service = &request.service;
     let sender = sender_of(&request.http);
+    // Refuse a sender that has made too many guesses at this key's secret, even if it is right now.
     if let Some(key) = principal.guessable_key()
         && service.auth.throttle.blocks(sender, key)
     {
@@ -179,8 +190,9 @@ fn admit_sender(request: &Request, principal: &Principal, operation: &str) -> Re
     Ok(())
 }
 
-/// Protects against DNS rebinding and cross-site request forgery. Only an open node checks the host
-/// name, because an attacker's page has no key for a locked one.
+/// Checks the `Host` and `Origin` headers, against DNS rebinding and cross-site request forgery. A
+/// locked node skips the host name, because it requires an access key, which an attacker's page
+/// does not have.
 fn check_host_and_origin(request: &Request) -> Result<(), ApiError> {
     let guards = &request.guards;
     let head = request.http.head();

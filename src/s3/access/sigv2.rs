@@ -76,6 +76,8 @@ impl<'a> Signature<'a> {
                 "The Authorization header must have the form AWS ID:SIGNATURE."
             ));
         };
+        // With `x-amz-date`, the time is signed among the `x-amz-` headers, and its own line is
+        // empty.
         let time = if request.header("x-amz-date").is_some() {
             ""
         } else {

@@ -32,8 +32,9 @@ impl Reframer {
         }
     }
 
-    /// Takes the next bytes of the body, and returns their content in complete frames. A frame that
-    /// continues after `chunk` is ended early, and its rest becomes a new frame in the next call.
+    /// Takes the next bytes of an `aws-chunked` body, and returns their content in complete frames,
+    /// so that `s3s` need not buffer a long one. A frame that continues after `chunk` is ended
+    /// early, and its rest becomes a new frame in the next call.
     pub(super) fn reframe(&mut self, mut chunk: Bytes) -> Bytes {
         let mut output = Vec::new();
         while !chunk.is_empty() {
@@ -51,6 +52,7 @@ impl Reframer {
                         *self = Self::Line(Vec::new());
                     }
                 }
+                // Between frames, read the line with the next frame's length, byte by byte.
                 Self::Line(line) => {
                     line.extend_from_slice(&chunk.split_to(1));
                     if line == b"\r\n" {

@@ -56,8 +56,10 @@ impl Hooks {
         self.0.call.borrow().as_ref()?.xml.clone()
     }
 
-    /// Takes the call that the access check has admitted, and completes it with the trailers that
-    /// `s3s` gives to the operation. A request that passes `s3s` twice has them in `extensions`.
+    /// Takes the `Call` that the access check has stored, and adds the body's trailers to it.
+    ///
+    /// These are normally `trailers`. But if an earlier pass through `s3s` has verified the
+    /// signature (see `two_passes`), they come from that pass, in `extensions`.
     pub(crate) fn take_call(
         &self,
         trailers: Option<TrailingHeaders>,
@@ -74,12 +76,16 @@ impl Hooks {
 
     /// Runs the access check, and stores the call for its operation.
     async fn admit(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
+        // `s3s` has verified a signature either now, or in the first of two passes.
         let is_signed =
             context.credentials().is_some() || context.extensions_mut().get::<Verified>().is_some();
-        let credential = match &self.0.plain_sender {
-            _ if is_signed => Credential::Signature,
-            Some(principal) => Credential::PlainKey(principal),
-            None => Credential::Absent,
+        let credential = if is_signed {
+            Credential::Signature
+        } else if let Some(principal) = &self.0.plain_sender {
+            // The client has sent its access key as `ID:SECRET`.
+            Credential::PlainKey(principal)
+        } else {
+            Credential::Absent
         };
 
         let access = &self.0.access;

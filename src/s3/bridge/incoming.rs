@@ -21,8 +21,8 @@ const MAX_BUFFERED: usize = 16 << 20;
 /// bounds their sum.
 const UNRESERVED: usize = 2 << 20;
 
-/// Converts the request of `hooks`. `path` replaces its path, because a SigV2 signature may cover
-/// another spelling of it.
+/// Converts the actix-web request in `hooks` into one for `s3s`. `path` replaces its path, because
+/// a SigV2 signature may cover another spelling of it.
 pub(super) fn convert(hooks: &Hooks, path: String) -> Result<s3s::HttpRequest, ApiError> {
     let request = hooks.request();
     let mut uri = path;
@@ -35,7 +35,7 @@ pub(super) fn convert(hooks: &Hooks, path: String) -> Result<s3s::HttpRequest, A
 
     let headers = request.http.headers();
     for name in headers.keys() {
-        // `s3s` would take a plain key for a malformed signature.
+        // `s3s` would take an access key that is sent as `ID:SECRET` for a malformed signature.
         if name == header::AUTHORIZATION && hooks.has_plain_key() {
             continue;
         }
@@ -65,14 +65,17 @@ pub(super) fn convert(hooks: &Hooks, path: String) -> Result<s3s::HttpRequest, A
         .map_err(|error| api_error!(InvalidRequest, "The request cannot be read: {error}."))
 }
 
-/// Returns the body as `s3s` reads it. The stream fails if `s3s` holds too much of it.
+/// Returns the request body as a stream for `s3s`, which buffers each `aws-chunked` frame whole. To
+/// bound that memory, long unsigned frames are split, and the stream fails if `s3s` buffers too
+/// much.
 fn body_stream(hooks: &Hooks) -> StreamingBlob {
     let request = hooks.request();
     let has_unsigned_frames = request.header("authorization").is_some()
         && request.header("x-amz-content-sha256") == Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER");
     let mut reframer = Reframer::new(has_unsigned_frames);
 
-    // `s3s` polls this stream after the access check, which may have received the body already.
+    // The access check may read an XML body itself, and those bytes must then come first. It has
+    // not run yet, so they are looked up lazily, when `s3s` first polls the stream.
     let hooks_for_xml = hooks.clone();
     let received = stream::once(future::lazy(move |_| hooks_for_xml.received_xml()))
         .filter_map(|xml| future::ready(xml.map(Ok)));
@@ -86,8 +89,8 @@ fn body_stream(hooks: &Hooks) -> StreamingBlob {
     StreamingBlob::wrap(SendWrapper::new(chunks))
 }
 
-/// Counts further bytes that `s3s` holds, and reserves memory once there are many. Fails if there
-/// are too many, or if the client can get no memory.
+/// Adds `bytes` to the amount of the body that `s3s` has buffered, and reserves memory once that
+/// exceeds `UNRESERVED`. Fails above `MAX_BUFFERED`, or if the client's share of memory is used up.
 fn count_buffered(request: &Request, bytes: usize) -> io::Result<()> {
     let buffered = request.body_memory.buffered.get() + bytes;
     request.body_memory.buffered.set(buffered);

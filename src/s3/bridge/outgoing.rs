@@ -16,8 +16,8 @@ use crate::errors::details::{ErrorDetails, ErrorSubject};
 use crate::request::Request;
 use crate::response::add_common_headers;
 
-/// Converts a response and adds the headers that all responses have. Notes the code of an error for
-/// the log.
+/// Converts a response of `s3s` into one for actix-web, and adds the headers that all responses
+/// have. For an error, notes its code for the log, and adds S3's details to its XML.
 pub(super) fn convert(
     request: &Request,
     verdict: &Verdict,
@@ -56,6 +56,7 @@ pub(super) fn convert(
     };
 
     note(&request.http, |details| details.error = Some(code.clone()));
+    // An error may have brought its own details. Otherwise derive them from the request.
     let details = head.extensions.remove().unwrap_or_else(|| {
         let subject = ErrorSubject {
             bucket: verdict.bucket.as_deref(),

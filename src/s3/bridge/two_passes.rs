@@ -81,7 +81,9 @@ fn is_utf8_beyond_ascii(value: &HeaderValue) -> bool {
     str::from_utf8(value.as_bytes()).is_ok_and(|text| !text.is_ascii())
 }
 
-/// Handles a request in two passes. `new_service` returns the service for one pass.
+/// Passes a request through `s3s` twice, because `s3s` can verify it but not parse it. The first
+/// pass only checks the signature. The second runs the operation, on a copy without what `s3s`
+/// would refuse. `new_service` returns the service for one pass.
 pub(super) async fn handle(
     new_service: impl Fn() -> S3ServiceBuilder,
     request: HttpRequest,
@@ -98,7 +100,11 @@ pub(super) async fn handle(
     new_service().build().call(second_request(accepted)?).await
 }
 
-/// Builds the request for the second pass from the request that the first pass has accepted.
+/// Builds the request that runs the operation, from the one whose signature `s3s` has just
+/// accepted.
+///
+/// It leaves out what `s3s` cannot parse (a list of parts, and headers in UTF-8), and the
+/// signature, which would no longer match. The extension `Verified` stands in for the signature.
 fn second_request(accepted: S3Request<Body>) -> Result<HttpRequest, HttpError> {
     let body = if is_completion(&accepted.method, &accepted.uri) {
         Body::from(NO_PARTS.to_owned())

@@ -259,7 +259,8 @@ pub(crate) async fn put_object_acl(
         // The canned ACL is for the bucket's owner, who has full control of every object anyway.
         return Ok(empty());
     };
-    // Where ACLs are ignored, `private` only closes an object that an earlier ACL has opened.
+    // A bucket that ignores ACLs has refused `public-read` above, so `acl` is `private`. That needs
+    // a write only if an earlier ACL has made the object public.
     if call.is_acl_ignored(&bucket.config) && lacks_public_acl(call, &bucket.name, key, id)? {
         return Ok(empty());
     }

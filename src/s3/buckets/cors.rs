@@ -36,7 +36,8 @@ impl Cors {
     /// rules, or if the rules cannot matter to it.
     pub fn of(request: &HttpRequest) -> Option<Self> {
         let origin = header_text(request, header::ORIGIN);
-        // Such a request comes from no web page, and its response has `Vary: Origin` anyway.
+        // A request without `Origin` comes from no web page. If it has credentials, its response
+        // gets `Vary: Origin` anyway, so the rules would add nothing.
         if origin.is_none() && has_credentials(request) {
             return None;
         }

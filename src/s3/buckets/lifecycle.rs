@@ -105,8 +105,9 @@ struct Filters {
 }
 
 impl Filters {
-    /// Gathers the filters from all three places. Of two limits on the size, the stricter one
-    /// counts.
+    /// Gathers the filters of a lifecycle rule from the three places where S3 allows them: the rule
+    /// itself, its `Filter` element, and the `And` inside that. Of two limits on the size, the
+    /// stricter one counts.
     fn gather(rule_prefix: Option<String>, filter: Option<dto::LifecycleRuleFilter>) -> Self {
         let form = match &filter {
             None => FilterForm::Bare,

@@ -15,6 +15,9 @@ const END: &str = "</ChecksumSHA256>";
 
 /// Returns the five checksum fields of `s3s`, in the order of [`Algorithm::ALL`]. At most one is
 /// set.
+///
+/// `s3s` has no field for the newer algorithms, so it carries them in that of SHA-256, as
+/// `NAME:VALUE`.
 pub(crate) fn of(checksum: Option<&Checksum>) -> [Option<String>; FIELDS] {
     let mut fields = [const { None }; FIELDS];
     let Some(checksum) = checksum else {
@@ -31,8 +34,8 @@ pub(crate) fn of(checksum: Option<&Checksum>) -> [Option<String>; FIELDS] {
     fields
 }
 
-/// Splits the field of SHA-256 into the algorithm and the value of a newer checksum. Returns `None`
-/// if the field has a real SHA-256.
+/// Splits a SHA-256 field of the form `NAME:VALUE`, which is how `s3s` carries the newer algorithms
+/// that have no field of their own. Returns `None` if the field has a real SHA-256.
 fn parse_newer(field: &str) -> Option<(Algorithm, &str)> {
     let (name, value) = field.split_once(':')?;
     let algorithm = Algorithm::ALL
@@ -43,6 +46,9 @@ fn parse_newer(field: &str) -> Option<(Algorithm, &str)> {
 
 /// Moves a newer checksum from the SHA-256 header that `s3s` has written into its own header.
 /// Returns any other header unchanged.
+///
+/// `s3s` has no field for the newer algorithms, so it carries them in that of SHA-256, as
+/// `NAME:VALUE`.
 pub(crate) fn outgoing_header<'a>(name: &'a str, value: &'a [u8]) -> (&'a str, &'a [u8]) {
     if name == Algorithm::Sha256.header()
         && let Ok(field) = str::from_utf8(value)
@@ -55,6 +61,9 @@ pub(crate) fn outgoing_header<'a>(name: &'a str, value: &'a [u8]) -> (&'a str, &
 
 /// Moves the newer checksums from the SHA-256 elements that `s3s` has written into their own
 /// elements. Returns `None` if the XML has no SHA-256 element.
+///
+/// `s3s` has no field for the newer algorithms, so it carries them in that of SHA-256, as
+/// `NAME:VALUE`.
 pub(crate) fn outgoing_xml(xml: &[u8]) -> Option<String> {
     let (beginning, rest) = str::from_utf8(xml).ok()?.split_once(START)?;
     let mut converted = beginning.to_owned();
@@ -70,6 +79,9 @@ pub(crate) fn outgoing_xml(xml: &[u8]) -> Option<String> {
 
 /// Moves the newer checksums in a client's XML into the element of SHA-256, so that `s3s` can parse
 /// it.
+///
+/// `s3s` has no field for the newer algorithms, so it carries them in that of SHA-256, as
+/// `NAME:VALUE`.
 pub(crate) fn incoming_xml(xml: &str) -> String {
     let mut converted = xml.to_owned();
     for algorithm in &Algorithm::ALL[FIELDS..] {

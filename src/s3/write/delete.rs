@@ -122,6 +122,7 @@ async fn delete_listed(
 /// a request that fails, but not the keys that fail in a request that succeeds.
 fn fail_if_retryable(results: &[DeleteResult]) -> Result<(), ApiError> {
     let errors = || results.iter().filter_map(|result| result.as_ref().err());
+    // A delete that has timed out may still take effect, which is what `Undecided` (504) says.
     if errors().any(|error| error.status() == StatusCode::GATEWAY_TIMEOUT) {
         return Err(Error::Undecided.into());
     }
@@ -165,8 +166,8 @@ fn report(
     }
 }
 
-/// Deletes a key, or the version with that id. Returns the id of the delete marker that it has
-/// added or removed. Succeeds also if there is no such object or version, as in S3.
+/// Deletes an object, or the version of it with that id. Returns the id of the delete marker that
+/// was added or removed, if any. As in S3, it also succeeds if there is no such object or version.
 async fn delete(
     call: &Call,
     bucket: &Bucket,
@@ -189,12 +190,14 @@ async fn delete(
                 .version(&bucket.name, key, id)?
                 .is_some_and(|(_, version)| version.content.is_marker());
             match call.edit(bucket, key, Action::Destroy(id), &options).await {
-                // A marker exists, although it has no content to compare with the condition.
+                // `Precondition(None)` means that there was no content to compare, which counts as
+                // already deleted below. But a marker does exist, so its condition has failed.
                 Err(Error::Precondition(None)) if is_marker => return Err(ApiError::precondition()),
                 Err(error) => Err(error),
                 Ok(_) => Ok(is_marker.then_some(id)),
             }
         }
+        // Without versioning, the only version of an object has the id `null`.
         None | Some(ObjectVersionId::Null) => {
             let blob = buckets.id(&bucket.name, key);
             let deleted = buckets.delete(&call.principal, &bucket.name, blob, &options);

@@ -109,7 +109,8 @@ async fn store_file(
         }
         Ok(chunk)
     });
-    // This runs after the last chunk, so a file that is too small fails before it is written.
+    // This is chained after the last chunk. It yields an error if the file is too small, before the
+    // object is written, and otherwise nothing.
     let error_if_too_small = iter::from_fn(|| {
         if size.get() >= min_size {
             return None;

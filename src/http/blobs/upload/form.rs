@@ -46,7 +46,8 @@ pub(super) async fn store(upload: &Upload) -> Result<HttpResponse, Error> {
         expires,
     };
     let author = auth::principal(request);
-    // The quota gets no announced length, because a form is longer than its files.
+    // The meter charges each chunk to the quotas. It gets no announced length, because a form is
+    // longer than its files, and no bucket, because these blobs are outside buckets.
     let mut meter = service.blobs.quotas.meter(&author, None, || None).await?;
 
     let length = body::content_length(headers).unwrap_or(0);

@@ -49,6 +49,7 @@ pub(super) async fn respond(upload: &Upload, writes: &[Written]) -> Result<HttpR
         response.insert_header(ONE_COPY);
     }
     if let [written] = writes {
+        // An object is located by its bucket and key, and any other blob by its GUID alone.
         let location = if written.blob.is_of_key() {
             link_of(&base_url, written.blob, written.payload.as_ref())
         } else {
@@ -108,13 +109,14 @@ fn describe(upload: &Upload, base_url: &str, written: &Written) -> Result<BlobRe
         payload,
         service.now(),
     );
-    // A missing payload normally means a deletion, but the restored settings of a bucket have none
-    // either.
+    // `BlobResponse::new` takes a missing payload for a deletion. But this request has deleted
+    // nothing: restoring the settings of a bucket also writes a version without a payload.
     blob.deleted = false;
     if query.copies.is_some() {
         blob.copies = Some(written.copies);
     }
 
+    // Only a locked node (one that requires access keys) has private blobs.
     let is_private = service.settings.is_locked
         && payload.is_some_and(|payload| payload.object().is_none() && !payload.is_public_blob());
     if !is_private {
