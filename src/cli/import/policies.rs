@@ -71,20 +71,33 @@ impl Grant {
 
     /// Returns the intersection of two grants, or `None` if they do not overlap.
     fn common(&self, other: &Self) -> Option<Self> {
-        let both = [(self, other), (other, self)];
-        let narrower = |is_wider: fn(&Self, &Self) -> bool| {
-            both.into_iter()
-                .find(|(wide, narrow)| is_wider(wide, narrow))
-                .map(|(_, narrow)| narrow)
+        // In each field, one grant must include the other, and the narrower value is the result.
+        let bucket = if matches_any(&[&self.bucket], &other.bucket) {
+            &other.bucket
+        } else if matches_any(&[&other.bucket], &self.bucket) {
+            &self.bucket
+        } else {
+            return None;
+        };
+        let prefix = if other.prefix.starts_with(&self.prefix) {
+            &other.prefix
+        } else if self.prefix.starts_with(&other.prefix) {
+            &self.prefix
+        } else {
+            return None;
+        };
+        // The admin right includes every other right.
+        let right = if self.right == ADMIN || self.right == other.right {
+            other.right
+        } else if other.right == ADMIN {
+            self.right
+        } else {
+            return None;
         };
         Some(Self {
-            bucket: narrower(|wide, narrow| matches_any(&[&wide.bucket], &narrow.bucket))?
-                .bucket
-                .clone(),
-            prefix: narrower(|wide, narrow| narrow.prefix.starts_with(&wide.prefix))?
-                .prefix
-                .clone(),
-            right: narrower(|wide, narrow| [ADMIN, narrow.right].contains(&wide.right))?.right,
+            bucket: bucket.clone(),
+            prefix: prefix.clone(),
+            right,
         })
     }
 
@@ -108,40 +121,45 @@ impl Rights {
 
     /// Adds the rights that `policy` grants to `user`. If the policy is unusable, the error is the
     /// end of a sentence about it, such as "has a Deny".
+    ///
+    /// A policy is unusable if anything in it may take a right away. Actions that have no
+    /// equivalent among our rights are only recorded in `unmapped`.
     pub(super) fn add(&mut self, policy: &Value, user: &str) -> Result<(), String> {
         let policy = policy.to_string().replace("${aws:username}", user);
         let policy: Value = serde_json::from_str(&policy).map_err(|_| "cannot be read")?;
 
         for statement in each(&policy["Statement"]) {
-            let mut names = statement.as_object().ok_or("is missing or empty")?.keys();
-            if let Some(name) = names.find(|name| {
-                !["Sid", "Effect", "Action", "Resource", "Condition"].contains(&name.as_str())
-            }) {
-                return Err(format!("has the element {name}"));
-            } else if statement["Effect"] != "Allow" {
+            let elements = statement.as_object().ok_or("is missing or empty")?;
+            let known_elements = ["Sid", "Effect", "Action", "Resource", "Condition"];
+            for name in elements.keys() {
+                if !known_elements.contains(&name.as_str()) {
+                    return Err(format!("has the element {name}"));
+                }
+            }
+            if statement["Effect"] != "Allow" {
                 return Err("has a Deny".to_owned());
-            } else if statement.get("Condition").is_some() {
+            }
+            if statement.get("Condition").is_some() {
                 return Err("has a condition".to_owned());
             }
 
             let actions = texts(&statement["Action"])?;
-            let is_mapped = |action: &&str| {
-                action
-                    .strip_prefix("s3:")
-                    .is_some_and(|name| name == "*" || MAPPED.split(' ').any(|known| known == name))
-            };
-            self.unmapped.extend(
-                actions
-                    .iter()
-                    .filter(|action| !is_mapped(action))
-                    .map(|action| format!("MinIO's action {action}, or part of it")),
-            );
+            for action in &actions {
+                let has_equivalent = action.strip_prefix("s3:").is_some_and(|name| {
+                    name == "*" || MAPPED.split(' ').any(|known| known == name)
+                });
+                if !has_equivalent {
+                    self.unmapped
+                        .insert(format!("MinIO's action {action}, or part of it"));
+                }
+            }
 
-            for resource in statement.get("Resource").map_or(Ok(vec![]), texts)? {
-                self.allow(
-                    &actions,
-                    resource.strip_prefix("arn:aws:s3:::").unwrap_or(resource),
-                );
+            let Some(resources) = statement.get("Resource") else {
+                continue;
+            };
+            for arn in texts(resources)? {
+                let resource = arn.strip_prefix("arn:aws:s3:::").unwrap_or(arn);
+                self.allow(&actions, resource);
             }
         }
         Ok(())
@@ -150,31 +168,34 @@ impl Rights {
     /// Adds the rights that a statement grants by allowing `actions` on `resource`, which has the
     /// form `BUCKET` or `BUCKET/KEYS`.
     fn allow(&mut self, actions: &[&str], resource: &str) {
-        let has = |action: &&str| matches_any(actions, action);
+        let allows = |action: &&str| matches_any(actions, action);
         let (bucket, keys) = match resource.split_once('/') {
             Some((bucket, keys)) => (bucket, Some(keys)),
+            // A pattern such as `shop*` matches all objects of its buckets too.
             None => (resource, resource.ends_with('*').then_some("*")),
         };
 
         // Unlike Amazon S3, MinIO lets `BUCKET/*` match the bucket itself.
-        let is_whole = keys.is_none_or(|keys| keys == "*");
-        if is_whole && has(&"s3:ListBucket") {
+        let is_whole_bucket = keys.is_none_or(|keys| keys == "*");
+        if is_whole_bucket && allows(&"s3:ListBucket") {
             self.grant(LIST, bucket, "*");
         }
-        if is_whole && has(&"s3:CreateBucket") {
+        if is_whole_bucket && allows(&"s3:CreateBucket") {
             self.grant(MAKE_BUCKET, bucket, "*");
         }
 
         let Some(keys) = keys else { return };
-        if is_whole && actions.iter().any(|action| ["*", "s3:*"].contains(action)) {
+        if is_whole_bucket && actions.iter().any(|action| ["*", "s3:*"].contains(action)) {
             self.grant(ADMIN, bucket, keys);
         }
+        // A right on objects is granted only if all its actions are allowed. Otherwise an allowed
+        // action is reported as lost, unless the right `put` includes it.
         for (right, needed) in ON_OBJECTS {
-            if needed.iter().all(has) {
+            if needed.iter().all(allows) {
                 self.grant(right, bucket, keys);
             } else if let Some(action) = needed
                 .iter()
-                .find(|action| has(action) && !OF_UPLOADS.contains(action))
+                .find(|action| allows(action) && !OF_UPLOADS.contains(action))
             {
                 self.unmapped.insert(format!(
                     "{action}, because the right {right} needs all of {}",
@@ -187,24 +208,22 @@ impl Rights {
     /// Grants `right` on the keys in `bucket` that match the pattern `keys`. If no permission can
     /// express that pattern, records it as unmapped instead.
     fn grant(&mut self, right: &'static str, bucket: &str, keys: &str) {
-        let grant = prefix_of(keys).map(|prefix| Grant {
-            bucket: bucket.to_owned(),
-            prefix: prefix.to_owned(),
-            right,
-        });
-        match grant.filter(|grant| {
-            !keys.contains("${")
-                && format!("{right}:{}", grant.place())
-                    .parse::<Permission>()
-                    .is_ok()
-        }) {
-            Some(grant) => _ = self.grants.insert(grant),
-            None => {
-                _ = self.unmapped.insert(format!(
-                    "its rights on {bucket}/{keys}, which is not a prefix followed by *"
-                ))
+        let has_policy_variable = keys.contains("${");
+        if !has_policy_variable && let Some(prefix) = prefix_of(keys) {
+            let grant = Grant {
+                bucket: bucket.to_owned(),
+                prefix: prefix.to_owned(),
+                right,
+            };
+            let permission = format!("{right}:{}", grant.place());
+            if permission.parse::<Permission>().is_ok() {
+                self.grants.insert(grant);
+                return;
             }
         }
+        self.unmapped.insert(format!(
+            "its rights on {bucket}/{keys}, which is not a prefix followed by *"
+        ));
     }
 
     /// Returns the intersection of these rights and `other`.
@@ -228,20 +247,26 @@ impl Rights {
     pub(super) fn permissions(&self) -> Vec<String> {
         let mut by_place: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for grant in &self.grants {
-            let is_covered = |wanted: &Grant| {
+            let another_grant_covers = |wanted: &Grant| {
                 self.grants
                     .iter()
                     .any(|other| other != grant && other.covers(wanted))
             };
-            // Our right `create` also allows uploads, so it needs a grant that allows `put`.
-            let is_too_wide = grant.right == MAKE_BUCKET
-                && !is_covered(&Grant {
+            let is_redundant = another_grant_covers(grant);
+            if is_redundant {
+                continue;
+            }
+            // Our right `create` also allows uploads, so leave it out unless those are allowed.
+            if grant.right == MAKE_BUCKET {
+                let uploads = Grant {
                     right: "put",
                     ..grant.clone()
-                });
-            if !is_covered(grant) && !is_too_wide {
-                by_place.entry(grant.place()).or_default().push(grant.right);
+                };
+                if !another_grant_covers(&uploads) {
+                    continue;
+                }
             }
+            by_place.entry(grant.place()).or_default().push(grant.right);
         }
         by_place
             .into_iter()
