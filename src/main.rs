@@ -398,8 +398,8 @@ fn serve(
 
     match result {
         Ok(()) => 0,
-        // The usage code tells a supervisor such as systemd not to restart a node that cannot
-        // start.
+        // The error is not temporary, so a restart would fail too. The usage code tells a
+        // supervisor such as systemd not to try.
         Err(RunError::Start(error)) if !error.may_pass() => fail(&error, USAGE),
         Err(error) => fail(&error, FAILURE),
     }

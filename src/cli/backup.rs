@@ -149,7 +149,8 @@ async fn back_up_to_folder(screen: &Screen, arguments: BackupArgs) -> Outcome {
 
     let response = request_backup(&client, local, &folder.existing).await?;
     let received = receive_frames(screen, response, async |frame| folder.write_frame(frame)).await;
-    // The next run can use the pieces that have arrived, even if this run has failed.
+    // Store the pieces that have arrived before looking at the result of the transfer, so that the
+    // next run can use them even if this one has failed.
     let mut manifest = folder.store_staged().and(received).map_err(|error| {
         CommandError::Failed(format!(
             "{error}; the backup in {} is as it was before, and the next run will resume",

@@ -292,6 +292,7 @@ async fn make_private(
     let listable = if only_listing { Some(false) } else { None };
     configure(screen, &client, target, public, listable).await?;
 
+    // A node that is not locked requires no access keys, so the setting protects nothing there.
     if !client.is_locked().await? {
         screen.note(
             "this node is open, so anyone who can reach it can still read and list the bucket",
@@ -363,7 +364,8 @@ fn describe_usage(bucket: &BucketResponse) -> [String; 2] {
     [size, objects]
 }
 
-/// Describes who may read a bucket, for `bucket ls`.
+/// Describes who may read a bucket, for `bucket ls`. `is_node_locked` says whether the node
+/// requires access keys. If it does not, even a bucket that is not public is open to everybody.
 fn describe_access(bucket: &BucketResponse, is_node_locked: bool) -> String {
     let listable = if bucket.listable { ", listable" } else { "" };
     if bucket.public {

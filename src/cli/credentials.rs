@@ -114,8 +114,8 @@ impl Connection {
     /// Creates a client for a command that reads `blobs`, from the nodes in `from` or else from the
     /// nodes in their links.
     ///
-    /// If the node of this connection is not among those nodes, the client needs no key, and that
-    /// node is not contacted.
+    /// An access key is looked up only if something is read from this connection's own node,
+    /// because the lookup may contact that node.
     pub(crate) async fn reader(
         self,
         blobs: &[BlobName],
@@ -163,8 +163,9 @@ pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Clien
     Ok(clients)
 }
 
-/// Returns whether the server says that it is a locked node. Returns `false` if the server does not
-/// answer, because the command's own request will report that.
+/// Returns whether the server says that it is a locked node, which is one that requires an access
+/// key. Returns `false` if the server does not answer, because the command's own request will
+/// report that.
 pub(crate) async fn asks_for_key(client: &Client) -> bool {
     let request = client.read("/-/whoami").send();
     let Ok(Ok(response)) = tokio::time::timeout(PROBE_TIMEOUT, request).await else {
@@ -179,8 +180,9 @@ pub(crate) async fn asks_for_key(client: &Client) -> bool {
     is_locked_node
 }
 
-/// Gives `client` the first available access key, in the order that the module's documentation
-/// lists. Returns the client without a key if there is none.
+/// Gives `client` the first available access key: the one in `GOSSIP_CDN_KEY`, the one that `login`
+/// has saved for its node, or one that `add_implicit_key` finds. Returns the client without a key
+/// if there is none.
 async fn add_key(
     client: Client,
     logins: &Logins,
@@ -196,6 +198,7 @@ async fn add_key(
     }
 
     if let Some(saved_key) = logins.key_for(&client.node) {
+        // Only the node's admin key may run such a command, so prefer it if its file is readable.
         if purpose == Purpose::Ownership
             && client.node.is_on_this_machine()
             && let Ok(Some(admin_client)) = with_admin_key(&client).await
@@ -208,14 +211,20 @@ async fn add_key(
     add_implicit_key(client, purpose).await
 }
 
-/// Gives `client` a key that the user has not chosen for this node: the admin key of a node on this
-/// machine, the root key, or the key in the AWS variables.
+/// Gives `client` an access key that the user has not chosen for this node, if the node requires
+/// one. In order of preference, that is:
+///
+/// 1. for a command on files, a key from `key create` in the AWS variables;
+/// 2. the admin key in the file of a node on this machine;
+/// 3. the root key in its variables;
+/// 4. any other key in the AWS variables.
 async fn add_implicit_key(mut client: Client, purpose: Purpose) -> Result<Client, CommandError> {
     let aws_key = key_in_variables("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
     let root_key = key_in_variables("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET");
     let is_local = client.node.is_on_this_machine();
     let may_have_key = is_local || aws_key.is_some() || root_key.is_some();
-    // The variables are often set for other programs, so only a locked node may see them.
+    // The variables are often set for other programs, so send them only to a node that asks for a
+    // key.
     if !may_have_key || !asks_for_key(&client).await {
         return Ok(client);
     }
@@ -231,6 +240,7 @@ async fn add_implicit_key(mut client: Client, purpose: Purpose) -> Result<Client
     if is_local {
         match with_admin_key(&client).await {
             Ok(Some(admin_client)) => return Ok(admin_client),
+            // The server names no file with an admin key.
             Ok(None) => {}
             Err(problem) => client.admin_key_problem = Some(problem),
         }

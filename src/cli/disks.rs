@@ -124,6 +124,7 @@ async fn add(screen: &Screen, arguments: AddArgs) -> Result<(), CommandError> {
              `gossip-cdn disk rm`"
         ));
     }
+    // An unmarked disk is named in the node's settings, but is not in use.
     let is_first_disk = disks_before
         .values()
         .all(|disk| disk.state == DiskState::Unmarked);

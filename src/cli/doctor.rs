@@ -185,7 +185,8 @@ async fn diagnose(screen: &Screen, client: &Client) -> Vec<Finding> {
     findings
 }
 
-/// Runs the checks that depend on the node's status, for which a locked node requires a key.
+/// Runs the checks that depend on the node's status, which may require an access key. `stored` says
+/// how much the whole network stores.
 async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     let status: StatusResponse = match client.json("/-/status").await {
         Ok(status) => status,
@@ -344,7 +345,8 @@ fn response_time(response: &ClientResponse) -> Option<Duration> {
     date.duration_since(std::time::UNIX_EPOCH).ok()
 }
 
-/// Warns about an open node that other machines can reach.
+/// Warns if other machines can reach a node that is open, which means that it requires no access
+/// keys.
 fn check_exposure(status: &StatusResponse) -> Option<Finding> {
     if !status.exposed {
         return None;
@@ -406,8 +408,8 @@ async fn check_access_logs(client: &Client) -> Option<Finding> {
     Some(Finding::warning("logs", detail, remedy))
 }
 
-/// Warns about undeclared host names that clients have used, and that the node now refuses because
-/// of a site.
+/// Warns about host names that clients have used for the node's APIs, but that nobody has declared
+/// with `host add`. Because of a site, the node now refuses undeclared names.
 ///
 /// Such names can appear late: a node that was cut off when the first site was created reports them
 /// only after it has reconnected.

@@ -14,6 +14,8 @@ pub(crate) use gossip_cdn_client::Error as CommandError;
 
 use crate::screen::Screen;
 
+/// Returns the exit code for `error`, as `docs/command-line.md` lists them. It is no failure if the
+/// reader of the output has closed the pipe.
 pub(crate) fn exit_code(error: &CommandError) -> i32 {
     match error {
         CommandError::ReaderGone => 0,

@@ -78,6 +78,7 @@ async fn resolve_in_own_network(client: &Client, name: &BlobName) -> Result<Blob
     if linked_client.node == client.node {
         return Ok(blob);
     }
+    // Find the path at which to ask both nodes for their version.
     let route = match name {
         BlobName::Id(_) if blob.id.is_of_key() => format!("/blobs/{}", blob.id),
         // An id that is not derived from a path is unique across networks.

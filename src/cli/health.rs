@@ -91,6 +91,7 @@ pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthRespon
     let mut health: HealthResponse = client.json("/-/health?fresh").await?;
     while health.counting && began.elapsed() < MAX_WAIT {
         if began.elapsed() >= BRIEF_WAIT {
+            // `partial` means that the numbers are from the count under way, not the last one.
             if health.partial && has_unreadable_files(&health) {
                 break;
             }

@@ -173,6 +173,8 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
             counts.changed
         ));
     } else if arguments.follow {
+        // The handler of Ctrl-C ends only with an error, so it runs until the copying has ended or
+        // is aborted.
         match select(pin!(import.handle_interrupts()), pin!(import.copy_all())).await {
             Either::Left((result, _)) | Either::Right((result, _)) => result?,
         }
@@ -401,6 +403,7 @@ impl Import<'_> {
         findings: &Findings,
         counts: &RefCell<Counts>,
     ) -> Result<(), S3Error> {
+        // Fail if the name is not a valid bucket name here.
         check_place(name, "").map_err(S3Error::other)?;
         let source = self.source.bucket(name).await?;
         let target = TargetBucket::new(&self.client, name);
@@ -420,6 +423,7 @@ impl Import<'_> {
             findings,
             counts,
         };
+        // Record the ACLs that could not be kept even if the pass fails.
         let result = pass.run().await;
         findings.losses.borrow_mut().extend(source.lost_acls.take());
         result?;
@@ -467,7 +471,8 @@ impl Import<'_> {
         let merged = Box::pin(merge.run()).await?;
 
         if mode == Mode::Last && merged.awaits_comparison {
-            // The settings are merged again after the comparison, which reports the losses.
+            // A setting could publish outdated copies, so it must wait until the comparing pass has
+            // checked them. That pass merges again, and reports what still cannot be kept.
             findings.awaits_comparison.set(true);
             return Ok(());
         }
@@ -557,7 +562,8 @@ impl Import<'_> {
         Ok(state)
     }
 
-    /// Reports a loss. While following the source, only warns, because a later pass may succeed.
+    /// Reports that something of `subject` could not be copied. With `--follow`, a pass before the
+    /// last one only warns, because a later pass may succeed.
     fn on_loss(&self, mode: Mode, subject: &str, loss: &str) {
         if mode == Mode::Follow {
             self.warn_once(&format!("not kept so far: {subject}"), loss)

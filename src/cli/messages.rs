@@ -177,6 +177,7 @@ pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome 
     if !arguments.follow {
         return Ok(Tally::default());
     }
+    // The cursor 0 stands before the first message.
     follow(screen, &client, cursor.unwrap_or_else(|| "0".to_owned())).await
 }
 

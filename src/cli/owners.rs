@@ -76,7 +76,8 @@ enum Expelled {
 }
 
 impl Expelled {
-    /// Finds the guest or the node that `word` names. Fails if it names both, or neither.
+    /// Finds what `word` names: a guest, which is an invited owner of nodes, or a single node.
+    /// Fails if it names both, or neither.
     fn find(word: &str, members: &Members, names: &NamedMembers) -> Result<Self, CommandError> {
         let is_guest = is_name(word)
             && members
@@ -154,11 +155,11 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         connection,
     } = arguments;
     if vote {
-        let why = "guests cannot vote, so leave out --vote; a friend whom you trust completely can \
-                   join with the network secret instead, which `gossip-cdn secret` prints";
+        let why = "guests cannot vote, so leave out --vote; a friend whom you trust completely \
+                   can join with the network secret instead, which `gossip-cdn secret` prints";
         return Err(CommandError::Usage(why.to_owned()));
     }
-    let (whom, place) = match owner {
+    let (query, recipients) = match owner {
         Some(owner) => (
             format!("owner={owner}"),
             format!("the first node of {owner}"),
@@ -174,7 +175,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     };
 
     let client = connection.owner().await?;
-    let path = format!("/-/invitations?{whom}&seconds={}", span.0.as_secs());
+    let path = format!("/-/invitations?{query}&seconds={}", span.0.as_secs());
     let answer: InvitationResponse = client.change(Method::POST, &path).await?;
     let invitation = printable(&answer.invitation);
 
@@ -182,10 +183,10 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let command = format!("echo {invitation} | gossip-cdn node --join -");
     screen.show(&json!(answer), &command)?;
     screen.note(&format!(
-        "Run this command on {place} before {}; --data chooses the data folder. For a service or \
-         a container, set GOSSIP_CDN_JOIN to the word after `echo` instead. A node that has \
-         joined stays a member until you expel it. Anyone who has the invitation can join, so \
-         send it over a private channel.",
+        "Run this command on {recipients} before {}; --data chooses the data folder. For a \
+         service or a container, set GOSSIP_CDN_JOIN to the word after `echo` instead. A node \
+         that has joined stays a member until you expel it. Anyone who has the invitation can \
+         join, so send it over a private channel.",
         printable(&answer.until)
     ));
     if works_only_locally(&invitation) {

@@ -161,6 +161,7 @@ async fn wait_until_drained(
     mut placement: PlacementResponse,
 ) -> Result<PlacementResponse, CommandError> {
     let mut polls = 0;
+    // `kept` counts the blocks that the node still stores as a replica, without its cache.
     let mut last_reported_count = placement.kept;
     while placement.kept > 0 {
         if let Some(why) = drain_obstacle(&placement) {
@@ -211,7 +212,7 @@ fn check_no_uploads(placement: &PlacementResponse) -> Result<(), CommandError> {
 
 /// Returns why a drain cannot finish without an operator's help, or `None` if it can.
 fn drain_obstacle(placement: &PlacementResponse) -> Option<String> {
-    // The setting `all` is not a number.
+    // The only value of `copies` that is not a number is `all`, with which no node can be drained.
     let required_copies = match placement.copies.parse::<usize>() {
         Ok(copies) if placement.draining => copies,
         Ok(_) | Err(_) => {
@@ -243,8 +244,9 @@ fn drain_obstacle(placement: &PlacementResponse) -> Option<String> {
     ))
 }
 
-/// Describes the offline or full nodes for which a stalled drain may be waiting. Each description
-/// begins with a semicolon, so the result can be appended to a sentence.
+/// Describes the offline or full nodes for which a stalled drain may be waiting. Nodes that offer
+/// no space are ignored. Each description begins with a semicolon, so the result can be appended to
+/// a sentence.
 fn describe_delays(placement: &PlacementResponse) -> String {
     let mut text = String::new();
     for node in placement.nodes.iter().filter(|node| node.space > 0) {

@@ -126,7 +126,8 @@ pub(crate) struct Verbatim<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Verbatim<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = Value::deserialize(deserializer)?;
-        // Reading from the `Value` would compile serde's code for `T` a second time.
+        // Parse `T` from text, as all other responses are. Parsing it from the `Value` would make
+        // the compiler generate serde's code for `T` a second time.
         let read = serde_json::from_slice(json.to_string().as_bytes()).map_err(D::Error::custom)?;
         Ok(Self { read, json })
     }

@@ -218,6 +218,7 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     settings.domains = lowercase(&arguments.domain);
     settings.redirect_from = lowercase(&arguments.redirect_from);
     settings.preset = arguments.preset;
+    // With `--plain`, the site serves the bucket's objects as they are, not published releases.
     settings.files = if arguments.plain {
         FileSource::Bucket
     } else {
@@ -303,6 +304,7 @@ async fn report_stored(
         "the site {site} is served by {}",
         counted(rollout.confirmed, "node")
     ));
+    // The bucket exists, so this only fetches its description.
     let bucket = make(client, site, None).await?;
     let urls = links(client, &bucket, None);
     screen.show(

@@ -168,6 +168,7 @@ fn sections(root: &Command) -> Vec<(&'static str, Vec<&Command>)> {
 /// `member ls`. The first argument is the name of the program.
 pub fn expand(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let is_help = arguments.get(1).is_some_and(|word| word == "help");
+    // In `gossip-cdn help members`, the command comes one word later.
     let position = if is_help { 2 } else { 1 };
     let Some(command) = arguments.get(position) else {
         return arguments;

@@ -165,6 +165,7 @@ impl FromStr for BlobName {
                     path: path_and_query.to_owned(),
                 });
             }
+            // Only a final slash makes this the link of a folder. Anything else is parsed below.
             if path_and_query.ends_with('/') || path_and_query.contains("/?") {
                 let why = "this link points to a folder; add ?zip (or &zip after a query) to \
                            download all its files with curl or a browser";

@@ -154,6 +154,7 @@ impl Client {
     /// An admin key goes only to the node that wrote it. Any other key goes over HTTPS, or over
     /// plain HTTP within a private network.
     pub fn with_key(mut self, key: Key) -> Result<Self, Error> {
+        // The id of an admin key contains the fingerprint of its node.
         if let Some(node) = AdminKey::node_of(&key.id) {
             self = self.with_fingerprint(Rc::new(OnceCell::from(node)))?;
         } else if !self.node.is_https() {
@@ -208,10 +209,11 @@ impl Client {
         }
     }
 
-    /// Returns whether the node is locked. Call it only after a request has succeeded for which a
-    /// locked node requires a key.
+    /// Returns whether the node is locked, which means that it requires access keys.
+    ///
+    /// Call this only after a request has succeeded that a locked node would refuse without a key.
     pub async fn is_locked(&self) -> Result<bool, Error> {
-        // That request has succeeded without a key, so the node must be open.
+        // That request has succeeded without a key, so the node requires none.
         if self.key.is_none() {
             return Ok(false);
         }
@@ -245,6 +247,7 @@ impl Client {
         let request = client.read(path).method(Method::HEAD);
         let response = client.answer(request.send()).await?;
 
+        // The node names the id of the object's blob in a header.
         if let Some(id) = response
             .headers()
             .get("blob")
@@ -284,7 +287,8 @@ impl Client {
         self.write(Method::GET, &path)
     }
 
-    /// Builds a request with any method, and with the key.
+    /// Builds a request with any method, and with the client's access key. It uses the connections
+    /// that were chosen as safe for that key.
     pub fn write(&self, method: Method, path: &str) -> ClientRequest {
         let request = match &self.channel {
             Channel::Any => self.http.request(method, format!("{}{path}", self.node)),
@@ -344,8 +348,8 @@ impl Client {
         }
 
         let body = collect(response).await.unwrap_or_default();
-        // Only the node's own 504 means that a change is undecided. A proxy's 504 has no JSON
-        // problem.
+        // A 504 from the node itself means that the change may still take effect. It is told from a
+        // proxy's 504 by its body, a JSON problem document.
         if status == StatusCode::GATEWAY_TIMEOUT && Problem::of(&body).status == Some(504) {
             return Error::Undecided(format!(
                 "{} could not confirm the change in time, and it may still take effect; check the \

@@ -85,6 +85,8 @@ fn is_near(ours: IpAddr, theirs: IpAddr) -> bool {
 /// the `expected` fingerprint.
 ///
 /// Mutual TLS requires a key of the client too, so one is derived from `seed`. It grants no rights.
+///
+/// If `expected` is still empty, the first connection stores the fingerprint of its server there.
 pub fn verified(
     expected: ExpectedFingerprint,
     seed: [u8; 32],

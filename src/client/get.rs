@@ -161,7 +161,8 @@ impl ListedVersion {
 }
 
 impl WantedBlob {
-    /// Describes the version that `blob` names, or else the winner of `listing`.
+    /// Describes the version that `blob` names. If it names none, describes the winner of
+    /// `listing`: the version that reads return.
     fn from_listing(blob: &BlobRef, listing: VersionList) -> Result<Self, Error> {
         let id = blob.id;
         let version = blob.version.unwrap_or(listing.winner);

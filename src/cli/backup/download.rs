@@ -67,6 +67,8 @@ pub(super) async fn run(
 
 /// Downloads and decrypts the packs of `index` into `folder`. Returns the number of pieces in
 /// damaged packs. Fails if the pack with the database is damaged.
+///
+/// A pack is a group of encrypted objects that together hold some pieces, the backup's files.
 async fn download_packs(
     screen: &Screen,
     repository: &Repository,
@@ -86,6 +88,7 @@ async fn download_packs(
     for pack in &index.packs {
         let mut is_damaged = false;
         for _ in &pack.objects {
+            // `None` means that the object is missing or damaged.
             let encrypted = downloads.try_next().await?.flatten();
             match encrypted.and_then(|object| decrypt(identities, &object)) {
                 Some(frames) => {

@@ -157,6 +157,10 @@ impl BackupFolder {
     }
 
     /// Applies one frame of a backup stream to the folder.
+    ///
+    /// Each piece (a file that is named by its hash) arrives as `Data` frames, followed by a
+    /// `Piece` frame with the hash. `Keep` lists the existing pieces that the new backup still
+    /// needs.
     pub(super) fn write_frame(&mut self, frame: Frame) -> Result<(), CommandError> {
         let result = match frame {
             Frame::Data(bytes) => self.append(&bytes),
@@ -181,6 +185,8 @@ impl BackupFolder {
         self.copied += bytes.len() as u64;
         self.unsynced_bytes += bytes.len() as u64;
 
+        // Sync now and then, because the node gives up on a client that stops reading for one long
+        // sync.
         if self.unsynced_bytes >= MAX_UNSYNCED {
             for staged in &self.staged {
                 staged.file.sync_data()?;
@@ -192,8 +198,9 @@ impl BackupFolder {
         Ok(())
     }
 
-    /// Finishes the piece that is arriving. Stages it if its bytes match `hash`, and otherwise
-    /// counts it as rejected.
+    /// Finishes the piece that is being received. If its bytes match `hash`, stages it: it stays in
+    /// its temporary file until a whole batch is synced and renamed. Otherwise counts it as
+    /// rejected.
     fn end_piece(&mut self, hash: ContentHash) -> io::Result<()> {
         let ArrivingPiece { file, hasher } = self.take_arriving()?;
         if hasher.finalize() == hash.0 {
@@ -207,7 +214,8 @@ impl BackupFolder {
         Ok(())
     }
 
-    /// Takes the piece that is arriving, or begins a new one if there is none.
+    /// Takes the temporary file and the hasher of the piece that is being received out of `self`.
+    /// Creates them if this is the start of a piece.
     fn take_arriving(&mut self) -> io::Result<ArrivingPiece> {
         if let Some(piece) = self.arriving.take() {
             return Ok(piece);
@@ -244,8 +252,8 @@ impl BackupFolder {
         Ok(())
     }
 
-    /// Makes the stored pieces the folder's backup. Removes all other pieces, unless the new backup
-    /// lacks contents.
+    /// Completes the backup by writing its `manifest`. Then removes the pieces (files named by
+    /// their hashes) that it does not need, unless the node could not read some files.
     pub(super) fn commit(&self, manifest: &Manifest) -> Result<(), CommandError> {
         if !self.needed.contains(&manifest.database) {
             return Err(CommandError::Failed(
@@ -270,12 +278,15 @@ impl BackupFolder {
         sync_path(&pieces_dir)?;
         sync_path(&self.dir)?;
 
+        // If the node could not read some files, the previous backup may still have them, so keep
+        // it. Otherwise every piece that the new manifest does not need may go.
         let removable = if manifest.unreadable > 0 {
             self.keep_previous_backup()?
         } else {
             self.remove_previous_manifest()?;
             list_pieces(&self.dir)?
         };
+        // Rename the draft over the old manifest.
         publish(&draft, &draft_path, &self.dir.join(MANIFEST))?;
 
         for hash in removable.difference(&self.needed) {
@@ -284,8 +295,8 @@ impl BackupFolder {
         clear_tmp(&self.dir)
     }
 
-    /// Saves the last run's manifest as that of the previous backup, unless an older manifest is
-    /// saved there already.
+    /// Keeps the earlier backup restorable when the new one is incomplete: saves the last run's
+    /// manifest as `PREVIOUS`, unless an older manifest is saved there already.
     ///
     /// Returns the pieces that may be removed: at most the last run's dump of the database, if no
     /// manifest will refer to it any more.
@@ -296,6 +307,7 @@ impl BackupFolder {
         };
         let path = self.dir.join(PREVIOUS);
         if let Some(older) = Manifest::parse(fs::read(&path))? {
+            // The older manifest stays, so the last run's manifest is about to be lost.
             if last.database != older.database && self.existing.contains(&last.database) {
                 removable.insert(last.database);
             }

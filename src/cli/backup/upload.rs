@@ -194,10 +194,12 @@ fn to_json(value: &impl Serialize) -> Result<Vec<u8>, CommandError> {
 }
 
 impl Uploader {
-    /// Loads the state of earlier runs, and keeps the packs that are intact and mostly still
-    /// needed. Returns the number of objects that are missing or, with `verify`, damaged.
+    /// Loads the list of packs (groups of encrypted objects) that earlier runs have uploaded, and
+    /// keeps those that are intact and mostly still needed. The node then sends the contents of the
+    /// other packs again.
     ///
-    /// Fails if the server has a backup whose state cannot be read, unless `replace` is set.
+    /// Returns the number of objects that are missing or, with `verify`, damaged. Fails if the
+    /// server has a backup whose list cannot be decrypted, unless `replace` is set.
     async fn resume(&mut self, replace: bool, verify: bool) -> Result<usize, CommandError> {
         let stored_objects = self.repository.list().await?;
         let identity = age::scrypt::Identity::new(self.passphrase.clone());
@@ -233,10 +235,12 @@ impl Uploader {
         Ok(damaged.len())
     }
 
-    /// Adds one frame of the node's response to the current pack, and uploads the buffered frames
-    /// when there are enough of them.
+    /// Handles one frame of the node's backup stream, in which each piece (a file that is named by
+    /// its hash) arrives as `Data` frames, followed by a `Piece` frame with the hash. The frames
+    /// are buffered, and uploaded when they fill an object.
     async fn write_frame(&mut self, frame: Frame) -> Result<(), CommandError> {
         match &frame {
+            // The backup has these pieces already, and still needs them.
             Frame::Keep(hashes) => {
                 self.needed.extend(hashes);
                 Ok(())
@@ -259,6 +263,7 @@ impl Uploader {
                 }
                 self.end_piece(&frame).await
             }
+            // The data since the last piece is void, so nothing is recorded for it.
             Frame::Discard | Frame::End(_) | Frame::Failed(_) => self.end_piece(&frame).await,
         }
     }
@@ -271,7 +276,9 @@ impl Uploader {
         Ok(())
     }
 
-    /// Buffers the frame that ends a piece, and ends the pack too if it is large enough.
+    /// Buffers the frame that ends a piece. Also ends the current pack, the group of objects in
+    /// which consecutive pieces are stored, if it is large enough. A pack can end only between
+    /// pieces.
     async fn end_piece(&mut self, last_frame: &Frame) -> Result<(), CommandError> {
         self.buffer_frame(last_frame)?;
         self.hasher.reset();
@@ -318,12 +325,14 @@ impl Uploader {
         Ok(())
     }
 
-    /// Makes the stored packs the server's backup by replacing the index. Then deletes all other
-    /// objects, unless the new backup lacks contents.
+    /// Completes the backup by replacing the server's index with one that lists the uploaded packs.
+    /// Then deletes the objects that the index does not use. If the node could not read some files,
+    /// nothing is deleted, and an earlier index is kept, because it may still have them.
     async fn commit(&mut self, manifest: &Manifest) -> Result<(), CommandError> {
         self.end_pack().await?;
         let has_database = self.needed.contains(&manifest.database);
-        // Removing each hash from `needed` keeps a piece only in the first pack that has it.
+        // Drop the pieces that the new backup does not need. `remove` returns true only once for
+        // each hash, so a piece that several packs have stays only in the first.
         for pack in &mut self.state.packs {
             pack.pieces.retain(|hash, _| self.needed.remove(hash));
         }
@@ -340,7 +349,8 @@ impl Uploader {
             ));
         }
 
-        // The first incomplete run keeps the index from before it.
+        // If this run is incomplete, save the old index as `PREVIOUS`, unless an earlier incomplete
+        // run has saved one already.
         let is_complete = manifest.unreadable == 0;
         let has_previous = repository.get(PREVIOUS).await?.is_some();
         if !is_complete

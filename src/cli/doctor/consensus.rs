@@ -11,8 +11,8 @@ const CHECK: &str = "consensus";
 /// The largest network that creates a history by itself.
 const MAX_SELF_FOUNDING_NODES: usize = 3;
 
-/// Checks that the node belongs to the right history, and that a majority of its voters is running.
-/// `misses_majority` says that the node has just failed to reach a majority.
+/// Checks that the node belongs to the right history (replicated log), and that a majority of its
+/// voters is running. `misses_majority` says that the node has just failed to reach a majority.
 pub(super) fn check_history(
     status: &StatusResponse,
     members: &Members,
@@ -73,8 +73,9 @@ pub(super) fn check_two_voters(epoch: &EpochResponse, members: &Members) -> Opti
     Some(Finding::warning("voters", detail, remedy))
 }
 
-/// Returns the finding for a node that belongs to no history. This is only a warning in a network
-/// that is small enough to create a history by itself.
+/// Returns the finding for a node that has joined no history, which is the operator's word for the
+/// replicated log. This is only a warning in a network that is small enough to create a log by
+/// itself.
 fn report_missing_history(detail: &str, members: &Members) -> Finding {
     let detail = format!("{detail}: the node belongs to no history");
     if members.current().count() > MAX_SELF_FOUNDING_NODES {
@@ -186,7 +187,7 @@ fn count_voters(epoch: &EpochResponse, members: &Members, state: MemberStatus) -
         .count()
 }
 
-/// Describes where this node's history differs from that of another node.
+/// Describes the slot at which this node's replicated log differs from that of another node.
 fn describe_fork(fork: &ForkResponse) -> String {
     let slot = match fork.slot {
         Some(slot) => format!("slot {slot}"),

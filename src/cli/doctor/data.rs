@@ -71,7 +71,8 @@ pub(super) fn check_code(placement: &PlacementResponse, stored: Storage) -> Opti
         return suggest_code(placement, stored);
     };
 
-    // Only the nodes of guests have `owner_uses`, and they do not count.
+    // Count the live nodes that offer space, except those of guests (invited owners), which are
+    // recognized by having `owner_uses`.
     let live_nodes = placement
         .nodes
         .iter()

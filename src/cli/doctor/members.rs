@@ -31,8 +31,8 @@ pub(super) fn check_exclusion(
     known: &Members,
     has_files: bool,
 ) -> Option<Finding> {
-    // Anybody can pretend to call from another network, and the remedy sets the data folder aside.
-    // So it is suggested only to a node that has no files to lose.
+    // Anybody can pretend to call from another network, and the remedy for such calls is to move
+    // the data folder aside. So suggest it only to a node that has no files to lose.
     if !has_files && let Some(finding) = check_second_network(standing, known) {
         return Some(finding);
     }
@@ -82,8 +82,9 @@ fn check_second_network(standing: &Standing, known: &Members) -> Option<Finding>
     Some(Finding::fault(CHECK, detail, remedy))
 }
 
-/// Warns if members of another network call a node that is alone. The calls are not verified, so
-/// for a node that has files they are only a warning.
+/// Warns if members of another network call a node that knows no other member, because it may have
+/// lost its data folder and started a new network. Anybody can fake such calls, so this is only a
+/// warning. For a node without files, `check_second_network` reports a fault instead.
 fn check_foreign_callers(standing: &Standing, known: &Members) -> Option<Finding> {
     if standing.foreign_callers.is_empty() || !is_alone(known) {
         return None;
@@ -132,21 +133,23 @@ fn check_rejection(standing: &Standing, known: &Members) -> Option<Finding> {
     Some(Finding::fault(CHECK, detail, remedy))
 }
 
-/// Returns whether a refusal means that the whole network rejects this node, and not only one
-/// address.
+/// Returns whether the `reason` for which another node has refused this one means that the whole
+/// network rejects this node, and not only one address.
 fn is_rejected_by_network(reason: &RefusalReason, standing: &Standing, known: &Members) -> bool {
     if reason.is(NotAdmitted::Expelled) {
         return true;
     }
 
-    // A node with the owner key needs no invitation. If it is alone and the refusal names no
-    // specific cause, it has only called the wrong address.
+    // A node with the owner key needs no invitation. If it knows no members, it has only called the
+    // wrong address, unless the refusal blames its release, or an invitation that has ended or is
+    // used up.
     let has_specific_cause =
         is_incompatible(reason) || reason.is(NotAdmitted::Ended) || reason.is(NotAdmitted::Used);
     if is_alone(known) && has_owner_key(known) && !has_specific_cause {
         return false;
     }
 
+    // The network rejects this node if every live member does, or if it knows none.
     known
         .members
         .iter()
@@ -235,6 +238,8 @@ fn check_secret(standing: &Standing, known: &Members) -> Option<Finding> {
     let has_own_peers = known
         .current()
         .any(|member| !member.is_self && known.is_own(member));
+    // With an empty data folder, this node's settings would make it found a network instead of
+    // joining its peers.
     if standing.founds_if_empty && has_own_peers {
         let detail = "if this node lost its disk, it would start a second, empty network";
         return Some(Finding::fault("peers", detail, SHARE_SECRET));
@@ -255,6 +260,7 @@ fn check_exposed_secret(known: &Members) -> Option<Finding> {
         .members
         .iter()
         .filter(|member| member.state == Expelled && known.is_own(member))
+        // The owner key comes from the network secret. An outdated member has only the old one.
         .filter(|member| member.has_owner_key && !member.outdated)
         .map(|member| member.id.clone())
         .collect();

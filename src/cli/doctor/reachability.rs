@@ -144,6 +144,7 @@ fn check_stalled_links(status: &StatusResponse) -> Option<Finding> {
 
 /// Warns if all members behind NAT depend on one relay, and no other member could replace it.
 fn check_single_relay(known: &Members) -> Option<Finding> {
+    // A member without relays accepts connections itself, and so could be a relay.
     let relay_ids: BTreeSet<&String> = known.current().flat_map(|member| &member.relays).collect();
     let directly_reachable = known
         .current()

@@ -19,6 +19,7 @@ pub(super) const CHECK_DISK: &str = "check the node's disks: one may be failing"
 /// Reports the stored files that the node has found damaged. It is a fault while any of them has
 /// not been replaced.
 pub(super) fn check_damage(damage: &Damage) -> Finding {
+    // `found` counts all damage since the node started, and `missing` what is not repaired yet.
     match (damage.missing, damage.found) {
         (0, 0) => Finding::fine("blocks", "no damaged files were found"),
         (0, found) => Finding::warning(
@@ -126,6 +127,7 @@ pub(super) fn check_capacity(placement: Option<&PlacementResponse>) -> Finding {
     let free = capacity.saturating_sub(used);
     let is_full = lacks_room(capacity, free) && placement.object_store.is_none();
     let is_nearly_full = used > capacity - capacity / 10;
+    // Blocks wait in the repair queue, or the node is still scanning for blocks to repair.
     let is_moving_copies = placement.open > 0 || placement.sweeping;
     if placement.draining {
         let detail = format!("{detail}; the node is being drained");

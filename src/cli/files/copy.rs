@@ -218,7 +218,8 @@ async fn plan_recursively(
         return plan_file(client, source, destination).await;
     }
 
-    // The first copy turns a new name into a folder, so a repeated command would copy into it.
+    // If the destination does not exist yet, the first copy creates it as a folder. The same
+    // command would then copy into a subfolder of it, so advise `--merge` for a second run.
     let is_new_name = !merge && !is_folder(&destination.key);
     let advice = if is_new_name {
         "; if this is interrupted, run it again with --merge"
@@ -326,6 +327,7 @@ async fn plan_blob(
         return plan_file(client, &path, destination).await;
     }
 
+    // The blob is in no bucket. Ask for its entity tag, on which the copy is conditional.
     let head = client
         .perform(Method::HEAD, &format!("/blobs/{}", blob.id))
         .await?;
@@ -351,6 +353,7 @@ impl Copier<'_> {
         while let Some(result) = results.next().await {
             match result {
                 Ok(size) => total.add(size),
+                // `go_on` prints and records the error, and returns it only if it is fatal.
                 Err(error) => fatal_error = tally.go_on(self.screen, Err(error)).err(),
             }
             if fatal_error.is_some() {
@@ -415,8 +418,8 @@ impl Copier<'_> {
     /// Writes the copy, or accepts an equal file that is at the destination already. A dry run only
     /// checks that no other file is in the way.
     async fn ensure_copied(&self, copy: &PlannedCopy) -> Result<(), CommandError> {
-        // Some S3 clients mark a folder with an empty object of its name. A bucket needs no such
-        // marker.
+        // Some S3 clients mark a folder with an empty object of its name. If the folder is copied
+        // to the top of a bucket, that marker would get the empty key, so skip it.
         if copy.to.key.is_empty() {
             if copy.size > 0 {
                 return Err(CommandError::Usage("this file would have no name".into()));
@@ -445,8 +448,10 @@ impl Copier<'_> {
         result
     }
 
-    /// Looks at the file at the destination. Returns `true` if it counts as the copy, and `false`
-    /// if there is none to be seen or it may be replaced. Fails if it is in the way.
+    /// Compares the file at the destination of `copy` with its source.
+    ///
+    /// Returns `true` if it has the same content and can serve as the copy. Returns `false` if no
+    /// file is visible there, or if `--force` may replace it. Fails with a conflict otherwise.
     async fn check_destination(&self, copy: &PlannedCopy) -> Result<bool, CommandError> {
         let page = match copy.to.file(&self.client).await {
             Ok(page) => page,

@@ -83,8 +83,8 @@ impl Deletion {
             let KeysResponse {
                 bucket, objects, ..
             } = page.read;
-            // The node protects only the object that names the live release. By the time that it
-            // refuses to delete that object, the release's files would be gone.
+            // Check this before deleting anything. The node refuses only to delete the object that
+            // names the live release, and by then the release's files would be gone.
             if bucket.site && objects.iter().any(|file| file.key == head_key) {
                 let why = format!(
                     "nothing was deleted: {folder} has the live release of a site; run \
@@ -244,6 +244,7 @@ impl Deletion {
     ) -> Result<Option<String>, CommandError> {
         match self.path(file).file(client).await {
             Ok(page) => Ok(page.objects.into_iter().next().map(|current| current.etag)),
+            // `Usage` means that only a folder has this name now.
             Err(CommandError::NotFound(_) | CommandError::Usage(_)) => Ok(None),
             Err(error) => Err(error),
         }

@@ -33,6 +33,9 @@ pub struct RecoverArgs {
 }
 
 /// Prints what a recovery can cost. With `--yes`, performs it and lists the files that are lost.
+///
+/// A recovery starts a new history (replicated log) among the live nodes, after a majority of the
+/// voters was lost.
 pub(crate) async fn run(screen: &Screen, arguments: RecoverArgs) -> Outcome {
     let RecoverArgs { yes, connection } = arguments;
     let client = connection.owner().await?;

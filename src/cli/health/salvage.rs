@@ -90,7 +90,8 @@ impl Salvage<'_> {
         Ok(())
     }
 
-    /// Salvages every object that the node has dropped. `page` is the first page of their ids.
+    /// Salvages every object that the node has dropped because the network deleted it while the
+    /// node was away. `page` is the first page of their ids.
     async fn salvage_all_dropped(
         &mut self,
         client: &Client,
@@ -130,7 +131,9 @@ impl Salvage<'_> {
     }
 }
 
-/// Salvages the named files. If none are named, salvages all lost files, or all dropped objects.
+/// Runs `data salvage` for the named files. A lost file, which has no intact copy, is replaced with
+/// an older version. With `--dropped`, uploads objects again that the network deleted while this
+/// node was away. If no files are named, salvages all of that kind.
 pub(crate) async fn run(screen: &Screen, arguments: SalvageArgs) -> Outcome {
     let SalvageArgs {
         files,

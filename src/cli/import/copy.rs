@@ -83,6 +83,7 @@ impl Copier<'_> {
 
         let first_part = match self.source.head(version, Some(1)).await {
             Ok(response) => response,
+            // The source refuses a request for a single part.
             Err(error) if error.has_any_status(&[400, 416, 501]) => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -103,7 +104,8 @@ impl Copier<'_> {
             &self.upload_headers(version, &download).await?,
         );
 
-        // Let the node verify the bytes.
+        // Let the node verify the bytes. A composite checksum is computed from the parts of a
+        // multipart upload, so it cannot verify a single upload.
         if let Some((algorithm, checksum)) = checksum_of(&download)
             && !is_composite(checksum)
         {
@@ -243,6 +245,7 @@ impl Copier<'_> {
         size: u64,
         request: ClientRequest,
     ) -> Result<String, S3Error> {
+        // Pass each chunk on, and count down the bytes that are still expected.
         let body = stream::try_unfold(
             (download, size, self.bar.clone()),
             async |(mut download, remaining, bar)| match chunk(&mut download).await? {
@@ -292,8 +295,8 @@ impl Copier<'_> {
             }
         }
 
-        // A node replaces some headers in a private download, and sends their stored values under
-        // other names.
+        // If the source is a Gossip CDN node, it has replaced some headers in this private
+        // download. Use their stored values instead, which it sends under other names.
         if self.source.is_node {
             for (name, stored_name) in STORED_HEADERS {
                 headers.retain(|(other, _)| other != name);

@@ -121,7 +121,8 @@ impl Pass<'_> {
         self.mode == Mode::Follow && self.import.is_ending.get()
     }
 
-    /// Makes one key match the source, or reports why it does not.
+    /// Makes the versions of one object key match the source, or reports why they do not. A
+    /// comparing pass only reports the differences.
     async fn visit_key(&self, versions: &KeyVersions) -> Result<(), S3Error> {
         let key = &versions.key;
         self.counts.borrow_mut().listed += versions.at_source.len();
@@ -143,6 +144,7 @@ impl Pass<'_> {
             };
             self.on_error(key, &error);
         } else if is_changed_by_client {
+            // What a client has written stays. Report that only if the listings prove a difference.
             if steps.iter().any(Step::is_certain) {
                 self.on_client_change(key);
             }
@@ -152,7 +154,8 @@ impl Pass<'_> {
             Box::pin(self.perform_steps(versions, &steps)).await?;
         }
 
-        // If the key has failed, skip it until the source has another latest version.
+        // If the calls above have marked the key as failed, record the source's latest version.
+        // Later passes skip the key until that changes.
         if let Some(failed_version) = self.findings.failed_keys.borrow_mut().get_mut(key) {
             *failed_version = latest_at_source(versions);
         }
@@ -174,7 +177,8 @@ impl Pass<'_> {
     /// Reports each step that a key still needs as a difference between the servers.
     fn report_differences(&self, versions: &KeyVersions, steps: &[Step<'_>]) {
         for step in steps.iter().filter(|step| step.is_certain()) {
-            // MinIO can list a null delete marker with a new date each time.
+            // MinIO can list a delete marker with the id `null` with a new date each time, so
+            // ignore that difference.
             if let Step::Add(original) = step
                 && is_null_marker(original)
                 && versions.at_target.iter().any(is_null_marker)
@@ -182,8 +186,9 @@ impl Pass<'_> {
                 continue;
             }
 
-            // The import may end with a surplus copy, but not with a placeholder. A placeholder
-            // hides a live version, which lifecycle rules would take for an old one.
+            // A surplus copy does not keep the import from ending, but any other difference does.
+            // That includes a surplus placeholder (the delete marker for a version that could not
+            // be copied): lifecycle rules would take the live version below it for an old one.
             let is_surplus_copy = matches!(step, Step::Remove(copy) if !is_placeholder(copy));
             if !is_surplus_copy {
                 self.findings.is_unfinished.set(true);
@@ -194,8 +199,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Performs the steps that [`plan`] has returned for one key: first the copies, then the
-    /// removals.
+    /// Performs the steps that make one object key match the source: first the copies, then the
+    /// removals. Changes nothing if the source's listing turns out to lack the key's latest
+    /// version, because the steps were planned from that listing.
     async fn perform_steps(
         &self,
         versions: &KeyVersions,
@@ -211,8 +217,11 @@ impl Pass<'_> {
         Box::pin(self.remove_versions(versions, steps, state)).await
     }
 
-    /// Performs the step of each version at the source, the newest first, so that each version can
-    /// be inserted below the previous one. `steps` begins with these steps.
+    /// Copies the versions of one object key, the newest first, so that each can be inserted below
+    /// the previous one. Returns the state in which that leaves the key.
+    ///
+    /// `steps` begins with one step for each version at the source, in that order. The removals
+    /// that follow them are not performed here.
     async fn copy_versions(
         &self,
         versions: &KeyVersions,
@@ -241,18 +250,26 @@ impl Pass<'_> {
                         insertion = Some(insertion_below(placeholder_id()));
                         state = KeyState::Hidden;
                     }
+                    // The failed write may still take effect, so the place of the next version is
+                    // unknown.
                     if progress == Progress::Uncertain {
                         return Ok(KeyState::Interrupted);
                     }
                 }
+                // The step was postponed, or has failed for an existing copy. Leave the rest of the
+                // key to a later pass.
                 _ => return Ok(KeyState::Interrupted),
             }
         }
         Ok(state)
     }
 
-    /// Performs the removals among `steps`, the oldest first. A placeholder is removed once the key
-    /// no longer needs it. Other versions are removed only with `--follow`.
+    /// Removes the copies that the source no longer lists, the oldest first. `state` is the result
+    /// of copying the key's other versions.
+    ///
+    /// A placeholder, the delete marker that hides a key whose latest version could not be copied,
+    /// is removed once the key is no longer hidden. Other versions are removed only with
+    /// `--follow`.
     async fn remove_versions(
         &self,
         versions: &KeyVersions,
@@ -271,8 +288,8 @@ impl Pass<'_> {
                 // A listing can miss a version, so ask the source for the version itself.
                 self.import.follows && self.is_gone_from_source(copy).await?
             };
-            // Removing the latest version makes an older one current, which must not be a leftover
-            // that should have been removed too.
+            // If an older copy could not be removed, keep the latest one too. Otherwise that
+            // leftover could become the current version.
             let is_latest = !has_new_latest && versions.at_target.last() == Some(copy);
             if !may_remove || (is_latest && has_leftovers) {
                 has_leftovers = true;
@@ -286,8 +303,9 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Returns whether the source's listing has missed the original of the latest copy: the source
-    /// still has that version, and lists no newer one.
+    /// Returns whether the source's listing wrongly omits the version that is the latest at the
+    /// target. That is so if the listing has neither that version nor a newer one, but a direct
+    /// request shows that the source still has it.
     async fn listing_misses_latest(&self, versions: &KeyVersions) -> Result<bool, S3Error> {
         let Some(latest_copy) = versions.at_target.last() else {
             return Ok(false);
@@ -302,19 +320,23 @@ impl Pass<'_> {
             .iter()
             .any(|version| version.identity.id == id);
         let is_superseded = date < latest_listed.identity.date;
+        // A placeholder is a delete marker that the import has made up, so no listing has it.
         if is_placeholder(latest_copy) || is_listed || is_superseded {
             return Ok(false);
         }
         Ok(!self.is_gone_from_source(latest_copy).await?)
     }
 
-    /// Makes a key show nothing, because `latest`, its latest version at the source, cannot be
-    /// copied. If necessary, puts a placeholder on top of the key's versions.
+    /// Makes an object key appear deleted at the target, because `latest`, its latest version at
+    /// the source, cannot be copied. Otherwise readers would get an outdated version.
+    ///
+    /// If necessary, adds a placeholder: a delete marker with a fixed id, as the newest version.
     async fn hide(&self, versions: &KeyVersions, latest: &ComparedVersion) -> Result<(), S3Error> {
         let Copier { source, target, .. } = self.copier;
         match versions.at_target.last() {
             // There is no version to hide, and no older version to copy.
             None if versions.at_source.len() == 1 => return Ok(()),
+            // The key is hidden already.
             Some(top) if is_placeholder(top) => return Ok(()),
             // Without versioning, the source has overwritten the old bytes, so remove their copy.
             Some(top) if !source.has_versions && versions.at_target.len() == 1 => {
@@ -323,6 +345,7 @@ impl Pass<'_> {
                 }
                 return Ok(());
             }
+            // In all other cases, the key needs a placeholder.
             Some(_) | None => {}
         }
 
@@ -368,8 +391,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Reports the error of a step, and decides how to go on with its key. Fails if a server is
-    /// down.
+    /// Reports the error of a step, and decides how to go on with its object key. Fails if a server
+    /// is down. `insertion` is `None` for the latest version of the key, and for a removal.
     async fn on_failed_step(
         &self,
         key: &str,
@@ -379,7 +402,8 @@ impl Pass<'_> {
     ) -> Result<Progress, S3Error> {
         let is_last_pass = self.mode == Mode::Last;
 
-        // The source has changed since its listing, which the next pass will see.
+        // The version was deleted (404), is a delete marker now (405), or was overwritten (412)
+        // since the source listed it. The next pass will see that, if there is one.
         if error.has_any_status(&[404, 405, 412]) && self.is_outdated(step).await? {
             return Ok(if is_last_pass {
                 Progress::Refused
@@ -388,7 +412,8 @@ impl Pass<'_> {
             });
         }
 
-        // The node refuses to overwrite what one of its clients has written.
+        // Any other 412 comes from the target, which refuses to overwrite what one of its own
+        // clients has written.
         if error.has_any_status(&[412]) {
             self.on_client_change(key);
             return Ok(if insertion.is_some() {
@@ -457,14 +482,14 @@ impl Pass<'_> {
         Ok(becomes_private || copy.annotations != Some(annotations))
     }
 
-    /// Returns whether the source has given the original of `copy` a stricter ACL since it was
-    /// copied.
+    /// Returns whether the source's version of `copy` now has a stricter ACL than the copy has.
     async fn has_stricter_acl_at_source(&self, copy: &ComparedVersion) -> Result<bool, S3Error> {
         let source = self.copier.source;
         Ok(match copy.acl {
             Some(Acl::PublicRead) => source.acl(copy).await? != Some(Acl::PublicRead),
             Some(Acl::Private) => false,
-            // Only at a node is a private ACL stricter than none: it overrides the bucket's policy.
+            // The copy has no ACL, and follows its bucket's policy. A private ACL is stricter only
+            // if the source is a Gossip CDN node too, because only there it overrides that policy.
             None => source.is_node && source.acl(copy).await? == Some(Acl::Private),
         })
     }
@@ -490,7 +515,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Asks the source for `version`, and returns whether it has been deleted or replaced there.
+    /// Asks the source for `version`, and returns whether it has been deleted (404) or replaced
+    /// (412) there. Any other permanent error counts as "still there".
     async fn is_gone_from_source(&self, version: &ComparedVersion) -> Result<bool, S3Error> {
         let is_delete_marker = version.etag.is_none();
         match self.copier.source.head(version, None).await {
@@ -530,8 +556,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Records and reports an error of `key`. While following the source, only warns, and lets the
-    /// next pass retry after a transient error.
+    /// Reports an error of the object key `key`, and marks the key as failed, so that later passes
+    /// skip it. With `--follow`, a pass before the last one only warns, and does not mark the key
+    /// after a transient error.
     fn on_error(&self, key: &str, error: &S3Error) {
         if self.mode == Mode::Follow {
             if !error.is_transient() {

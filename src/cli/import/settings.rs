@@ -70,8 +70,9 @@ pub(super) struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    /// Copies all settings that may be copied, and describes the others. Fails if a setting of the
-    /// source cannot be read, or after a transient error.
+    /// Copies all bucket settings that may be copied, and returns descriptions of the others, the
+    /// losses. Each description completes the phrase "not kept: ". Fails if a setting of the source
+    /// cannot be read, or after a transient error.
     pub(super) async fn run(mut self) -> Result<Merged, S3Error> {
         let Self { source, target, .. } = self;
         let mut losses = Vec::new();
@@ -83,6 +84,8 @@ impl Merge<'_> {
             ));
         }
 
+        // The public access block is merged before the policy. If it is refused, the policy is left
+        // out too, because it could publish more here than at the source.
         let mut lacks_access_block = false;
         let mut awaits_comparison = false;
         for name in COPIED {
@@ -128,8 +131,8 @@ impl Merge<'_> {
         }
     }
 
-    /// Makes the target ignore ACLs if the source does. If that would be unsafe, changes nothing
-    /// and returns the reason.
+    /// Makes the target bucket ignore the ACLs of uploads if the source does. Returns the reason if
+    /// that would be unsafe, and `None` if it was done or is not needed.
     async fn disable_acls(&mut self) -> Result<Option<&'static str>, S3Error> {
         // The import disables ACLs only once, so that an admin can enable them again.
         let is_done =
@@ -180,7 +183,8 @@ impl Merge<'_> {
         let has_changed_at_source = source_hash.as_ref() != self.state.source_settings.get(name);
 
         if target_hash == source_hash {
-            // The import may have been killed before it recorded its change.
+            // Nothing needs to be written. But an earlier run may have been killed after it wrote
+            // this value and before it recorded that, so record it now.
             if has_changed_at_target && !self.is_dry_run && !self.target.has_own_objects().await? {
                 self.record(name, document).await?;
             }
@@ -197,8 +201,11 @@ impl Merge<'_> {
         Box::pin(self.update(name, document, target_hash.is_some())).await
     }
 
-    /// Writes a setting that has changed at the source, or returns the reason if that would be
-    /// unsafe. `replaces` is true if the target has an earlier copy of the setting.
+    /// Writes a bucket setting that has changed at the source. Returns `None` if it was written,
+    /// and otherwise the reason why that would be unsafe.
+    ///
+    /// `replaces` is true if the target has an earlier copy of the setting. If that copy cannot be
+    /// updated, and publishes or deletes objects, it is removed.
     async fn update(
         &mut self,
         name: &str,
@@ -249,6 +256,8 @@ impl Merge<'_> {
             return Ok(Some(HAS_OWN_OBJECTS));
         }
 
+        // A new policy, or a changed public access block, could publish copies whose originals have
+        // since been deleted or made private. So it waits until the copies are known to match.
         let may_publish = name == "policy" || (name == "publicAccessBlock" && replaces);
         if !may_publish || self.are_copies_current || self.is_dry_run {
             return Ok(None);
@@ -275,8 +284,9 @@ impl Merge<'_> {
         self.record(name, document).await
     }
 
-    /// Records in the import's state that the target's present setting is the copy of
-    /// `source_document`.
+    /// Stores hashes of the setting `name` in the import's state: of the target's present value,
+    /// and of the `source_document` that it was copied from. A later merge compares with them to
+    /// see which side has changed.
     async fn record(&mut self, name: &str, source_document: &str) -> Result<(), S3Error> {
         let target_document = self.target.setting(name).await?;
         set_hash(&mut self.state.settings, name, &target_document);
@@ -323,7 +333,9 @@ fn refusal_reason(result: Result<Option<&str>, S3Error>) -> Result<Option<String
 fn is_harmless(name: &str, document: &str, replaces: bool) -> bool {
     match name {
         "tagging" => true,
+        // Only suspending the versioning of a bucket lets writes destroy versions.
         "versioning" => !replaces || document.contains(">Enabled<"),
+        // Without a default retention, turning object lock on locks nothing.
         "object-lock" => !replaces && !document.contains("<DefaultRetention>"),
         // Removing a setting that publishes or deletes objects is harmless.
         _ => document.is_empty() && HAZARDOUS.contains(&name),

@@ -107,7 +107,8 @@ impl Source {
                 .await
         };
         let head = with_retries(head_bucket).await?;
-        // Only the target of this import names our source in that header.
+        // A node sends this header for a bucket that is being imported, with the URL of the source.
+        // If that is the URL just asked, the answer comes from the import's own target.
         if header(&head, SOURCE_HEADER) == Some(self.url()) {
             return Err(S3Error::other(format!(
                 "{} leads to this network now; give the old server's address, and --same-source",
@@ -129,10 +130,11 @@ impl Source {
             policy: Policy::default(),
             lost_acls: RefCell::default(),
         };
+        // The document has a status if versioning is enabled or suspended.
         bucket.has_versions = bucket.setting("versioning").await?.contains("<Status>");
 
         if has_acls {
-            // A node is recognized by its region.
+            // A Gossip CDN node is recognized by its region.
             bucket.is_node = match header(&head, "x-amz-bucket-region") {
                 Some(region) => region == "gossip",
                 None => bucket.setting("location").await?.contains(">gossip<"),
@@ -186,8 +188,8 @@ impl SourceBucket<'_> {
         let mut query = vec![operation, ("encoding-type", "url")];
         query.extend_from_slice(cursor);
 
-        // MinIO can include tags and locks in the listing. But it uses the names of metadata as
-        // names of elements, even those that XML does not allow. Then use the plain listing.
+        // MinIO has an extended listing that includes tags and locks. It can be invalid XML,
+        // because metadata names become element names. In that case, fall back to the standard one.
         if self.is_minio {
             let mut extended_query = query.clone();
             extended_query.push(("metadata", "true"));
@@ -297,17 +299,19 @@ impl SourceBucket<'_> {
     /// Returns the ACL that a copy of `version` needs, or `None` if the copy should follow its
     /// bucket. In doubt, the copy is not public, and the reason is added to `lost_acls`.
     pub(super) async fn acl(&self, version: &ComparedVersion) -> Result<Option<Acl>, S3Error> {
-        // A node that ignores the ACLs of uploads may still have older objects with an ACL.
+        // If the source ignores ACLs, the copy needs none. The exception is a source that is a
+        // Gossip CDN node: it ignores only the ACLs of new uploads, and older objects keep theirs.
         if self.ignores_acls && !self.is_node {
             return Ok(None);
         }
-        // Only at a node does a private ACL override the bucket's policy. At other servers, a
-        // private object follows its bucket.
+        // The ACL for the copy of a private version. Only at a Gossip CDN node does a private ACL
+        // override the bucket's policy. At other servers, a private object follows its bucket.
         let private_acl = self.is_node.then_some(Acl::Private);
 
         let acl = match with_retries(async || self.read_acl(version).await).await {
             Ok(acl) => acl,
             Err(error) if error.is_transient() => return Err(error),
+            // The server does not support ACLs.
             Err(error) if error.has_any_status(&[405, 501]) && !self.is_node => return Ok(None),
             Err(_) => {
                 self.lost_acls
@@ -320,16 +324,21 @@ impl SourceBucket<'_> {
         if acl.is_public {
             Ok(self.acl_for_public_version(&version.key, &acl))
         } else if acl.own_name.as_deref() == Some("none") {
+            // A node says so if the version has no ACL of its own.
             Ok(None)
         } else {
             Ok(private_acl)
         }
     }
 
-    /// Returns the ACL for the copy of a version whose grants let everybody read. If that copy will
-    /// be less public than the original may be, adds the reason to `lost_acls`.
+    /// Returns the ACL for the copy of a version that the source shows as readable by everybody:
+    /// `PublicRead`, or `None` if that could make the copy more public than the original.
+    ///
+    /// With `None`, the reason is added to `lost_acls` for the final report, unless the bucket's
+    /// policy makes `key` public anyway.
     fn acl_for_public_version(&self, key: &str, acl: &VersionAcl) -> Option<Acl> {
-        // A node also shows a public grant for an object that only follows its bucket.
+        // A source that is a Gossip CDN node also shows a public grant for an object that has no
+        // such ACL of its own, but lies in a public folder.
         let follows_bucket = self.is_node && acl.own_name.as_deref() != Some("public-read");
         let loss = if follows_bucket {
             "its public folders; see `gossip-cdn bucket public`"
@@ -366,8 +375,8 @@ impl SourceBucket<'_> {
     }
 }
 
-/// Returns whether `xml` is the ACL that MinIO shows for everything, which names neither an owner
-/// nor a grantee.
+/// Returns whether `xml` is the fixed ACL with which MinIO, which has no ACLs, answers every
+/// request for one. That ACL names neither an owner nor a grantee.
 fn is_dummy_acl(xml: &[u8]) -> bool {
     let Ok(document) = parse_xml(xml) else {
         return false;
@@ -459,7 +468,8 @@ impl ListedVersion {
     /// Returns a sort key that is greater for a newer version of the same object.
     fn recency(&self) -> impl Ord {
         let Imported { id, date } = self.version.identity;
-        // The ids that a node makes are timestamps, which order the versions within a second.
+        // Dates may be equal. But if the source is a Gossip CDN node, its version ids are
+        // timestamps, which break the tie.
         let stamp = matches!(id, ObjectVersionId::Stamp(_)).then_some(id);
         (self.is_latest, date, stamp)
     }

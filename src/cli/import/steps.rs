@@ -40,7 +40,8 @@ pub(super) fn is_placeholder(version: &ComparedVersion) -> bool {
 }
 
 impl Step<'_> {
-    /// Returns whether the listings alone prove that this step is needed.
+    /// Returns whether the listings alone prove that this step is needed. That is not so for
+    /// `Annotate` if the source's listing omits tags and locks, because they may be equal.
     pub(super) fn is_certain(&self) -> bool {
         match self {
             Self::Keep(_) => false,
@@ -65,7 +66,10 @@ impl Step<'_> {
 /// Returns the steps that make a key match the source: one for each version at the source, the
 /// newest first, and then the removals, the oldest first. In this order no step makes an earlier
 /// version current, wherever the import stops.
+///
+/// A position is an index into `at_target`, which has the oldest version first.
 pub(super) fn plan(versions: &KeyVersions) -> Vec<Step<'_>> {
+    // The copies whose originals the loop below has not seen yet, by version id.
     let mut unmatched = BTreeMap::new();
     for (position, copy) in versions.at_target.iter().enumerate() {
         unmatched.insert(copy.identity.id, (position, copy));
@@ -80,9 +84,11 @@ pub(super) fn plan(versions: &KeyVersions) -> Vec<Step<'_>> {
             continue;
         };
         if !is_copy_of(copy, original) {
-            // The id `null` is reused. The new copy replaces the old one, which needs no removal.
+            // The source has reused the id, as it does with `null`. The new copy replaces the old
+            // one, which needs no removal.
             steps.push(Step::Add(original));
         } else if position > lowest_position {
+            // The copy lies above that of a newer version.
             steps.push(Step::Reorder { original, copy });
         } else {
             lowest_position = position;

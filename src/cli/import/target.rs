@@ -56,6 +56,8 @@ impl<'a> TargetBucket<'a> {
 
     /// Builds an S3 request that changes a `subresource` of a copy, such as its tags, or without
     /// one, the copy itself.
+    ///
+    /// The empty import header marks the request as the write of an import, not of a client.
     fn change_request(
         &self,
         method: Method,

@@ -68,7 +68,8 @@ pub(super) fn read(file: &Path, source_key_id: &str) -> Result<Vec<Account>, Com
 impl Account {
     /// Creates an account with the secret and the expiry time of its `entry` in the export.
     fn new(id: &str, entry: &Value, rights: Result<Rights, String>) -> Self {
-        // MinIO writes the year 1970 or 1 for an account that does not expire.
+        // MinIO writes the year 1970 or 1 for an account that does not expire. The time begins with
+        // its year, so it can be compared as text.
         let expiration = entry["expiration"].as_str().filter(|time| *time > "1971");
         Self {
             id: id.to_owned(),
@@ -160,7 +161,9 @@ impl Export {
         }
 
         let user = service["parent"].as_str().unwrap_or_default();
-        // The export omits the root user. So if it omits the import's own key, that is the root's.
+        // The export does not list MinIO's root user. So if the import's own access key is not
+        // listed, it is the root user's, and a service account of that key has a parent with all
+        // rights.
         let is_root = user == source_key_id && self.files["users"].get(user).is_none();
         let user_rights = if is_root {
             Rights::all()
@@ -169,6 +172,7 @@ impl Export {
         };
 
         let policy = &service["sessionPolicy"];
+        // The account has no policy of its own, and inherits that of its user.
         if policy.is_null() && service["claims"]["sa-policy"] == "inherited-policy" {
             return Ok(user_rights);
         }
@@ -201,8 +205,9 @@ fn policy_names(mapping: &Value) -> impl Iterator<Item = &str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Issues a key for each account that has rights, and reports the other accounts. Warns if a key
-/// also opens one of `native_buckets`, which have data that is not from the source.
+/// Issues an access key for each MinIO account that has rights, and reports the other accounts.
+/// Warns if a key also gives access to one of `native_buckets`, which have data that is not from
+/// the source.
 pub(super) async fn issue_keys(
     import: &Import<'_>,
     accounts: Vec<Account>,

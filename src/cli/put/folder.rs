@@ -116,8 +116,8 @@ impl FolderUpload<'_> {
         }
     }
 
-    /// Warns if people cannot open the link to `key` without an access key. `paths` are the
-    /// relative paths of the uploaded files.
+    /// Warns if people cannot open the link to the object or folder `key` without an access key.
+    /// `paths` are the relative paths of the uploaded files.
     async fn warn_if_link_is_private(
         &self,
         bucket: &BucketResponse,
@@ -127,6 +127,7 @@ impl FolderUpload<'_> {
         let is_public = bucket.is_public(key);
         let shows_listing = !self.is_one_file && !paths.contains("index.html");
         let opens_for_everybody = is_public && (!shows_listing || bucket.listable);
+        // A node that is not locked requires no access key for anything.
         if opens_for_everybody || !self.client.is_locked().await? {
             return Ok(());
         }

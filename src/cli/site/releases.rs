@@ -239,7 +239,8 @@ async fn prepare_bucket(
     }
     check_proxy_targets(build, &bucket, preview.is_some())?;
 
-    // A new site needs the update even without new host names.
+    // The update also makes a new site serve its releases. So check it now if it was not checked
+    // above.
     if is_new_site && !update.changes_domains() {
         update.check(client).await?;
     }

@@ -226,14 +226,16 @@ impl<'a> Sources<'a> {
                 (
                     source.failures.get(),
                     source.pause.get(),
+                    // Each request in progress holds one reference to its source.
                     Rc::strong_count(source),
                 )
             })
             .cloned()
     }
 
-    /// Returns why the download ends after all nodes have been given up. That is the first node's
-    /// failure, if any has failed. Otherwise all nodes agree that the blob was replaced.
+    /// Returns the error of a download for which no usable node is left. That is the failure of the
+    /// first node that has one, or else `Changed`, because then all nodes have said that the blob
+    /// was replaced.
     fn final_error(&self) -> DownloadError {
         for source in &self.all {
             if let Some(DownloadError::Failed(error)) = &*source.final_error.borrow() {
@@ -253,7 +255,8 @@ struct RangeReader<'a> {
 }
 
 impl RangeReader<'_> {
-    /// Returns the next bytes of the range, or `None` at its end.
+    /// Returns the next bytes of the range, or `None` at its end. If a response breaks off,
+    /// requests the rest again, possibly from another node.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, DownloadError> {
         while !self.remaining.is_empty() {
             let (source, mut body) = match self.current.take() {
@@ -327,8 +330,9 @@ struct RangeBody {
 }
 
 impl RangeBody {
-    /// Returns the next bytes after the skipped ones, at least one. Fails at the end of the body,
-    /// because the caller asks only while bytes are missing.
+    /// Returns the next bytes of the body, at least one. First discards `skip` bytes, which precede
+    /// the range if the response has the whole blob. Fails at the end of the body, because the
+    /// caller asks only while bytes are missing.
     async fn next(&mut self) -> Result<Bytes, Error> {
         while let Some(mut chunk) = client::chunk(&mut self.response).await? {
             let skipped = usize::try_from(self.skip)

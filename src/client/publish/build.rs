@@ -164,6 +164,7 @@ impl Build {
                  it there",
             );
         } else if lowercase_name != netlify::FILE {
+            // Any other file is published, except for `netlify.toml`, which is read separately.
             self.files.insert(path.to_owned(), hash_of(file)?);
         }
         Ok(())
@@ -186,6 +187,7 @@ impl Build {
     /// generated from an entry in `file`, `entry_line` is the line of that entry.
     pub(super) fn add_redirects(&mut self, text: &str, file: &Path, entry_line: Option<usize>) {
         let mut remarks = Vec::new();
+        // The text is parsed only to find its wrong lines.
         Redirects::parse(text, &mut remarks);
         self.report(remarks, file, entry_line);
         self.rules[REDIRECTS].push_str(text);

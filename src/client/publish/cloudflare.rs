@@ -34,8 +34,8 @@ pub(super) fn translate_redirects(text: &str, remarks: &mut Vec<Remark>) -> Stri
     translated
 }
 
-/// Translates one line of `_redirects`. If Pages ignores the line, the error says how to correct
-/// it.
+/// Translates one line of `_redirects` from the dialect of Cloudflare Pages into a node's. If Pages
+/// ignores the line, the error says how to correct it.
 fn translate_redirect(line: &str) -> Result<String, &'static str> {
     // A line that restricts access stays as it is, so that it is refused rather than left out.
     let has_role = line
@@ -51,6 +51,7 @@ fn translate_redirect(line: &str) -> Result<String, &'static str> {
         .take_while(|word| !word.starts_with('#'))
         .collect();
     let (from, to, status) = match words[..] {
+        // This is no rule, so it needs no translation.
         [] | [_] => return Ok(line.to_owned()),
         [from, to] => (from, to, "302"),
         [from, to, status] if STATUSES.contains(&status) => (from, to, status),
@@ -68,6 +69,7 @@ fn translate_redirect(line: &str) -> Result<String, &'static str> {
     }
 
     let from = from.strip_prefix('/').unwrap_or(from);
+    // A rule from a folder to an index page counts as a loop, so it must not win over files.
     let is_to_index =
         to.starts_with('/') && (to.ends_with("/index.html") || to.ends_with("/index"));
     let is_loop = is_to_index && is_folder(from.trim_end_matches('*'));

@@ -75,15 +75,16 @@ const RESTRICTION_ERROR: &str = "a node does not read this file, so what it prot
 const UNREAD_WARNING: &str =
     "a node does not read this file; put its redirects and headers into _redirects and _headers";
 
-/// Reports the functions, middleware and foreign rule files in a folder that may be the root of the
-/// site's project.
+/// Reports the features of other hosts that a node cannot run: functions, middleware, and the rule
+/// files of other servers. `project` is a folder that may be the root of the site's project.
 pub(super) fn check_project(build: &mut Build, project: &Path) -> Result<(), Error> {
     for folder in NETLIFY_FUNCTIONS {
         refuse_functions(build, &project.join(folder))?;
     }
 
-    // Any project may have a folder named `functions`, and so may the site itself. So all its code
-    // counts only in a project for Cloudflare Pages, outside the published folder.
+    // Any project may have a folder named `functions`, so usually only files that look like Pages
+    // Functions are refused. All code in it is refused if the project is for Cloudflare Pages, and
+    // is not itself the published folder.
     let is_pages_project = build.dialect == Dialect::CloudflarePages
         && build.root.canonicalize().is_ok_and(|root| root != project);
     refuse_code(build, &project.join("functions"), |file| {

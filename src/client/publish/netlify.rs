@@ -57,11 +57,11 @@ struct Headers {
     values: BTreeMap<String, Value>,
 }
 
-/// Adds the rules of the nearest `netlify.toml` in `projects`, which are ordered nearest first, and
-/// reports the functions of all these files.
+/// Adds the rules of the nearest `netlify.toml` in `projects`, which are ordered nearest first.
+/// Reports an error for the serverless functions in any of these files.
 ///
-/// Fails if a file restricts access where it has no effect. That includes a file further up,
-/// because it may be the one that the user means.
+/// Fails if a password or a role would be ignored: in a deploy context, or in a file other than the
+/// nearest. The site would otherwise be published without that protection.
 pub(super) fn add_rules(build: &mut Build, projects: &[PathBuf]) -> Result<(), Error> {
     let files = projects
         .iter()

@@ -70,12 +70,13 @@ pub(super) async fn read_json<T: DeserializeOwned>(
 }
 
 impl Publication<'_> {
-    /// Makes a release from `build`. Starts again whenever another publisher replaces the head
-    /// first.
+    /// Makes a release from `build`. Starts again whenever another publisher is first to replace
+    /// the head, the object that lists the site's releases.
     pub(super) async fn make_release(&self, build: &Build) -> Result<Published, Error> {
         for attempt in 1..=MAX_ATTEMPTS {
             let random: [u8; 16] =
                 random_bytes().map_err(|error| Error::Failed(error.to_string()))?;
+            // Each attempt stores its new files under a random id of its own.
             let upload = uuid::Builder::from_random_bytes(random).into_uuid();
             if let Some(published) = self.attempt(build, upload).await? {
                 return Ok(published);
@@ -90,9 +91,11 @@ impl Publication<'_> {
         )))
     }
 
-    /// Ends all previews: replaces their head with an empty one, and then deletes their files.
+    /// Ends all previews: empties their head, the object that lists them, and then deletes their
+    /// files.
     pub(super) async fn withdraw_previews(&self) -> Result<(), Error> {
-        // Any name selects the series of the previews.
+        // Previews are stored apart from releases. A publication works on them if it has any
+        // preview name.
         let previews = Publication {
             preview: Some(""),
             ..*self
@@ -125,8 +128,9 @@ impl Publication<'_> {
         Ok(head.unwrap_or_default())
     }
 
-    /// Makes one attempt at a release, whose new files are stored under the id `upload`. Returns
-    /// `None` if another publisher has replaced the head meanwhile.
+    /// Makes one attempt at a release: stores its new files under the id `upload`, makes it live by
+    /// replacing the head (the site's list of releases), and deletes the files that are no longer
+    /// needed. Returns `None` if another publisher has replaced the head meanwhile.
     async fn attempt(&self, build: &Build, upload: Uuid) -> Result<Option<Published>, Error> {
         let (old_head, etag) = self.read_head().await?;
         let staged = match self.stage(build, &old_head, upload).await {
@@ -141,7 +145,7 @@ impl Publication<'_> {
             return Ok(None);
         }
 
-        // Old files that stay are an error only if the publisher has asked to withdraw them.
+        // A failed cleanup fails the command only if the user has asked to withdraw the old files.
         let cleanup_error = self.delete(staged.unneeded.iter()).await.err();
         if self.withdraws
             && let Some(error) = &cleanup_error
@@ -157,8 +161,9 @@ impl Publication<'_> {
         }))
     }
 
-    /// Deletes what a failed attempt has stored, because no head names it and it may fill the
-    /// bucket's quota. Errors are ignored, so that the attempt's own error is the one reported.
+    /// Deletes the files that a failed attempt has stored under the id `upload`, because no release
+    /// uses them and they may fill the bucket's quota. Errors are ignored, so that the attempt's
+    /// own error is the one reported.
     async fn discard_upload(&self, upload: Uuid) {
         let prefix = format!("{}{upload}", self.series().files());
         let mut keys = self.list_keys().await.unwrap_or_default();
@@ -166,8 +171,9 @@ impl Publication<'_> {
         self.delete(keys.iter()).await.ok();
     }
 
-    /// Uploads the new files and the index of a release, and prepares the head that will follow
-    /// `old_head`. Returns `None` if it finds that another publisher has replaced the head.
+    /// Prepares a release without making it live: uploads its new files and its index (the list of
+    /// its files), and builds the head (the list of releases) that will follow `old_head`. Returns
+    /// `None` if it finds that another publisher has replaced the head.
     async fn stage(
         &self,
         build: &Build,
@@ -248,7 +254,8 @@ impl Publication<'_> {
         keys
     }
 
-    /// Returns the keys of all stored indexes and files of the series.
+    /// Returns the object keys of all stored files and indexes of the site's releases, or of its
+    /// previews if this publication is a preview.
     async fn list_keys(&self) -> Result<BTreeSet<String>, Error> {
         let path = format!("/-/buckets/{}", self.site);
         let mut keys = BTreeSet::new();
@@ -272,7 +279,8 @@ impl Publication<'_> {
         self.client.delete_objects(self.site, keys).await
     }
 
-    /// Reads the indexes of all releases in `head`. Returns `None` if one of them is missing.
+    /// Reads the index (the list of files) of each release in `head`, so that their stored files
+    /// can be reused. Returns `None` if an index is missing.
     async fn read_indexes(&self, head: &SiteHead) -> Result<Option<Indexes>, Error> {
         // A release that withdraws the earlier ones reuses none of their files.
         if self.withdraws {
@@ -291,8 +299,11 @@ impl Publication<'_> {
         Ok(indexes.into_iter().collect())
     }
 
-    /// Fails unless another publisher has replaced `old_head`. Call this when a file or an index is
-    /// missing: only that publisher's cleanup can explain it.
+    /// Fails if the site's list of releases is still `old_head`.
+    ///
+    /// Call this when a stored file is missing. If the list has changed, another publisher's
+    /// cleanup explains that, and a new attempt will succeed. Otherwise somebody has deleted the
+    /// file.
     async fn require_changed_head(&self, old_head: &SiteHead) -> Result<(), Error> {
         let (current_head, _) = self.read_head().await?;
         if current_head == *old_head {
@@ -304,7 +315,9 @@ impl Publication<'_> {
         Ok(())
     }
 
-    /// Uploads the files of `build` that none of `indexes` has, and returns the index of the build.
+    /// Uploads the files of `build` that no earlier release in `indexes` has, under the id
+    /// `upload`. Returns the index of the new release, which says where each of its files is
+    /// stored.
     async fn upload_files(
         &self,
         build: &Build,
@@ -397,8 +410,9 @@ impl Publication<'_> {
         Ok(head)
     }
 
-    /// Replaces the stored head with `head` if the stored one still has `etag`. Returns false if
-    /// another publisher has replaced it first. `upload` identifies the release that `head` adds.
+    /// Replaces the stored head, the object that lists the site's releases, if it still has `etag`.
+    /// Returns false if another publisher has replaced it first. `upload` identifies the release
+    /// that the new `head` adds.
     async fn replace_head(
         &self,
         head: &SiteHead,
