@@ -45,8 +45,10 @@ async fn body_to_upload(client: &HttpRequest, body: &mut Body) -> Option<Upload>
     if client.version() == Version::HTTP_2 && forwarding::stated_length(client.headers()).is_none()
     {
         match body.next().await {
+            // No data has come, so `has_body` decides below.
             None => {}
             Some(Ok(chunk)) if chunk.is_empty() => {}
+            // Put the chunk that was read back in front of the rest.
             Some(first) => return Some(stream::iter([first]).chain(body.clone()).boxed_local()),
         }
     }
@@ -80,14 +82,14 @@ impl Request {
                 .unwrap_or(Err(CacheError::Truncated))
         };
 
-        // The server would drain a dropped body for as long as the client sends. If the body of a
-        // refused upload is held, the server closes the connection instead.
+        // If the body of a refused upload were dropped, this node's HTTP server would drain it for
+        // as long as the client sends. Holding on to it makes the server close the connection.
         let is_accepted = matches!(&response, Ok(response) if response.head.status.is_success());
         if is_http1_upload
             && !is_accepted
-            && let Some(given_up) = client.conn_data::<RefusedBody>()
+            && let Some(refused_body) = client.conn_data::<RefusedBody>()
         {
-            given_up.hold(body);
+            refused_body.hold(body);
         }
         Ok(self.pass_on(response?))
     }

@@ -91,8 +91,10 @@ impl Weighter<Id, Bytes> for ByLength {
 impl Compression {
     /// Creates an empty state that keeps up to `memory` bytes of results in memory.
     pub(crate) fn new(memory: usize) -> Self {
-        // Few shards, because a result must fit into its shard.
-        let hot = quick_cache::sync::Cache::with_weighter(64, memory as u64, ByLength);
+        // A low estimate of the number of items gives the cache few, and thus large, shards. A
+        // result must fit into one shard.
+        let estimated_items = 64;
+        let hot = quick_cache::sync::Cache::with_weighter(estimated_items, memory as u64, ByLength);
         Self {
             hot,
             pending: Mutex::default(),
@@ -103,9 +105,10 @@ impl Compression {
 }
 
 impl Worker {
-    /// Replaces the body of a response that has a [`Content`] with its compressed form, in the best
-    /// coding that the client accepts. If that form does not exist yet, the plain body is sent, and
-    /// is compressed in the background.
+    /// Replaces the body of a response with its compressed form, in the best coding that the client
+    /// accepts. Only a response with a [`Content`] extension, which identifies its body, qualifies.
+    /// If the compressed form does not exist yet, the body is sent uncompressed, and is compressed
+    /// in the background.
     pub async fn compress(
         &self,
         request: &HttpRequest,
@@ -125,6 +128,7 @@ impl Worker {
             return response;
         }
 
+        // The client may be revalidating a compressed form, which has an entity tag of its own.
         for coding in Coding::ALL {
             if coding.is_cached_by_client(response.headers(), request.headers()) {
                 *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -137,10 +141,10 @@ impl Worker {
                 continue;
             }
             match self.cache.find_compressed(coding.id_of(content.id)).await {
-                // This coding does not make the body smaller.
+                // An empty result records that this coding does not help, so try the next one.
                 Some(bytes) if bytes.is_empty() => {}
                 Some(bytes) => return with_encoded_body(response, coding, BoxBody::new(bytes)),
-                // There is no body to compress.
+                // A `HEAD` has no body from which to make the missing form, so try the next one.
                 None if request.method() == Method::HEAD => {}
                 None => {
                     let client = Client::at(sender_of(request).address);
@@ -303,6 +307,7 @@ impl Job {
         let cache = Arc::clone(&self.cache);
         let _permit = cache.compression.encoder.acquire().await;
         let compress = move || {
+            // Without a purge log in its folder, the cache would be emptied at the next start.
             self.cache.purges.ensure_saved(node);
             // gzip goes first, because it is much faster.
             for coding in Coding::ALL.into_iter().rev() {
@@ -327,6 +332,7 @@ impl Job {
             Ok(encoded) if encoded.len() < self.plain.len() => Bytes::from(encoded),
             Ok(_) | Err(_) => Bytes::new(),
         };
+        // The caller stores the result under `self.id`.
         if hash != self.id {
             entries.disk.put(id_by_hash, &result, entries.allowance());
         }
@@ -341,8 +347,8 @@ impl Job {
         entries.disk.put(id, &result, entries.allowance());
         hot.insert(id, result);
 
-        // A result that fits nowhere would be computed again for every request. An empty one stops
-        // that.
+        // If neither the disk nor the memory had room, every request would compress the body again.
+        // An empty result, which means that compression does not help, prevents that.
         if !entries.disk.contains(id) && hot.peek(&id).is_none() {
             hot.insert(id, Bytes::new());
         }

@@ -144,6 +144,7 @@ impl Connections {
         reuse: ConnectionReuse,
     ) -> Client {
         let mut pools = self.clients.borrow_mut();
+        // All pools are dropped together when they are too old or too many.
         if self.last_replaced.get().elapsed() > MAX_AGE || pools.len() >= MAX_POOLS {
             pools.clear();
             self.last_replaced.set(Instant::now());
@@ -176,7 +177,8 @@ impl Connections {
             Some(name) => Arc::new(move |_: &Uri| ServerName::try_from(name.clone())),
             None => Arc::new(DefaultServerNameResolver::default()),
         };
-        HttpsConnector::new(tcp, self.tls_config(origin, names), false, sent_name)
+        let force_https = false;
+        HttpsConnector::new(tcp, self.tls_config(origin, names), force_https, sent_name)
     }
 
     /// Builds the TLS settings for an origin. They trust the origin's own authorities if it has
@@ -245,6 +247,8 @@ impl Clients {
 }
 
 impl ServerCertVerifier for Verifier {
+    /// Accepts a certificate from a trusted authority if it is valid for one of `self.names`, or
+    /// else for the name that was sent in the handshake.
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

@@ -100,7 +100,8 @@ impl Queues {
         }
     }
 
-    /// Allocates the number for a new segment in the given queue.
+    /// Allocates the number for a new segment in the given queue. Segments on probation get even
+    /// numbers and protected ones odd numbers, so that a restart can tell their queues.
     fn allocate_number(&mut self, kind: QueueKind) -> u32 {
         let even = self.next_number;
         self.next_number = even.wrapping_add(2);
@@ -110,8 +111,9 @@ impl Queues {
         }
     }
 
-    /// Takes the next segment to evict out of its queue. That is the oldest one on probation,
-    /// unless the protected queue has more than two thirds of the bytes.
+    /// Takes the next segment to evict out of its queue. That is the oldest one in the probation
+    /// queue, where new items start. If that queue is empty, or the protected queue of items that
+    /// were read has more than two thirds of the bytes, it is the oldest protected one.
     fn pop_victim(&mut self) -> Option<Segment> {
         let is_protected_too_large = self.protected.bytes > 2 * self.probation.bytes;
         let queue = if is_protected_too_large || self.probation.segments.is_empty() {
@@ -143,6 +145,7 @@ impl Disk {
                 }
             }
 
+            // Segments on probation have even numbers, and protected ones odd numbers.
             let queue = if number.is_multiple_of(2) {
                 &mut queues.probation
             } else {
@@ -199,7 +202,8 @@ impl Disk {
         self.read(id, |location| self.folder.chunk(id, location, number))
     }
 
-    /// Reads a whole item, if it has only one chunk and can be read without blocking.
+    /// Reads a whole item, if it has only one chunk and is in the operating system's page cache, so
+    /// that the read does not block.
     pub(crate) fn get_if_cached(&self, id: Id) -> Option<Bytes> {
         let location = self.locate(id.short())?;
         if location.chunks() != 1 {
@@ -232,6 +236,7 @@ impl Disk {
             let mut index = self.index.lock();
             let has_moved = !index.get(&key)?.is_at(location);
             if !has_moved {
+                // The next round finds no location, and returns `None`.
                 index.remove(&key);
             }
         }
@@ -253,6 +258,7 @@ impl Disk {
         }
         self.make_room(&mut queues, allowance - headroom, segment_size);
 
+        // The new item inherits the old one's protection from eviction.
         let was_read = self.forget(id).is_some_and(|old| old.is_read);
         let key = id.short();
         let appended = self.append(&mut queues, QueueKind::Probation, key, &item, segment_size);

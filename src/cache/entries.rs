@@ -236,7 +236,7 @@ fn encode(variants: &[Arc<Entry>]) -> Vec<u8> {
     item
 }
 
-/// Reverses [`encode`]. Returns `None` if the item is from a release with another format.
+/// Reverses [`encode`]. Returns `None` if the item has the format of another program version.
 fn decode(mut item: Bytes) -> Option<Variants> {
     let newline = item.iter().position(|byte| *byte == b'\n')?;
     let mut bodies = item.split_off(newline + 1);
@@ -306,6 +306,7 @@ impl Entries {
         request: &HeaderMap,
         context: Context,
     ) -> Option<Arc<Entry>> {
+        // The disk's index decides whether the URL is cached, even if memory still has a copy.
         if !self.disk.touch(key) {
             return None;
         }

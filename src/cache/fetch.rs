@@ -100,6 +100,7 @@ impl Fetch {
             result => result,
         };
         let response = match response {
+            // The requester has a stale entry, which it serves instead of the error page.
             Ok(response) if response.head.is_server_error() && self.has_fallback => {
                 return Err(self.fail(CacheError::ServerError));
             }
@@ -114,6 +115,7 @@ impl Fetch {
             }
             Some(_) | None => self.receive(response).await?,
         };
+        // The URL's home node has sent a stale entry because the origin failed.
         if is_stale && let Fetched::Entry(_, _, status) = &mut fetched {
             *status = Status::IN_PLACE_OF_ERROR;
         }
@@ -136,8 +138,9 @@ impl Fetch {
             return;
         };
 
-        // A fill without readers soon stops, and a body that is not resumable is stored only as a
-        // whole. So such a body is read here, in place of a client.
+        // A download without readers soon stops. A resumable body can be completed later by range
+        // requests, but any other is stored only as a whole, so it is read here in place of a
+        // client.
         let needs_reader = entry.slices().is_some_and(|slices| !slices.is_resumable());
         if !needs_reader {
             return;
@@ -155,8 +158,9 @@ impl Fetch {
         timeout(MAX_BACKGROUND, reading).await.ok();
     }
 
-    /// Sends the request. A direct one goes to the origin as the client sent it. Any other becomes
-    /// a `GET` whose response can serve all clients, and may go to the URL's home node.
+    /// Sends the request. A direct fetch, whose response is expected to serve only this client,
+    /// goes to the origin as the client sent it. Any other becomes a `GET` whose response can serve
+    /// all clients, and may go to the URL's home: the node that fetches it for all nodes.
     async fn send(&self) -> Result<Response, CacheError> {
         let request = &self.request;
         if self.is_direct {
@@ -199,6 +203,7 @@ impl Fetch {
             return true;
         }
         if let Some(old) = &self.old {
+            // The new response will probably be like the one that is being revalidated.
             return old.head.has_lifetime();
         }
         let context = self.request.context;
@@ -216,6 +221,9 @@ impl Fetch {
     }
 
     /// Ends the fetch with an error for the waiting requests, and returns that error.
+    ///
+    /// `NotShared` means that the response cannot serve other clients, so similar requests then go
+    /// straight to the origin for a while.
     fn fail(self, error: CacheError) -> CacheError {
         if error == CacheError::NotShared {
             self.record_sharing(false);
@@ -248,12 +256,14 @@ impl Fetch {
         let head = &response.head;
         let request = &self.request;
         let is_partial = head.status == StatusCode::PARTIAL_CONTENT;
+        // Update the prediction of whether this origin's pages can be shared.
         if !head.is_server_error() && !is_partial {
             self.record_sharing(head.has_lifetime() && storing::may_store(head, &request.headers));
         }
 
-        // A direct response may be in a coding of this client's choice, and is then not stored. If
-        // the rules would allow storing it, the next request fetches the plain bytes for the cache.
+        // A direct fetch passes on the client's `Accept-Encoding`, and the cache does not store the
+        // compressed response. If it is otherwise storable, `on_stored` clears the mark that sends
+        // such requests directly, so the next one fetches it uncompressed for the cache.
         if self.is_direct && head.headers.contains_key(header::CONTENT_ENCODING) {
             if storing::may_store(head, &request.headers) {
                 request.cache().flights.on_stored(request.class());
@@ -335,6 +345,7 @@ impl Fetch {
             )
         };
 
+        // A fetch that is not direct is always a `GET`, whatever the client's method.
         let was_get = !self.is_direct || request.method == Method::GET;
         let is_too_deep = request.url.path.matches('/').count() > MAX_DEPTH;
         if !was_get || is_too_deep || !storing::may_store(&head, &request.headers) {
@@ -343,6 +354,8 @@ impl Fetch {
 
         let slices = match self.resumable_slices(&head, length) {
             Some(slices) => slices,
+            // Missing slices of this body could not be fetched later, so it is stored only as a
+            // whole, under a random id.
             None if range == whole_range(length) && self.has_room_for_whole(length) => Slices {
                 id: Id(u128::from_le_bytes(random_bytes().ok()?)),
                 length,
@@ -366,9 +379,9 @@ impl Fetch {
         }
         let validator = conditions::range_validator(head)?;
 
-        // The id follows from the validator, so that fetches of different ranges add to the same
-        // body. After a purge, a date is not enough to keep the old slices, so the id of a body
-        // without an entity tag changes with each purge.
+        // The id is derived from the validator, so that fetches of different ranges add to the same
+        // body. A strong entity tag identifies the bytes even across a purge. A date does not, so
+        // the id then includes the number of the latest purge before this fetch.
         let purge_number = if conditions::strong_tag(head).is_some() {
             0
         } else {
@@ -394,8 +407,11 @@ impl Fetch {
         }
     }
 
-    /// Downloads the body of `entry` into its fill, and stores what remains to be stored. Readers
-    /// get the last bytes only after that, so their next request finds the entry.
+    /// Passes the body of `entry` to `writer`, which serves the readers and stores full slices. At
+    /// the end, stores the last slice, or the whole entry if it is not resumable (cannot be
+    /// completed by range requests).
+    ///
+    /// Readers get the last bytes only after that, so their next request finds the entry.
     async fn download(self, entry: Arc<Entry>, mut writer: FillWriter, body: Chunks) {
         let entries = &self.request.cache().entries;
         let start = writer.received;
@@ -426,6 +442,9 @@ impl Fetch {
 
     /// Stores an entry that is not resumable, after its whole body has arrived. A small body is
     /// stored inline.
+    ///
+    /// Not resumable means that missing slices cannot be fetched with a range request. Inline means
+    /// in the same item as the headers.
     async fn save_whole(&self, entry: &Entry, slices: &Slices, writer: &mut FillWriter) {
         let body = if writer.received <= MAX_INLINE {
             Body::inline(writer.next_slice().into())
@@ -477,14 +496,15 @@ impl Fetch {
     fn remember_unstorable(&self, head: &Head) {
         let request = &self.request;
         if self.is_direct {
-            // The cache itself would not have sent a `HEAD`, or a range that it cannot widen.
+            // Only a direct fetch sends a `HEAD`, or a range that cannot be widened to whole
+            // slices. Such a response says nothing about the `GET` that the cache would send.
             let is_unusual_range = head.status == StatusCode::PARTIAL_CONTENT
                 && conditions::widened_range(&request.headers).is_none();
             if request.method != Method::GET || is_unusual_range {
                 return;
             }
         }
-        // Any other status may be temporary, or provoked by this client.
+        // These statuses describe the URL. Others may be temporary, or provoked by this client.
         let is_typical_status = matches!(head.status.as_u16(), 200..304 | 307 | 308 | 404 | 410);
         if is_typical_status {
             request.mark_unstorable();
@@ -495,7 +515,8 @@ impl Fetch {
     /// obsolete without replacing them.
     async fn remove_superseded(&self, response: &Head) {
         let request = &self.request;
-        // A monitor's `HEAD` must not remove the stale page that could cover an outage.
+        // The response to a `HEAD` has no body with which to replace the entry. If it is cacheable,
+        // the stale entry stays, so that it can still be served during an outage.
         let is_cacheable_head = request.method == Method::HEAD
             && response.status == StatusCode::OK
             && response.has_lifetime()

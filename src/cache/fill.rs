@@ -124,10 +124,10 @@ impl Fills {
                 }
                 // The disk is checked last, because a fill stores a slice before it drops it from
                 // memory.
-                let is_undropped = fill
+                let is_in_memory = fill
                     .first_in_memory()
                     .is_some_and(|first| first <= range.start);
-                if is_undropped || is_stored() {
+                if is_in_memory || is_stored() {
                     return (fill.subscribe(), None);
                 }
             }
@@ -149,6 +149,9 @@ impl Fills {
 
     /// Adds a new fill to `running`, and returns its writer. The fill stores its slices only if
     /// `client` can be charged the memory for that.
+    ///
+    /// A fill is a running download of `range` of a body, to which readers subscribe. A range that
+    /// begins within a slice is stored from the next whole slice on.
     fn register(
         self: &Arc<Self>,
         running: &mut HashMap<Id, Vec<Weak<Fill>>>,
@@ -197,6 +200,8 @@ impl Fill {
     ) -> Result<(), CacheError> {
         let abandoned = async {
             loop {
+                // The channel is closed while it has no readers. A new one may subscribe during the
+                // pause.
                 self.progress.closed().await;
                 sleep(LINGER).await;
                 if self.progress.is_closed() {
@@ -216,8 +221,8 @@ impl Fill {
         self.range.end
     }
 
-    /// Returns the position before which the fill has dropped its bytes from memory, or `None` if
-    /// the fill has failed.
+    /// Returns the position of the first byte that the fill still has in memory, or of the next
+    /// byte if it has none. Returns `None` if the fill has failed.
     pub(crate) fn first_in_memory(&self) -> Option<u64> {
         let progress = self.progress.borrow();
         if matches!(progress.end, Some(Err(_))) {
@@ -317,13 +322,16 @@ impl FillWriter {
             .progress
             .send_modify(|progress| progress.has_started = true);
         let end = self.fill.range.end;
+        // Where to stop if nobody reads. It is set when the last reader leaves, and reset when
+        // another one comes.
         let mut stop_at = None;
         while self.received < end {
             self.publish();
             if self.has_readers() {
                 stop_at = None;
             }
-            if !self.wait_for_demand().await {
+            let is_wanted_by_reader = self.wait_for_demand().await;
+            if !is_wanted_by_reader {
                 // Without readers, the download goes on a little, but only to store the bytes.
                 let limit = *stop_at.get_or_insert(self.limit_without_readers(position));
                 if !self.is_storing() || position >= limit {
@@ -372,10 +380,11 @@ impl FillWriter {
         });
     }
 
-    /// Stores what has arrived of the next slice. Call it only when that slice is complete, or is
-    /// the last one of its body.
+    /// Stores what has arrived of the next slice, if this fill stores slices, and moves on to the
+    /// following one. Call it only when that slice is complete, or is the last one of its body.
     pub(crate) async fn store_slice(&mut self, entries: &Arc<Entries>) {
-        if self.permit.is_some() && self.unstored < self.received {
+        let has_unstored_bytes = self.unstored < self.received;
+        if self.is_storing() && has_unstored_bytes {
             entries
                 .save_slice(self.body, self.unstored, self.next_slice())
                 .await;
@@ -413,10 +422,11 @@ impl FillWriter {
         });
     }
 
-    /// Lets the readers have what has arrived. Drops the chunks that the fastest reader has passed,
-    /// unless they still have to be stored.
+    /// Makes the bytes that have arrived available to the readers. Frees the chunks that the
+    /// fastest reader has passed, unless they still have to be stored.
     fn publish(&self) {
-        let mut first_needed = self.fill.demand.load(Ordering::Relaxed);
+        let fastest_reader = self.fill.demand.load(Ordering::Relaxed);
+        let mut first_needed = fastest_reader;
         if self.is_storing() {
             first_needed = first_needed.min(self.unstored);
         }
@@ -428,7 +438,8 @@ impl FillWriter {
 
     /// Waits until the fastest reader needs more bytes. Returns false if there are no readers.
     async fn wait_for_demand(&self) -> bool {
-        // A fill that is not stored reads on only when a reader waits for its next byte.
+        // A fill that stores its slices has reserved memory to run ahead of its readers. Any other
+        // continues only when a reader waits for the very next byte.
         let read_ahead = if self.is_storing() { READ_AHEAD } else { 1 };
         while self.has_readers() {
             if self.received < self.fill.demand.load(Ordering::Relaxed) + read_ahead {
@@ -436,6 +447,7 @@ impl FillWriter {
             }
             tokio::select! {
                 () = self.fill.demand_rose.notified() => {}
+                // The last reader has left.
                 () = self.fill.progress.closed() => {}
             }
         }

@@ -130,6 +130,8 @@ impl Flights {
     /// Finds a running fetch of the URL `key` that has the same `class`, and that `is_usable`
     /// accepts. Otherwise registers a new fetch, for which `begun` is the number of the latest
     /// purge. A fetch without a class is never shared.
+    ///
+    /// The class is an id for requests that are similar enough to share a response.
     pub(crate) fn join(
         self: &Arc<Self>,
         key: Id,

@@ -78,9 +78,9 @@ struct Call {
 }
 
 impl Request {
-    /// Requests the URL from its home node, with the given headers. Returns `None` if this node has
-    /// to ask the origin itself. With `has_fallback`, the home does not wait for an origin that is
-    /// down.
+    /// Requests the URL from its home, the node that fetches it from the origin for all nodes.
+    /// Returns `None` if this node has to ask the origin itself. `has_fallback` says that the
+    /// caller has a stale response, so the home need not wait for an origin that is down.
     pub(crate) async fn ask_home(
         &self,
         headers: &HeaderMap,
@@ -134,8 +134,10 @@ impl Request {
         self.cache().invalidate(key).await;
     }
 
-    /// Returns the live nodes that rank above this one for the URL `key`, the best first. The list
-    /// is empty if this node is the home, or if the request comes from another node.
+    /// Returns the nodes to ask for the URL with the cache key `key`: the live ones that rank above
+    /// this node, the best first. Nodes in the origin's shield zone rank first, and a hash decides
+    /// the rest. The list is empty if this node ranks highest, or if the request comes from another
+    /// node.
     async fn homes(&self, key: Id) -> Vec<(NodeId, Target)> {
         let service = &self.worker.service;
         if self.sender != Sender::Client || service.is_alone() {
@@ -191,6 +193,7 @@ impl Request {
         let answer = request.send().await.ok()?;
 
         let answer_headers = answer.headers().clone();
+        // The home reports the result of its lookup in a header. A refusal lacks that header.
         match answer_headers.get(BETWEEN_NODES)?.to_str().ok()? {
             verdict @ (ANSWERED | STALE) => {
                 let mut response =
@@ -270,6 +273,8 @@ pub fn answer_as_home<'a>(
     Box::pin(answer_as_home_unboxed(worker, call, caller, origin_of))
 }
 
+/// Answers another node's call for a URL that this node fetches for all nodes. A `DELETE`
+/// invalidates the URL, and any other call looks it up in the cache.
 async fn answer_as_home_unboxed(
     worker: Data<Worker>,
     call: &HttpRequest,
@@ -354,6 +359,7 @@ fn parse_call(
         has_fallback: call.has_fallback,
     };
     let request = Request::new(worker, origin, message, sender, Departure::of(http));
+    // The cache key covers the origin's settings, so it differs if the two nodes' settings do.
     if request.key != call.key {
         return None;
     }

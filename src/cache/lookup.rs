@@ -71,7 +71,8 @@ impl Request {
                 Err(AttemptError::Failed(error)) => return Err(error),
                 Err(AttemptError::Retry(mode)) => mode,
             };
-            // The last two attempts do not depend on other requests.
+            // So that the request cannot keep waiting for useless fetches of others, the last
+            // attempt goes directly to the origin, and the one before it has a fetch of its own.
             mode = match (attempts_left, suggested_mode) {
                 (1, _) => Mode::Direct,
                 (2, Mode::Shared(_)) => Mode::Alone,
@@ -108,8 +109,8 @@ impl Request {
         {
             return Ok(self.reply(stale, None, Status::IN_PLACE_OF_ERROR).await?);
         }
-        // A shared fetch discards the origin's error page if its own request has a stale entry.
-        // This request has none, so it fetches that page itself.
+        // The fetch was led by a request with a stale entry, so it discarded the origin's error
+        // page. This request has no stale entry, so it fetches that page itself.
         if error == CacheError::ServerError && !self.sender_has_fallback() {
             return Err(AttemptError::Retry(Mode::Alone));
         }
@@ -122,7 +123,8 @@ impl Request {
         if self.is_purged(entry) {
             return None;
         }
-        // The origin has refused this client the slices that the entry lacks.
+        // A sliced entry may lack slices. The request is in direct mode because a shared fetch,
+        // such as one for those slices, has not worked for it.
         if mode == Mode::Direct && entry.slices().is_some() {
             return None;
         }
@@ -130,8 +132,8 @@ impl Request {
             Reuse::Fresh => Some(Status::HIT),
             Reuse::WhileRevalidating => Some(Status::WHILE_REVALIDATING),
             Reuse::Never => {
-                // Behind a shield, this node may not be meant to reach the origin, so its own view
-                // of the origin's health does not count.
+                // With a shield, a zone whose nodes fetch for all others, this node may not be
+                // meant to reach the origin, so its own view of the origin's health does not count.
                 let is_down = self.origin.is_down() && self.origin.config.shield.is_none();
                 if is_down && self.may_replace_error(entry) {
                     Some(Status::IN_PLACE_OF_ERROR)
@@ -145,6 +147,7 @@ impl Request {
     /// Spawns a revalidation of an entry, unless one is already running.
     fn revalidate_in_background(&self, entry: &Arc<Entry>) {
         let request = self.background_request(entry);
+        // If another fetch of this variant is running, the request would only follow it.
         if let Role::Lead(guard) = request.join(Mode::Shared(Some(entry.variant))) {
             let fetch = request.new_fetch(guard, Mode::Alone, Some(entry));
             actix_rt::spawn(Box::pin(fetch.run_in_background()));
@@ -159,8 +162,8 @@ impl Request {
         stored: Option<&Arc<Entry>>,
     ) -> Result<Answer, AttemptError> {
         let mode = self.refine_mode(mode, stored);
-        // A direct response is for one client. A stripped request or another node cannot use it,
-        // and must repeat the original request instead.
+        // A direct response is for one client. It cannot answer another node, or a request from
+        // which cookies or parameters were stripped. Those callers repeat the original request.
         let needs_shared_response = self.is_stripped || self.sender != Sender::Client;
         if mode == Mode::Direct && needs_shared_response {
             return Err(AttemptError::Failed(CacheError::NotShared));
@@ -194,6 +197,7 @@ impl Request {
         match mode {
             // The next response will probably have no lifetime either, so nobody could share it.
             Mode::Shared(_) if !entry.head.has_lifetime() => Mode::Alone,
+            // The entry shows which variant the request wants, so it shares only such fetches.
             Mode::Shared(None) => Mode::Shared(Some(entry.variant)),
             Mode::Shared(Some(_)) | Mode::Alone | Mode::Direct => mode,
         }
@@ -205,6 +209,7 @@ impl Request {
         let cache = self.cache();
         let latest_purge = cache.purges.read().number();
         let Mode::Shared(variant) = mode else {
+            // Without a class, the fetch neither joins another one nor can be joined.
             return cache.flights.join(self.key, None, latest_purge, |_| false);
         };
 
@@ -218,6 +223,7 @@ impl Request {
         ]);
 
         let targets = self.targets();
+        // A fetch that has no result yet is usable unless a purge has made it outdated.
         let is_usable = |flight: &Flight| match flight.result() {
             None => cache.purges.read().allow_sharing(flight.begun, &targets),
             Some(FlightResult::Stored(entry, fill)) => {
@@ -276,7 +282,8 @@ impl Request {
             has_fallback: self.sender_has_fallback(),
         };
         if let Some(entry) = stored {
-            // After a purge, a date or a weak tag is not enough to keep the bytes.
+            // A purged entry may be revalidated only with a strong entity tag. A date or a weak tag
+            // does not prove that the bytes are the same.
             let can_revalidate =
                 !self.is_purged(entry) || conditions::strong_tag(&entry.head).is_some();
             if can_revalidate && !fetch.is_direct {
@@ -294,6 +301,7 @@ impl Request {
             None => MissReason::Absent,
             Some(entry) if self.is_purged(entry) => MissReason::Purged,
             Some(entry) if !entry.head.has_lifetime() => MissReason::NoLifetime,
+            // The entry is fresh, so the request itself has ruled it out, as with `no-cache`.
             Some(entry) if entry.head.is_fresh(self.now()) => MissReason::Request,
             Some(_) => MissReason::Expired,
         }

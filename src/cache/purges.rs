@@ -45,6 +45,8 @@ impl Worker {
         Box::pin(self.purge_unboxed(targets))
     }
 
+    /// Purges `targets` on this node, pushes the purges to the owner's other live nodes, and
+    /// reports which nodes have confirmed them.
     async fn purge_unboxed(&self, targets: Vec<PurgeTarget>) -> PurgeResponse {
         let (stamp, is_saved) = self.purge_locally(targets).await;
 
@@ -73,8 +75,8 @@ impl Worker {
         response
     }
 
-    /// Appends purges to this node's own list. Returns the stamp of the last one, and whether they
-    /// are durable.
+    /// Appends purges to this node's own list. Returns the stamp (the position in that list's
+    /// order) of the last one, and whether they are durable.
     async fn purge_locally(&self, targets: Vec<PurgeTarget>) -> (u64, bool) {
         let me = self.id();
         let now_micros = self.service.now().0 * 1000;
@@ -96,7 +98,8 @@ impl Worker {
         let mut is_in_use = self.cache.is_in_use.subscribe();
         is_in_use.wait_for(|is_in_use| *is_in_use).await.ok();
 
-        // The purge numbers of this run must be on the disk before an entry gets one.
+        // Merging nothing writes the log. Entries record the number of the latest purge, so this
+        // run's numbering must be durable before one is stored.
         self.merge(|_| Vec::new()).await;
 
         // Catch up with all other nodes before any entry is served.
@@ -183,7 +186,8 @@ impl Worker {
         Ok(HttpResponse::Ok().json(answer))
     }
 
-    /// Takes the lists out of a message, and merges them. Returns false if they cannot be saved.
+    /// Takes the lists of purges out of a message, and merges them into this node's. Returns false
+    /// if they cannot be saved.
     async fn merge_message(&self, message: &mut PurgeMessage) -> bool {
         let lists = std::mem::take(&mut message.lists);
         if lists.is_empty() {

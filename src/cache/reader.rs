@@ -78,7 +78,8 @@ struct Gap {
 
 impl Reader {
     /// Starts to fetch the first missing slices, so that a changed file is noticed before the
-    /// response begins. Returns whether any slices are missing.
+    /// response begins. Returns whether any had to be fetched: false if all are stored, or if the
+    /// reader already follows a download (a fill).
     pub(crate) async fn prepare(&mut self) -> Result<bool, CacheError> {
         if self.subscription.is_some() {
             return Ok(false);
@@ -89,10 +90,11 @@ impl Reader {
 
         let mut subscription = self.subscribe(gap)?;
         if subscription.has_started() {
-            // That fill began earlier, so it does not show that the origin still has this version.
+            // The reader has joined a download that began earlier, so the origin may have another
+            // version by now. Ask for a later slice to find out.
             let probe = timeout(PROBE_TIMEOUT, self.probe(subscription.fill.end())).await;
-            // Other errors may be over when the slice is needed: the origin may only have refused a
-            // second connection.
+            // Only a changed file is fatal. Other errors may be over when the slice is needed: the
+            // origin may only have refused a second connection.
             if probe == Ok(Err(CacheError::Changed)) {
                 return Err(CacheError::Changed);
             }
@@ -148,8 +150,8 @@ impl Reader {
         Ok(Some(bytes))
     }
 
-    /// Reads some bytes at the start of the range: from the current fill, else from the disk, else
-    /// from a new fill. Returns `None` at the end of a body of unknown length.
+    /// Reads some bytes at the start of the range: from the current fill (a running download), else
+    /// from the disk, else from a new fill. Returns `None` at the end of a body of unknown length.
     async fn read(&mut self) -> Result<Option<Bytes>, CacheError> {
         let entries = Arc::clone(&self.request.cache().entries);
         let position = self.range.start;
@@ -159,6 +161,7 @@ impl Reader {
                 match subscription.read(position).await {
                     Next::Bytes(bytes) => return Ok(Some(bytes)),
                     Next::End(Ok(())) if self.slices.length.is_none() => return Ok(None),
+                    // The fill does not have these bytes, so try the disk below.
                     Next::End(Ok(())) | Next::Absent => {}
                     Next::End(Err(error)) => self.prepare_retry(error).await?,
                 }
@@ -196,8 +199,9 @@ impl Reader {
         Ok(())
     }
 
-    /// Charges a chunk to the client's share of the buffers, until the chunk is dropped. If the
-    /// share is used up, returns a copy of only the first few bytes.
+    /// Counts a chunk against the client's share of the buffer memory, until the chunk is dropped.
+    /// If the share is used up, returns a copy of only the first few bytes, so that the large
+    /// buffer is freed. The rest is read again later.
     fn charge(&self, bytes: Bytes) -> Bytes {
         let buffers = &self.request.cache().buffers;
         match buffers.take(self.request.pool_client(), CHUNK) {
@@ -209,8 +213,8 @@ impl Reader {
         }
     }
 
-    /// Subscribes to a fill for a run of missing slices, and starts one if none is running. Fails
-    /// if the body is not resumable.
+    /// Subscribes to a fill (a running download) for `gap`, a run of missing slices, and starts one
+    /// if none is running. Fails if the body cannot be resumed with a range request.
     fn subscribe(&self, gap: Range<u64>) -> Result<Subscription, CacheError> {
         let length = match self.slices.length {
             Some(length) if self.slices.is_resumable() => length,

@@ -29,8 +29,8 @@ use crate::upstream::{Chunks, Response};
 pub(crate) type Answer = (HttpResponse, Status);
 
 impl Request {
-    /// Returns whether every byte of an entry's body is available: from the disk, from `fill`, or
-    /// from the origin.
+    /// Returns whether every byte of an entry's body is available: from the disk, from `fill` (its
+    /// running download), or from the origin by range requests if the body is resumable.
     pub(crate) fn can_read(&self, entry: &Entry, fill: Option<&Arc<Fill>>) -> bool {
         let Body::Sliced(slices) = &entry.body else {
             return true;
@@ -44,6 +44,7 @@ impl Request {
             Some(fill) => fill.first_in_memory().map(slice_start),
             None => slices.length,
         };
+        // Without an end, the fill has failed, or the length of the body is unknown.
         let Some(end) = needed_from_disk else {
             return false;
         };
@@ -86,6 +87,7 @@ impl Request {
             }
         }
 
+        // The number of bytes to send, if the length of the body is known.
         let size = length.is_some().then(|| range.end - range.start);
         let body = match &entry.body {
             _ if self.method == Method::HEAD => self.streamed(size, stream::empty().boxed_local()),
@@ -107,6 +109,7 @@ impl Request {
             }
         };
 
+        // A `Content` extension allows the response to be compressed later.
         let mut response = respond(code, headers, body);
         if let Some(length) = length
             && codings::is_compressible(&head.headers, length)

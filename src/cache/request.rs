@@ -158,8 +158,8 @@ impl Request {
     }
 
     /// Returns an id for the class of requests whose responses are probably as storable as this
-    /// one's. Requests with a cookie or a range have classes of their own, so that they cannot turn
-    /// off sharing for the others.
+    /// one's: those for the same URL that agree in how they identify the client, in `no-store`, and
+    /// in having a range. An unstorable response turns off sharing only for its own class.
     pub(crate) fn class(&self) -> Id {
         let forbids_storing = storing::forbids_storing(&self.headers);
         let is_partial = conditions::widened_range(&self.headers).is_some();

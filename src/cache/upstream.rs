@@ -243,7 +243,8 @@ impl Request {
     /// Chooses the names that the origin gets in `Host` and in TLS when a visitor asks for `url`.
     fn names(&self, url: &PublicUrl) -> Names {
         let config = &self.origin.config;
-        // A mirror, and the target of a proxy rule, get their own name instead of the public one.
+        // A mirror, and the target of a proxy rule, get the name in their own URL instead of the
+        // visitor's. `None` stands for that name.
         let uses_own_name = config.is_mirror || self.terms.target.is_some();
         let host = match &config.host {
             Some(host) => Some(host.clone()),
@@ -451,7 +452,8 @@ impl Request {
     /// Makes a redirect relative if it would lead the client past the cache to `server`.
     fn rewrite_redirect(&self, headers: &mut HeaderMap, server: &Server) {
         // The paths of a proxy rule's server are not those of the site.
-        if self.terms.target.is_none() {
+        let is_for_proxy_rule = self.terms.target.is_some();
+        if !is_for_proxy_rule {
             forwarding::hide_origin(headers, &server.url);
         }
         // By default, nginx redirects to the name in `Host` together with its own port.

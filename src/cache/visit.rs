@@ -71,7 +71,8 @@ pub async fn serve(
         reason: Cell::default(),
     };
 
-    // A write goes on even if its client leaves.
+    // A read is cancelled if its client leaves. A write goes on, so it gets a signal that never
+    // fires.
     let departure = if client.method().is_safe() {
         visit.departure.clone()
     } else {
@@ -119,6 +120,7 @@ impl Destination<'_> {
             Some(Override::Path) => self.keeps_path_override,
             Some(Override::Method | Override::Scheme) | None => true,
         });
+        // The header holds the site's own password, which is not meant for the origin.
         if self.has_site_password {
             headers.remove(header::AUTHORIZATION);
         }
@@ -189,9 +191,11 @@ impl Visit<'_> {
         }
 
         let mut message = self.message();
+        // The client may name entity tags that the cache has derived for compressed responses.
         codings::restore_tags(&mut message.headers);
         let request = self.request(message);
         let response = Box::pin(request.bypass(client, body)).await?;
+        // A reason for the miss that the attempt through the cache has noted takes precedence.
         if self.reason.get().is_none() {
             self.reason.set(request.reason.get());
         }
@@ -203,8 +207,11 @@ impl Visit<'_> {
         Ok((response, status))
     }
 
-    /// Answers a read through the cache. Returns `None` if the request has to bypass the cache:
-    /// because of a rule, or because its stripped form got no usable response.
+    /// Answers a read through the cache. The site's rules may have cookies or query parameters
+    /// stripped from it first, so that more visitors share the response.
+    ///
+    /// Returns `None` if the request has to bypass the cache: because of a rule, or because its
+    /// stripped form got no usable response.
     async fn answer_through_cache(&self) -> Result<Option<Answer>, CacheError> {
         let message = self.message();
         let stripped = match self.destination.plan(&message) {
@@ -228,14 +235,15 @@ impl Visit<'_> {
             match &answer {
                 Err(CacheError::NotShared) => return Ok(None),
                 Ok((response, status)) if !is_usable(stripped, response, *status) => {
-                    // The next visitors skip the stripped attempt, unless the error may be
-                    // temporary.
+                    // Let the next visitors skip the stripped attempt. A server error may be
+                    // temporary, so it is not remembered.
                     if !response.status().is_server_error() {
                         let flights = &request.cache().flights;
                         flights.on_unstorable(request.stripped_class(), request.now());
                     }
                     return Ok(None);
                 }
+                // A usable response, or a failure of the origin, is the answer.
                 Ok(_) | Err(_) => {}
             }
         }

@@ -200,14 +200,9 @@ async fn check_servers(
         .filter(|node| node.name_server && !is_listed(node, servers));
 
     let mut problems = Vec::new();
-    for (
-        ListedServer {
-            name: server,
-            addresses,
-        },
-        has_answered,
-    ) in servers.iter().zip(answers)
-    {
+    for (listed, has_answered) in servers.iter().zip(answers) {
+        let server = &listed.name;
+        let addresses = &listed.addresses;
         if addresses.is_empty() {
             let records = match spare_nodes.next() {
                 Some(node) => address_records(server, &node.addresses),
@@ -334,8 +329,9 @@ async fn check_host(
     );
 
     let mut problems = Vec::new();
-    // Only DNS can prove a wildcard, or a name that does not lead to the nodes yet.
     let lacks_cname = !is_steered && !is_apex;
+    // A certificate for a wildcard, or for a name that does not lead to the nodes yet, can only be
+    // obtained with an ACME challenge in DNS.
     if !has_challenges && (name.is_wildcard() || lacks_cname) {
         let record = challenge_name(host)
             .map(|name| format!("{} CNAME _acme-challenge.{target}.", name.to_ascii()));

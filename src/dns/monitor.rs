@@ -128,7 +128,8 @@ impl Dns {
     /// Probes this node through its own HTTP server at `address`. Returns `None` if that does not
     /// answer.
     async fn probe_itself(&self, service: &Service, address: SocketAddr) -> Option<Profile> {
-        // A node that is stopping waits until the name servers have noticed, including its own.
+        // A node that is stopping waits until the name servers have probed it. This probe by its
+        // own name server counts too.
         service.shutdown.on_probe();
         let request = awc::Client::new()
             .get(format!("http://{address}/readyz"))
@@ -164,6 +165,8 @@ async fn read_inputs(service: &Service) -> Result<Inputs, Error> {
     };
     for (id, _, target) in service.own_members().await? {
         inputs.others.insert(id, target);
+        // In a closed network, a node that still has an old network secret is outdated. Its ACME
+        // challenges are not served, so that it gets no certificates.
         if service.settings.is_locked && !service.shares_secrets(id).await? {
             inputs.outdated.insert(id);
         }
@@ -180,7 +183,8 @@ fn snapshot_of(nodes: &BTreeMap<NodeId, Health>, inputs: &Inputs) -> Snapshot {
         .collect();
     keep_reachable_addresses(&mut profiles);
 
-    // If only withheld nodes work, they are still better than those that do not.
+    // The operator can withhold nodes from the answers. That is ignored if no other node works,
+    // because a withheld node is still better than a broken one.
     let can_withhold = profiles
         .iter()
         .any(|(id, profile)| !inputs.withheld.contains(id) && profile.is_usable());
@@ -193,6 +197,7 @@ fn snapshot_of(nodes: &BTreeMap<NodeId, Health>, inputs: &Inputs) -> Snapshot {
     for (id, profile) in profiles {
         let is_withheld = can_withhold && inputs.withheld.contains(&id);
         let is_ready = !is_withheld && profile.is_usable();
+        // A node with an old network secret must not get certificates.
         if !inputs.outdated.contains(&id) {
             snapshot.challenges.extend(profile.challenges);
         }

@@ -64,6 +64,7 @@ impl Dns {
     /// Describes this node without checking whether it is ready.
     pub(crate) async fn profile_assuming_ready(&self, service: &Service) -> Profile {
         let config = &self.config;
+        // A hidden node can be reached only through relays, so it has no address for visitors.
         let is_hidden = matches!(
             timeout(LOCAL_TIMEOUT, service.is_hidden()).await,
             Ok(Ok(true))
@@ -179,9 +180,12 @@ impl Reach {
     }
 }
 
-/// Removes the inferred addresses that have less reach than the best address of any node. Otherwise
-/// visitors from the Internet would be sent to a node in a private network, only because the name
-/// servers reach it.
+/// Keeps only those inferred addresses that are as widely reachable (public, private or loopback)
+/// as the best address of any node. An address is inferred if it comes from a node's URL rather
+/// than from `--public-address`.
+///
+/// Otherwise visitors from the Internet would be sent to a node in a private network, only because
+/// the name servers reach it.
 pub(crate) fn keep_reachable_addresses(profiles: &mut BTreeMap<NodeId, Profile>) {
     let all_addresses = profiles.values().flat_map(|profile| &profile.addresses);
     let Some(widest) = all_addresses.copied().map(Reach::of).max() else {

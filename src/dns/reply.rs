@@ -85,6 +85,8 @@ pub(crate) fn respond(
 /// needs.
 fn parse_request(packet: &[u8], header: &Header) -> Option<Message> {
     let counts = &header.counts;
+    // A query has one question. It may also have an SOA record (for IXFR), and additional records
+    // for EDNS and a signature.
     let has_few_records = counts.queries <= 1
         && counts.answers == 0
         && counts.authorities <= 1
@@ -235,6 +237,8 @@ impl Lookup<'_> {
             .collect();
         let mut ttl = FIXED_TTL;
         if entry.has_challenges && kind == RecordType::TXT {
+            // Besides the pending ACME challenges, a fixed marker text shows that the name leads to
+            // these name servers.
             let challenges = self.snapshot.challenges.iter().cloned();
             for text in challenges.chain([marker(&domain.apex)]) {
                 if let Ok(txt) = TXT::try_from(text) {

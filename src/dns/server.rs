@@ -91,6 +91,8 @@ impl NameServer {
         Box::pin(self.run_unboxed(service, http))
     }
 
+    /// Answers queries on all sockets, and keeps probing the nodes. `http` is the address of this
+    /// node's HTTP server.
     async fn run_unboxed(self, service: Service, mut http: SocketAddr) {
         // A server that listens on all addresses is probed through loopback.
         if http.ip().is_unspecified() {
@@ -124,6 +126,7 @@ impl Sockets {
             match std::net::UdpSocket::bind(tcp.local_addr()?) {
                 Ok(udp) => break (tcp, udp),
                 Err(error) if attempts_left == 0 => return Err(error),
+                // Try again with another port.
                 Err(_) => {}
             }
         };

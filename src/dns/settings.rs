@@ -13,7 +13,8 @@ use crate::domain::Domain;
 const MAX_BYTES: usize = 64 << 10;
 
 /// Validates the domains in these settings: each by itself, their total size, and that none is
-/// within another. An exposed node may have no domains.
+/// within another. An exposed node, which requires no access key and is reachable from other
+/// machines, may have no domains.
 pub fn check(service: &Service, settings: &OwnerSettings) -> Result<(), Error> {
     let domains = &settings.domains;
     if service.settings.is_exposed && !domains.is_empty() {

@@ -60,7 +60,8 @@ impl<'a> Position<'a> {
             .max_by_key(|(range, _)| range.prefix_len());
         let zones = narrowest.map_or(&[][..], |(_, zones)| zones);
 
-        // The scope covers every bit that the table or the database looks at.
+        // The scope is the number of leading bits of the address on which the answer depends (RFC
+        // 7871). It covers every bit that `networks` or the database looks at.
         let mut scope = 0;
         for (range, _) in networks {
             scope = scope.max(deciding_bits(range, client));
@@ -72,7 +73,8 @@ impl<'a> Position<'a> {
             scope = scope.max(prefix_length);
         }
 
-        // A resolver gives an answer with scope 0 to everybody, even in the other address family.
+        // An answer that depends on the client needs a scope of at least 1. With 0, a resolver
+        // would give it to everybody, even in the other address family.
         let depends_on_client = !networks.is_empty() || geography.is_some();
         if depends_on_client {
             scope = scope.max(1);

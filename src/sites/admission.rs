@@ -22,10 +22,14 @@ pub fn admit(
     site: &SiteSettings,
 ) -> Result<(), Error> {
     crate::check(site).map_err(wrong_site)?;
+    // Anybody who reaches an exposed node can change its sites, so they may have no origins and no
+    // restrictions.
     if service.settings.is_exposed && crate::needs_locked_node(site) {
         return Err(needs_lock());
     }
 
+    // Only the machine's owner may store a site that could reach a cloud's metadata service. At an
+    // open node, everybody counts as the owner.
     let owns_machine = matches!(author, Principal::Admin | Principal::Everybody);
     if needs_admin_key(site) && !owns_machine {
         // Any change is refused, because a new rule or host name could expose more of the origin.

@@ -143,7 +143,8 @@ impl Sites {
         names
     }
 
-    /// Keeps the held release and the list of previews of `site` up to date. Never returns.
+    /// Keeps the release that this node serves for `site`, and the list of its previews, up to
+    /// date. It begins with a release that is already on the disk. Never returns.
     async fn follow_releases(self: Arc<Self>, service: Rc<Service>, site: String) {
         timeout(ATTEMPT_TIMEOUT, self.hold_stored_release(&service, &site))
             .await
@@ -165,8 +166,8 @@ impl Sites {
         }
     }
 
-    /// Holds the newest release of `site` whose files are all on this node already, if there is
-    /// one.
+    /// Makes this node serve the newest release of `site` whose files are all on its disk already,
+    /// if there is one.
     async fn hold_stored_release(&self, service: &Service, site: &str) -> Result<(), Error> {
         let head = service
             .site_head(site, Series::Releases)
@@ -193,8 +194,9 @@ impl Sites {
         Ok(())
     }
 
-    /// Fetches the files of the live release of `site`, and then holds it. Does nothing if the node
-    /// holds that release already and has checked its files recently.
+    /// Fetches the files of the live (newest) release of `site`, and then holds it: makes it the
+    /// release that this node serves. Does nothing if the node holds that release already and has
+    /// checked its files recently.
     async fn hold_live_release(&self, service: &Service, site: &str) -> Result<(), Error> {
         let head = service
             .site_head(site, Series::Releases)

@@ -27,7 +27,8 @@ pub(crate) struct PathOverrides {
 }
 
 impl PathOverrides {
-    /// Reads the paths in the headers of `request` that override its path.
+    /// Reads the paths in those headers of `request` that some servers use in place of the
+    /// request's own path.
     pub(crate) fn of(request: &HttpRequest) -> Self {
         let values = request
             .headers()
@@ -39,7 +40,8 @@ impl PathOverrides {
         let mut is_plain = false;
         for (index, value) in values.take(MAX_READ).enumerate() {
             let without_query = value.split('?').next().unwrap_or_default();
-            // A second header resets this, because only a single header counts as plain.
+            // Plain means that there is exactly one such header, and that no server could take its
+            // value for a URL or a list. So a second header resets the flag.
             is_plain = index == 0 && is_plain_path(without_query);
             let path = match split_url(without_query) {
                 Some((_, path)) => path,
@@ -60,6 +62,7 @@ impl PathOverrides {
         name: &SiteName,
         decision: &Decision<'_>,
     ) -> bool {
+        // With several headers, or an ambiguous value, the origin might read another path.
         if !self.is_plain {
             return false;
         }

@@ -114,8 +114,11 @@ impl Sites {
     }
 
     /// Returns the releases that may answer a request for the host name `name`, or `None` if there
-    /// are none. If the live release is newer than the one that this node holds, waits up to
-    /// `index_wait` for its index.
+    /// are none.
+    ///
+    /// A node keeps serving the release that it *holds*, the last one that it has fetched, until it
+    /// has fetched the *live* one, which is the newest. If the two differ, this waits up to
+    /// `index_wait` for the live release's index, to offer it as a second candidate.
     pub(crate) async fn candidates(
         &self,
         service: &Service,
@@ -186,10 +189,11 @@ async fn preview_candidates(
     }))
 }
 
-/// Reads the head of a site's releases.
+/// Reads the head of a site: the list of its releases, the live one first.
 ///
-/// If the node holds a release and cannot fetch the current head in time, this returns the head of
-/// that release. The node then behaves as if it had been cut off just before the head changed.
+/// `held` is the release that this node has fetched and serves. If the current head cannot be read
+/// in time, this returns the head that was saved with `held`. The node then behaves as if it had
+/// been cut off just before the head changed.
 async fn live_head(
     service: &Service,
     bucket: &str,
@@ -252,11 +256,11 @@ fn is_local_asset(service: &Service, bucket: &str, release: &LoadedRelease, path
 }
 
 impl<F: Files> Visit<'_, F> {
-    /// Answers the request from a release or a preview.
+    /// Answers the request from a release or a preview, in at most two attempts.
     ///
-    /// The first attempt answers only with the requested file or by a proxy rule. For anything
-    /// else, this node may have missed a new release, so it passes a read barrier and makes a last
-    /// attempt.
+    /// The first attempt answers only with the requested file or by a proxy rule. A redirect, a
+    /// fallback page or a 404 may be due to a new release that this node has missed. So the node
+    /// then catches up with recent writes (a read barrier), and makes a last attempt.
     pub(crate) async fn serve_release(
         &self,
         site: &Site,
@@ -295,8 +299,8 @@ impl<F: Files> Visit<'_, F> {
                         .await?;
                     return Ok(self.with_release_headers(answer, &routed));
                 }
-                let may_answer = is_last_attempt || matches!(routed.route, Route::File(_));
-                if may_answer && let Some(answer) = self.serve_route(&routed, checks).await? {
+                let is_route_final = is_last_attempt || matches!(routed.route, Route::File(_));
+                if is_route_final && let Some(answer) = self.serve_route(&routed, checks).await? {
                     return Ok(self.with_release_headers(answer, &routed));
                 }
                 if is_last_attempt {
@@ -341,6 +345,7 @@ impl<F: Files> Visit<'_, F> {
         routed: &Routed<'_>,
         checks: &mut Checks<'_>,
     ) -> Result<Option<HttpResponse>, Problem> {
+        // Other methods than `GET` and `HEAD`, and the assets of error pages, need no file.
         if let Some(answer) = self.files.without_file() {
             return answer.map(Some);
         }

@@ -75,6 +75,7 @@ impl Sites {
                 pending.push(address);
             }
         }
+        // Under these host names, a redirect or an origin hides the release's front page.
         let hidden = self
             .host_names_of(rollout)
             .into_iter()
@@ -120,8 +121,11 @@ impl Sites {
         timeout(WAIT, wait_until_served).await.unwrap_or(false)
     }
 
-    /// Returns whether this node has the certificates for the preview that `rollout` names, or
-    /// holds the release that it names or a later one. Returns true if it names neither.
+    /// Returns whether this node serves the change that `rollout` names:
+    ///
+    /// - for a preview, if it has the certificates for its host names;
+    /// - for a release, if it serves that release or a later one;
+    /// - always, if `rollout` names neither.
     fn is_served(&self, rollout: &Rollout) -> bool {
         if rollout.preview.is_some() {
             let names = self.host_names_of(rollout);

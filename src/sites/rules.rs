@@ -129,8 +129,9 @@ impl Rules {
         decision
     }
 
-    /// Returns the terms of a request that a proxy rule of a release forwards to the path `target`
-    /// at `origin`. `public` is the decision for the path that the visitor has requested.
+    /// Returns the terms (the headers for the origin and the cache settings) of a request that a
+    /// proxy rule of a release forwards to the path `target` at `origin`. `public` is what the
+    /// site's rules have decided for the path that the visitor has requested.
     pub(crate) fn proxy_terms(
         &self,
         name: &SiteName,
@@ -153,9 +154,12 @@ impl Rules {
             // The origin would get these headers from a direct request too, so no secret leaks.
             headers.extend(direct.terms.headers);
         } else {
+            // The rules' values may be secrets, so only the origin's own headers are set.
             headers.extend(request_headers(&name.record.settings, Some(origin), &[]));
         }
 
+        // Add the proxy rule's own headers, unless the site sets them in a spelling that a gateway
+        // would take for the same name.
         let is_set_by_site = |header: &str| {
             headers
                 .keys()
@@ -178,6 +182,8 @@ impl<'a> Decision<'a> {
     fn apply(&mut self, rule: &'a Rule, asked: &VisitorRequest<'_>) {
         let settings = &rule.settings;
         if let Some(origin) = settings.origin.as_deref() {
+            // The reserved name `files` selects the site's own files. Naming any source cancels the
+            // redirect of an earlier rule.
             self.origin = if origin == FILES { None } else { Some(origin) };
             self.redirect = None;
         }
@@ -230,6 +236,7 @@ fn request_headers(
         for (name, value) in &rule.request_headers {
             let name = name.to_ascii_lowercase();
             if is_for_other_origin {
+                // Remove the visitor's header, but keep a value that is meant for this origin.
                 headers.entry(name).or_default();
             } else {
                 headers.insert(name, value.clone());

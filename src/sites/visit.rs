@@ -139,8 +139,8 @@ impl<F: Files> Visit<'_, F> {
         Ok(answer)
     }
 
-    /// Checks the guards of `path`, and then answers as `decision` says: with a redirect, from an
-    /// origin, or from the site's files.
+    /// Checks the guards of `path` (its rules on addresses, rates and passwords), and then answers
+    /// as `decision` says: with a redirect, from an origin, or from the site's files.
     async fn serve_source(
         &self,
         site: &Site,
@@ -195,6 +195,8 @@ impl<F: Files> Visit<'_, F> {
             .require_current_access(Resource::Bucket(&record.name))
             .map_err(problem)?;
 
+        // An exposed node requires no access key and is reachable from other machines, so anybody
+        // could change the site's origins and restrictions.
         if settings.is_exposed && needs_locked_node(&record.settings) {
             return Err(Problem::internal(format_args!(
                 "the site {} has origins or restrictions, but this node is open",
@@ -236,8 +238,8 @@ impl<F: Files> Visit<'_, F> {
         ))
     }
 
-    /// Returns the destination of a request to `origin`. It removes any header that overrides the
-    /// path.
+    /// Describes for the cache how this request goes to `origin`. Headers that would override the
+    /// request's path are not forwarded.
     pub(crate) fn destination<'a>(
         &'a self,
         origin: &'a Arc<Origin>,
@@ -255,7 +257,8 @@ impl<F: Files> Visit<'_, F> {
         }
     }
 
-    /// Admits the request for an origin, and answers it through the cache.
+    /// Answers the request from an origin, through the cache. Fails if the request has an access
+    /// key of this network, which the origin must not see.
     pub(crate) async fn forward(
         &self,
         destination: Destination<'_>,
@@ -269,6 +272,7 @@ impl<F: Files> Visit<'_, F> {
 
     /// Answers from the objects of the bucket, for a site without releases.
     async fn serve_bucket(&self) -> Result<HttpResponse, Problem> {
+        // Other methods than `GET` and `HEAD`, and the assets of error pages, need no object.
         if let Some(answer) = self.files.without_file() {
             return answer;
         }
@@ -276,6 +280,7 @@ impl<F: Files> Visit<'_, F> {
         if self.name.preview.is_some() {
             return Err(self.files.problem(no_page()));
         }
+        // Send the bucket's object, as far as the client may read it.
         Ok(self.files.plain().await)
     }
 }

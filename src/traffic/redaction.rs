@@ -87,6 +87,7 @@ pub(crate) fn parameter_name(pair: &str) -> Option<&str> {
                 .all(|byte| byte.is_ascii_alphanumeric() || is_punctuation(byte));
             (is_plain && name.len() <= MAX_NAME).then_some(name)
         }
+        // A parameter without a value may itself be a token, so the rules are stricter.
         None => {
             let is_plain = pair
                 .bytes()

@@ -85,6 +85,7 @@ impl Pending {
             Some(summary) => summary,
             None => subjects.entry(subject.clone()).or_default(),
         };
+        // Keep the total number of values in all lists up to date.
         self.values -= summary.value_count();
         change(summary);
         self.values += summary.value_count();
@@ -140,6 +141,7 @@ impl Statistics {
                 continue;
             }
 
+            // Only the time on which the network agrees may make something expire.
             let mut expire_at = None;
             if let Some(now) = service.reached_time().map(seconds_of)
                 && now.abs_diff(last_expiry) >= HOUR

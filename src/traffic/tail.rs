@@ -112,8 +112,9 @@ impl Traffic {
         Ok(response)
     }
 
-    /// Returns this node's answer to `question`. The first question with a new filter starts a tail
-    /// and gets no lines. Fails if too many other tails are running.
+    /// Returns this node's new lines for `question`. A tail collects the recent requests that match
+    /// one filter. The first question with a new filter starts a tail and gets no lines. Fails if
+    /// too many other tails are running.
     pub fn own_tail(&self, service: &Service, question: &TailQuestion) -> Result<NodeTail, Error> {
         let TailQuestion {
             subject,
@@ -136,6 +137,7 @@ impl Traffic {
             return Err(Error::Busy(15, why.to_owned()));
         }
 
+        // Line numbers start at the current time, so that they keep rising across restarts.
         let now_micros = service.now().0 * 1000;
         tails.push(Tail {
             subject: subject.clone(),
@@ -181,8 +183,8 @@ impl Tail {
         self.last_polled.elapsed() < LEASE
     }
 
-    /// Returns the lines from number `position` on, and renews the lease. A client without a
-    /// position starts at the end.
+    /// Returns the lines from number `position` on, and keeps the tail from expiring. A client
+    /// without a position starts at the end.
     fn read(&mut self, position: Option<u64>) -> NodeTail {
         self.last_polled = Instant::now();
         let position = position.unwrap_or(self.next).clamp(self.first, self.next);

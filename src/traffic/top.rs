@@ -33,13 +33,15 @@ impl Top {
         if self.entries.len() >= 2 * capacity {
             self.trim(capacity);
         }
-        // The value may have been evicted before, with up to `floor` occurrences.
+        // The value may have been counted and evicted before. `floor` is the most occurrences that
+        // an evicted value can have had, so it becomes the uncertainty of the new count.
         self.entries.insert(value.to_owned(), (times, self.floor));
     }
 
     /// Adds the values of another stream, and keeps at most `capacity` values.
     pub(crate) fn merge(&mut self, other: &Self, capacity: usize) {
-        // A value that one list lacks may still have occurred up to `floor` times in its stream.
+        // A list's `floor` is how often a value that it lacks may still have occurred. So a value
+        // that only one list has gets the other's `floor` as additional uncertainty.
         for (value, (_, uncertainty)) in &mut self.entries {
             if !other.entries.contains_key(value) {
                 *uncertainty += other.floor;

@@ -78,7 +78,8 @@ impl Variants {
         blamed
     }
 
-    /// Records that `remainder` came from `url`, and returns the URL that it came from before.
+    /// Records that `remainder`, the hash of a URL with one query parameter left out, came from the
+    /// URL with the hash `url`. Returns the hash of the URL that it came from before.
     fn remember(&self, remainder: u64, url: u64) -> Option<u64> {
         let mut seen = self.seen.lock();
         let earlier_url = seen.get(&remainder).copied();

@@ -90,7 +90,8 @@ impl Lanes {
             return response;
         }
 
-        // A slow request gives up its turn, if there is room among the slow ones.
+        // A slow request moves to the separate limit for slow ones, if that has room, so that it
+        // does not keep the other requests waiting.
         let slow_permit = self.slow.take(client, 1);
         if slow_permit.is_some() {
             drop(turn);

@@ -88,6 +88,7 @@ impl PurgeLog {
         let lists = make_lists(&self.read());
         let mut lines = Vec::new();
         for (author, list) in lists {
+            // `take` puts the list into force, and returns what was new in it.
             let new_purges = self.purges.write().take(author, list);
             if let Some(new_purges) = new_purges {
                 lines.extend(encode_line(&(author, new_purges))?);
@@ -98,6 +99,7 @@ impl PurgeLog {
 
         match written.and_then(|file| file.sync_data()) {
             Ok(()) => Ok(()),
+            // Deleting the log is as safe as writing it: the next start then empties the cache.
             Err(error) => self.discard(&error),
         }
     }
@@ -116,6 +118,7 @@ impl PurgeLog {
                 open.appended += lines.len();
                 open
             }
+            // The snapshot has all purges in memory, which include those in `lines`.
             Some(_) | None => OpenLog {
                 file: Arc::new(self.write_snapshot(node)?),
                 appended: 0,
@@ -186,6 +189,7 @@ fn replay(text: &str, node: NodeId) -> Option<Purges> {
             Some((author, list)) => {
                 purges.take(author, list);
             }
+            // A complete line that cannot be decoded means damage.
             None if line.ends_with(b"\n") => return None,
             // A crash has cut off the last line, so its purges were never confirmed.
             None => break,

@@ -56,7 +56,8 @@ impl Coding {
     }
 
     /// Derives the entity tag for this coding from that of the uncompressed `response`: `"a"`
-    /// becomes `W/"a-br"`. The tag is weak, because another release may compress differently.
+    /// becomes `W/"a-br"`. The tag is weak, because another version of this program may compress
+    /// differently. A weak `W/"a"` becomes `W/"a-weak-br"`, so that it can be restored.
     pub(crate) fn tag(self, response: &HeaderMap) -> Option<String> {
         let original = response.get(header::ETAG)?.to_str().ok()?;
         let opaque = original.trim_start_matches("W/").trim_matches('"');

@@ -137,7 +137,8 @@ pub(crate) fn widened_range(request: &HeaderMap) -> Option<String> {
     };
     let is_open_ended = range.end == HUGE_LENGTH;
 
-    // For `bytes=-N` the boundaries of the slices are unknown, so one slice more is requested.
+    // `bytes=-N` selects a range near the end of the huge body. Where its slices begin depends on
+    // the real length, so one slice more is requested.
     let is_suffix = is_open_ended && range.start > HUGE_LENGTH / 2;
     if is_suffix {
         let suffix_length = HUGE_LENGTH - range.start;
@@ -185,7 +186,8 @@ pub(crate) fn add_validators(request: &mut HeaderMap, stored: &Head) {
     if let Some(tag) = stored.headers.get(header::ETAG) {
         request.insert(header::IF_NONE_MATCH, tag.clone());
     }
-    // Many servers go by the date whenever they get one, so it is not sent with a strong tag.
+    // The date is sent only if there is no strong tag, because many servers would go by the less
+    // exact date if they got both.
     if strong_tag(stored).is_none()
         && let Some(modified) = stored.headers.get(header::LAST_MODIFIED)
     {

@@ -74,6 +74,7 @@ impl Head {
         let initial_age = initial_age(&headers, generated, sent, received);
         let directives = Directives::of_response(&headers);
         let mut lifetime = lifetime(status, &headers, &directives, context, generated);
+        // `no-cache` makes a storable response stale at once. `None` means unstorable, and stays.
         if directives.no_cache && lifetime.is_some() {
             lifetime = Some(0);
         }
@@ -198,11 +199,11 @@ impl Head {
             return Some(seconds * 1000);
         }
 
-        // Replacing an error skips the origin's access check, and a client may be able to provoke
-        // the error. So the default window is only for responses that other clients could get
-        // anyway.
+        // Serving a stale response skips the origin's access check, and a client may be able to
+        // provoke the error. So the default window applies only to a response that other clients
+        // could have got anyway: one that was fresh when it arrived, or a public one.
         let was_fresh_on_arrival = self.lifetime.unwrap_or(0) > self.initial_age;
-        // This also covers a shared response that became stale at another node before it got here.
+        // A public response need not have been fresh: it may have aged in another node's cache.
         let is_public =
             self.context.is_anonymous() && (self.has_lifetime() || self.context.is_mirror);
         if was_fresh_on_arrival || is_public {
@@ -240,6 +241,8 @@ fn initial_age(
 /// Computes the lifetime of a response in milliseconds. The first source that applies decides:
 /// `s-maxage` or `max-age`, `Expires`, the site's rule, and the heuristic. `generated` is the
 /// response's `Date`.
+///
+/// Returns `None` if no source applies and the status does not allow the heuristic.
 fn lifetime(
     status: StatusCode,
     headers: &HeaderMap,
@@ -259,6 +262,7 @@ fn lifetime(
     let has_caching_headers = directives.is_targeted
         || headers.contains_key(header::CACHE_CONTROL)
         || headers.contains_key(header::SET_COOKIE);
+    // The site's rule applies only if the origin has said nothing about caching.
     if let Some(seconds) = context.lifetime
         && !has_caching_headers
         && context.is_anonymous()

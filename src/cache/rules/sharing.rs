@@ -54,12 +54,14 @@ impl Sharing<'_> {
         if let Some(name) = self.find_private_cookie(request) {
             return Plan::Bypass(format!("it has the private cookie {name}"));
         }
+        // The origin must see a request with credentials as it came.
         if request.contains_key(header::AUTHORIZATION) {
             return Plan::Unchanged;
         }
 
-        // Without a list of private cookies, any cookie may identify the user, so cookies are
-        // dropped only for static files. A mirror has no users.
+        // If the site lists its private cookies, the request has none of them by now, so its
+        // cookies can be dropped. Without a list, any cookie may identify the user, so cookies are
+        // dropped only for static files. A mirror has the same files for everybody.
         let has_cookies = request.contains_key(header::COOKIE);
         let has_cookie_list = self.private_cookies.is_some();
         let may_identify_user = has_cookies && !has_cookie_list && !is_mirror;

@@ -145,6 +145,7 @@ pub(crate) fn may_renew(not_modified: &Head) -> bool {
     if context.has_credentials() {
         may_store_despite_credentials(not_modified)
     } else {
+        // The request has no credentials, only an unknown header that may identify the client.
         context.is_mirror || not_modified.has_lifetime()
     }
 }
@@ -173,7 +174,7 @@ fn may_store_despite_credentials(head: &Head) -> bool {
 /// Returns whether a response with a lifetime of zero is worth storing: it can be revalidated, or
 /// served stale.
 fn may_store_without_lifetime(head: &Head) -> bool {
-    // Its status does not allow storing without an explicit lifetime.
+    // `None`, unlike zero, means that the status allows no storing without an explicit lifetime.
     if head.lifetime.is_none() {
         return false;
     }
@@ -184,9 +185,9 @@ fn may_store_without_lifetime(head: &Head) -> bool {
     if head.context.is_anonymous() {
         return has_validator || head.has_stale_window();
     }
-    // If the origin may have recognized the client, a 304 does not make sharing safe: two users'
-    // pages may have the same entity tag, or the same page may come with a header for one user. A
-    // mirror has no such pages.
+    // The origin may have recognized the client, so revalidation does not make sharing safe: two
+    // users' pages may have the same entity tag, or a page may come with a header for one user. The
+    // exception is a mirror, an origin that has the same files for everybody.
     has_validator && is_mirror
 }
 
@@ -206,6 +207,7 @@ fn is_public(head: &Head) -> bool {
 /// matches. A user who has logged in must not get the page for anonymous visitors, or their
 /// redirect to the login form.
 pub(crate) fn may_answer(stored: &Head, request: Context) -> bool {
+    // A mirror has the same files for everybody.
     let is_for_all_users = request.is_mirror || is_public(stored);
     match request.identity {
         Identity::Anonymous | Identity::OtherHeader => true,
@@ -221,11 +223,12 @@ pub(crate) fn may_answer(stored: &Head, request: Context) -> bool {
 /// Returns whether a response that is not stored itself makes the stored response for its request
 /// obsolete.
 pub(crate) fn supersedes(response: &Head) -> bool {
+    // A server error says nothing about the stored response.
     if response.status.as_u16() >= 500 {
         return false;
     }
-    // Such a 304 still confirms the stored response. It only failed to renew it because of who
-    // asked.
+    // A 304 to a client whom the origin may have recognized cannot always renew the stored
+    // response. Unless it forbids storing, it still confirms that response, which therefore stays.
     let is_confirmation_for_one_client = response.status == StatusCode::NOT_MODIFIED
         && !response.context.is_anonymous()
         && !response.directives.private
@@ -236,8 +239,8 @@ pub(crate) fn supersedes(response: &Head) -> bool {
 /// Returns the headers with which the cache revalidates or completes the `stored` response, based
 /// on the `request` that has triggered this.
 ///
-/// The result serves all clients, so the headers identify this client no more than those of the
-/// request that fetched the stored response.
+/// The result serves all clients. So if `stored` was fetched anonymously, every header that may
+/// identify this client is removed, and if it was fetched without credentials, those are removed.
 pub(crate) fn background_headers(
     stored: &Head,
     request: &HeaderMap,
