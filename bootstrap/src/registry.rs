@@ -242,10 +242,12 @@ impl Registry {
             self.founder = None;
         }
 
-        // An empty registry may belong to an old network, so its members get time to register
-        // before anybody creates a second log.
+        // The network may already have a log that this registry does not know of. So a founder is
+        // chosen only one `JOIN_PERIOD` after the first request, when existing members have had
+        // time to report it.
         let first_claim = *self.first_claim.get_or_insert(now);
         let has_heard_everybody = now.since(first_claim) >= JOIN_PERIOD;
+        // A member that already has a log is recorded as the founder, so that no other is chosen.
         let has_log = join.log.is_some();
         let qualifies = has_log || (join.may_found && has_heard_everybody);
         let is_registered = !matches!(outcome, JoinOutcome::Stale | JoinOutcome::Unremembered);

@@ -154,8 +154,8 @@ pub async fn join(
             .await
             .map_err(Problem::internal)?;
     }
-    // The choice of a founder must be on disk before the founder learns of it. Otherwise a second
-    // one could be chosen after a restart.
+    // If saving has failed, do not tell the member to create the log. Its choice as the founder
+    // must be on disk first, or a second one could be chosen after a restart.
     if context.network.ready().is_err() {
         response.body.founder = false;
     }

@@ -155,7 +155,8 @@ pub(crate) async fn run(
         certificates.set_names(site_names());
         let names = names_to_renew(&certificates, &service);
 
-        // Stop the tasks of removed names. In a new generation, all tasks start again.
+        // Stop the tasks of removed names. A new generation means that a node which knew the
+        // private keys is no longer trusted, so all tasks start again, to replace those keys.
         let is_new_generation = generation != previous_generation;
         previous_generation = generation;
         let obsolete = tasks.extract_if(.., |name, _| is_new_generation || !names.contains(name));
@@ -185,7 +186,8 @@ pub(crate) async fn run(
 fn names_to_renew(certificates: &Certificates, service: &Service) -> BTreeSet<String> {
     let mut names = certificates.names();
 
-    // Only DNS-01 can prove a wildcard, so a new one needs a domain at the owner's name servers.
+    // Only DNS-01 can prove a wildcard, which needs a domain at the owner's name servers. Without
+    // any such domain, skip the wildcards that have no certificate yet.
     if names.iter().any(|name| is_wildcard(name))
         && let Ok(settings) = service.owner_settings()
         && settings.domains.is_empty()
@@ -233,6 +235,8 @@ impl Renewer {
         let name = self.name.as_str();
         let mut pause = FIRST_PAUSE;
         let mut has_dns_failed = false;
+        // In a closed network, first give the node time to meet the others, which may already have
+        // the certificate.
         if self.service.settings.is_locked {
             sleep(FIRST_DELAY).await;
         }
@@ -246,8 +250,8 @@ impl Renewer {
                 continue;
             }
 
-            // After a failure the two challenges take turns, because the authority may not see what
-            // this node sees.
+            // A wildcard always needs DNS-01. Other names prefer it, but try TLS-ALPN-01 after each
+            // failure of DNS-01, because the authority may not see what this node sees.
             let by_dns = is_wildcard(name)
                 || (!has_dns_failed && has_challenges_delegated(&self.service, name).await);
             tracing::info!(
@@ -294,11 +298,13 @@ impl Renewer {
         Some(rfc3339(issued.until))
     }
 
-    /// Polls the owner's other nodes until one of them has a newer certificate to copy, or until it
-    /// is this node's turn to order one.
+    /// Polls the owner's other nodes until one of them has a newer certificate, which is then
+    /// installed, or until it is this node's turn to order one. The nodes share each certificate,
+    /// so only one of them has to order it.
     async fn wait_for_turn(&self) -> Turn {
         let mut waiting_since = Instant::now();
         loop {
+            // Only DNS-01 can prove a wildcard, so the owner's name servers must get its challenge.
             let is_provable = !is_wildcard(&self.name)
                 || has_challenges_delegated(&self.service, &self.name).await;
             let answers = sharing::ask_all(&self.service, &self.question(None)).await;
@@ -332,8 +338,9 @@ impl Renewer {
         }
     }
 
-    /// Returns the certificate of the current generation in `answers` that expires last, unless
-    /// this node's own lasts at least as long.
+    /// Returns the certificate in `answers` that expires last, unless this node's own lasts at
+    /// least as long. Certificates of another generation are ignored, because a node that is no
+    /// longer trusted may know their keys.
     fn find_newer_certificate(&self, answers: &[PeerAnswer]) -> Option<Issued> {
         let newest = answers
             .iter()
@@ -346,7 +353,9 @@ impl Renewer {
         }
     }
 
-    /// Marks the certificate of a wildcard that cannot be proved as overdue, and warns once.
+    /// Records that this wildcard's certificate cannot be ordered, because its DNS-01 challenge
+    /// would not reach the owner's name servers. Warns unless the certificate was already marked as
+    /// overdue.
     fn record_unprovable(&self) {
         let was_overdue = self.certificates.change(&self.name, |slot| {
             std::mem::replace(&mut slot.is_overdue, true)
@@ -360,8 +369,9 @@ impl Renewer {
         }
     }
 
-    /// Returns whether the name is that of a single preview, and so many certificates were issued
-    /// lately that the rest of the authority's limit must be left to sites.
+    /// Returns whether the order for this name must wait to save the authority's rate limit for the
+    /// main names of sites. This applies only to the host name of a single preview of a site, and
+    /// only after many recent certificates.
     async fn is_preview_over_limit(&self) -> bool {
         let site_name = self.service.sites.find(|| Some(self.name.clone()));
         let is_preview = site_name.is_some_and(|name| name.preview.is_some());
@@ -435,14 +445,16 @@ impl Renewer {
         let issued = Issued::parse(pem).map_err(AcmeError::Unusable)?;
         self.install(issued).await;
 
+        // A new certificate that is already due suggests that this machine's clock is wrong.
         if self.time_until_due().is_zero() {
             return Err(AcmeError::Clock);
         }
         Ok(())
     }
 
-    /// Orders a certificate. Returns the label of its generation, followed by its key and its chain
-    /// as PEM.
+    /// Orders a certificate, with DNS-01 if `by_dns` and otherwise with TLS-ALPN-01. Returns the
+    /// text of its file: a line that names the current generation of keys, then the private key and
+    /// the chain as PEM.
     async fn order(&self, client: Box<dyn HttpClient>, by_dns: bool) -> Result<String, AcmeError> {
         let names = [Identifier::Dns(self.name.clone())];
         let account = self.account(client).await?;
@@ -528,7 +540,9 @@ impl Renewer {
     }
 }
 
-/// Returns whether this node must leave the order to `peer`, after having waited for `waited`.
+/// Returns whether `peer` orders the certificate instead of this node, which has waited for
+/// `waited` so far. That is so if the peer is already ordering. A peer of higher rank also goes
+/// first, unless it is pausing after a failure or this node has waited for `TAKEOVER`.
 fn goes_first(peer: &PeerAnswer, waited: Duration) -> bool {
     if peer.answer.is_ordering {
         return true;

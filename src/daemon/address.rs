@@ -49,7 +49,8 @@ pub(super) struct Contacts {
 }
 
 impl Contacts {
-    /// Gathers the contacts from the configuration and the store. `store` is `None` if the data
+    /// Gathers the URLs of all other nodes that this one knows of, from the configuration and the
+    /// store, and notes whether it is locked (requires access keys). `store` is `None` if the data
     /// folder is new or not open yet.
     pub(super) fn gather(config: &NodeConfig, store: Option<&Store>) -> Result<Self, StartError> {
         let credentials = store.and_then(|store| store.identity().node_credentials);
@@ -93,6 +94,8 @@ impl Contacts {
         listener: TcpListener,
     ) -> Result<TcpListener, StartError> {
         let listening = listener.local_addr()?;
+        // Only a node that requires access keys moves to all interfaces by itself, and only if the
+        // operator has not set `--listen`.
         let may_widen = self.is_locked && config.listen.is_none();
         let urls = self.urls.clone();
         let advertise = config.advertise.clone();
@@ -100,7 +103,7 @@ impl Contacts {
             blocking(move || choose_listen_ip(&urls, listening, may_widen, advertise.as_deref()))
                 .await??;
 
-        // Heartbeats on the local network require an IPv4 listener.
+        // Switch to IPv6 if the peers need it, except with `--lan`, whose heartbeats require IPv4.
         if ip == Ipv4Addr::UNSPECIFIED && !config.peers.is_empty() && config.lan.is_none() {
             let peers = config.peers.clone();
             if blocking(move || may_need_ipv6(&peers)).await? {
@@ -121,8 +124,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     spawn_blocking(work).await.map_err(io::Error::other)
 }
 
-/// Returns whether this machine has IPv6, and the peers have no IPv4 address. If no name resolves
-/// yet, the peers are assumed to have none if this machine has no IPv4 default route. Blocks.
+/// Returns whether the node should listen on IPv6: this machine supports it, and the peers have
+/// only IPv6 addresses. While no peer's name resolves, a missing IPv4 default route counts as a
+/// sign of that. Blocks.
 fn may_need_ipv6(peers: &[String]) -> bool {
     let addresses: Vec<_> = peers.iter().flat_map(|peer| resolve(peer)).collect();
     let lacks_ipv4 = if addresses.is_empty() {
@@ -145,6 +149,7 @@ fn choose_listen_ip(
     advertise: Option<&str>,
 ) -> Result<IpAddr, StartError> {
     let is_loopback = listening.ip().to_canonical().is_loopback();
+    // First refuse the two ways in which other machines would be given a loopback address.
     match advertise {
         Some(url) if is_loopback_url(url) => refuse_other_machines(
             urls,
@@ -231,6 +236,7 @@ pub(super) async fn choose_advertised(
     if let Some(lan) = config.lan {
         hosts.push(lan.to_string());
     }
+    // A node of a closed network may start without contacts, and then uses its default route.
     if hosts.is_empty() && !contacts.is_locked {
         return Err(StartError::Config(format!(
             "--listen {listening} is a wildcard address, and without a bootstrap node or --lan \

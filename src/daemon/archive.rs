@@ -23,7 +23,8 @@ use tokio::task::spawn_blocking;
 /// How many messages are read from one view of the store.
 const PAGE: usize = 1000;
 
-/// Writes the missing files now, and again whenever `joined` signals that the node has joined
+/// Exports the messages of each history (replicated log) that the node has left to a file, unless
+/// that file exists. Does so now, and again whenever `joined` signals that the node has joined
 /// another history. Returns when the driver has ended.
 pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<()>) {
     loop {
@@ -52,7 +53,8 @@ pub(crate) fn save_missing(store: &Store, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the file of one history, unless it exists. Blocks.
+/// Exports the messages of the history (replicated log) that began with `founding` to a file in
+/// `dir`. Writes nothing if the file exists or there are no messages. Blocks.
 pub(crate) fn save(store: &Store, dir: &Path, founding: Founding) -> io::Result<()> {
     let path = dir.join(format!("messages-{}.jsonl", founding.id));
     if path.try_exists()? {

@@ -101,12 +101,13 @@ impl Opening<'_> {
             Some(entry) => matches!(entry, Enrolment::Found(_)),
             None => config.found || config.named_bootstraps().is_empty(),
         };
+        // Disks that hold the files of an earlier node must not end up in a new network.
         if creates_network && earlier.is_some() {
             return Err(disks::refusal_to_found());
         }
 
-        // A key or a secret may be in the environment by accident, so neither is enough to move a
-        // folder out of an open network.
+        // An access key or a network secret may be in the environment by accident, so moving a
+        // folder out of an open network also takes `--closed` or `--join`.
         let has_key_or_secret = config.key.is_some() || config.secrets.is_some();
         let may_leave_open_network = config.closed || matches!(config.join, Some(Ok(_)));
         let options = Options {
@@ -125,10 +126,11 @@ impl Opening<'_> {
     }
 
     /// Decides how a node that has a network secret enters its network. A new node with peers waits
-    /// here until it has found the network, or has created one with them.
+    /// here until it has found the network, or has created one with them. The resulting plan names
+    /// that network, and is used only if the store belongs to none yet.
     ///
-    /// `earlier` is the former owner of the node's disks, if the data folder is empty but they are
-    /// not.
+    /// `earlier` is the node whose files are on this node's disks, if the data folder is empty but
+    /// the disks are not.
     async fn entry_with_secret(
         &mut self,
         secrets: &Secrets,
@@ -147,6 +149,7 @@ impl Opening<'_> {
             plan: None,
             entrances: Vec::new(),
         });
+        // A guest is an owner other than the one who created the network.
         if let Some(network) = secret.network_of_guest() {
             // A guest's secret names its network, but not the addresses of any members.
             if is_new && !has_peers {
@@ -178,7 +181,8 @@ impl Opening<'_> {
     }
 }
 
-/// Returns the plan of a node that does not create `network` together with other nodes.
+/// Returns a plan for entering `network` that names no initial voters. Only nodes that create a
+/// network together need those; a node that joins one, or creates one alone, does not.
 fn plan_without_voters(network: NetworkId) -> Plan {
     Plan {
         network,
@@ -199,8 +203,8 @@ pub(super) fn known_members(store: &Store) -> Result<Vec<Member>, StartError> {
     Ok(members)
 }
 
-/// Opens the store on the blocking pool. If a locked node finds the folder of an open network, the
-/// error explains its choices.
+/// Opens the store on the blocking pool. If the node is configured with an access key or a network
+/// secret, but its folder belongs to an open network, the error explains the operator's choices.
 async fn open_store(
     config: &NodeConfig,
     dir: &Path,
@@ -264,8 +268,11 @@ fn entry_without_secret(
     Ok(Some(Enrolment::Found(owner_key)))
 }
 
-/// Refuses a `--join` that cannot be used, unless the node has joined already. Warns if the node
-/// needs a new invitation, or still accepts the old network secret.
+/// Checks the configuration against the node's stored membership.
+///
+/// A node of an open network fails if it has `--peers` or an unusable `--join`. A member of a
+/// closed network only gets warnings: if it must be admitted again, or still accepts the old
+/// network secret.
 fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
     let Some(credentials) = &identity.node_credentials else {
         if !config.peers.is_empty() {

@@ -115,12 +115,13 @@ pub(crate) struct Seeds {
 }
 
 impl Seeds {
-    /// Greets the peers again and again: often while one of them is not a live member, and rarely
-    /// otherwise. Never returns.
+    /// Keeps the node in touch with its configured peers by greeting them again and again: often
+    /// while one of them is not a live member, and rarely otherwise. Never returns.
     pub(crate) async fn run(self, greeter: Greeter) {
         let mut missing = Vec::new();
         loop {
-            // The core does not answer while the store is being reopened.
+            // Get this node's proof of membership from the protocol core, which does not answer
+            // while the store is being reopened.
             let Ok(Some(presence)) = self.driver.look(|node, _| Presence::of(node)).await else {
                 sleep(CHECK_INTERVAL).await;
                 continue;
@@ -161,6 +162,7 @@ impl Seeds {
             Standing::Stopped { network, older } if network == self.network.id => {
                 self.older_network.send_replace(Some(older));
             }
+            // Nodes of other networks, and nodes without one, need no action.
             Standing::Member(..) | Standing::Stopped { .. } | Standing::Newcomer(_) => {}
         }
         None

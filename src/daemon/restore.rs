@@ -303,14 +303,16 @@ fn give_new_identity(
     let store = restoration.store();
     let state_file = StateFile::read(data)?;
 
-    // A node that was alone must leave its history, because only its old id could vote there.
+    // A node that was alone must leave its history (the replicated log) and found a new one,
+    // because only its old id could vote in the old one.
     let history_to_leave = if is_alone(store)? {
         store.remembered()?.founding
     } else {
         None
     };
 
-    // A copied folder may be that of a node which was still joining.
+    // Record the restore before changing the store. Add to the stored state, because a copied
+    // folder may be that of a node which was itself still joining or being restored.
     let before = state_file.state();
     let mut restore = before.restore().cloned().unwrap_or_default();
     restore.old_ids = [before.old_ids(), &[old_id]].concat();
@@ -318,6 +320,7 @@ fn give_new_identity(
     restore.lacks_records |= matches!(before, JoinState::Waiting(_) | JoinState::Copying);
     state_file.set_state(JoinState::Restoring(restore.clone()))?;
 
+    // Export the messages of all histories that are left behind to files.
     if let Some(founding) = history_to_leave {
         archive::save_missing(store, data)?;
         archive::save(store, data, founding)?;
@@ -325,6 +328,8 @@ fn give_new_identity(
     let keeps_history = history_to_leave.is_none();
     let store = restoration.finish(keeps_history)?;
 
+    // In a closed network, the new id needs a new admin key. The shared links that the old admin
+    // key has signed keep working under it.
     if store.identity().node_credentials.is_some() {
         AdminKey::load_or_create(data, store.identity().id)?;
         LinkAliases::inherit(data)?;

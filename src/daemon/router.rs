@@ -61,8 +61,9 @@ pub(super) async fn route(
     } else {
         site_of(request.request())
     };
-    // In the S3 API, `/readyz` is an ordinary path. A site takes precedence, because a name such as
-    // `blog.localhost` may be that of both a site and a bucket.
+    // Answer `/readyz` under every host name, except in an S3 request, where it is an ordinary
+    // path. A name such as `blog.localhost` may be both a site's and a bucket's, and then counts as
+    // the site's.
     if is_readiness_check(request.request()) && (site.is_some() || !s3::is_s3(request.request())) {
         http::note_kind(request.request());
         return http::admit(request, next).await;
@@ -75,7 +76,8 @@ pub(super) async fn route(
         return Ok(request.into_response(response));
     }
 
-    // The checks of the host name protect browsers, and no browser has the TLS key of a node.
+    // Other nodes skip the checks of the host name: those protect browsers, and no browser has the
+    // TLS key of a node.
     if !is_from_node {
         if let Err(problem) = guard::check_host(request.head()) {
             return Ok(request.error_response(problem));
@@ -149,8 +151,8 @@ async fn serve_undeclared_name(
     }
 
     let response = serve_api(guards, request, next).await?;
-    // A presigned URL counts as a key. A shared link does not, because its holder could send it
-    // under any name.
+    // Record the name only for the holder of an access key, or of a presigned S3 URL. A shared link
+    // does not count, because its holder could send it under any name.
     let has_own_key = is_s3 || matches!(client_of(response.request()), Client::Key(_));
     if has_own_key && let Some(key) = key_of(response.request()) {
         Box::pin(service.note_used_host(name, &key)).await;
@@ -221,7 +223,8 @@ async fn serve_visitor(
         None => http::serve_visitor(&request, body, name, sites, worker).await,
     };
 
-    // An origin has its own rules for CORS, and only the site knows which paths lead to one.
+    // Apply the bucket's CORS rules, unless the request was for an origin server, which has its
+    // own. Only serving the request reveals that, so a preflight is answered afterwards.
     let is_for_origin = request.extensions().contains::<ForOrigin>();
     if !is_for_origin && let Some(cors) = s3::Cors::of(&request) {
         if is_preflight {
@@ -250,7 +253,8 @@ async fn dispatch(
         .app_data::<Data<Service>>()
         .is_some_and(|service| service.settings.is_locked);
     let checked = if is_locked {
-        // Any host name is safe here: with DNS rebinding, the attacker's page still has no key.
+        // This node requires access keys, so it need not check the host name: a page that reaches
+        // it by DNS rebinding still has no key.
         guards.origins.check(request.head())
     } else {
         guards.check(request.head())
@@ -261,8 +265,9 @@ async fn dispatch(
     http::admit(request, next).await
 }
 
-/// Returns whether a request may arrive through a relay. Only the requests that members send to
-/// each other may, because a relay must not expose the APIs of a hidden node to clients.
+/// Returns whether a request may arrive through a relay, which is a member that passes connections
+/// on to a node that cannot be reached directly. Only the requests that members send to each other
+/// may, so that a relay does not expose such a node's APIs to clients.
 fn may_be_relayed(request: &HttpRequest) -> bool {
     let Some(service) = request.app_data::<Data<Service>>() else {
         return false;
@@ -274,6 +279,7 @@ fn may_be_relayed(request: &HttpRequest) -> bool {
         return false;
     }
     if s3::is_s3(request) {
+        // Only a trusted member may forward S3 requests.
         return s3::may_be_forwarded(request) && matches!(service.trusts(caller), Ok(Some(true)));
     }
 

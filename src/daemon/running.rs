@@ -83,7 +83,9 @@ impl RunningNode {
         async move { *receiver.wait_for(Option::is_some).await.ok()? }
     }
 
-    /// Waits for load balancers, requests and copies, or until another signal arrives.
+    /// Waits until the node can stop without harm: load balancers have noticed, running requests
+    /// have finished, and other nodes have copied the blocks that only this one has. A second
+    /// signal ends the wait.
     pub(crate) async fn prepare_to_stop(&self) {
         let second_signal = match signals::shutdown() {
             Ok(signal) => signal,
@@ -109,6 +111,7 @@ impl RunningNode {
         self.driver.conclude().await.ok();
         let servers = self.redirector.iter().chain([&self.server]);
         join_all(servers.map(|server| server.stop(true))).await;
+        // Wait for the tasks that outlive their requests, before and after leaving the network.
         self.tasks.close();
         drop(timeout(COMMIT_TIMEOUT, self.tasks.wait()).await);
 

@@ -78,7 +78,8 @@ pub(crate) fn spawn_writer(
     let thread = std::thread::Builder::new()
         .name("store-writer".into())
         .spawn(move || {
-            // As a local variable, the guard is dropped before the channel closes, even in a panic.
+            // Dropping the guard marks the node as failed. As a local variable, it is dropped
+            // before the result's channel closes, even in a panic.
             let guard = guard;
             let result = run();
             if let Err(error) = &result {

@@ -59,7 +59,8 @@ pub(super) fn chooser(
     is_site_name: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> ChooseTls {
     let for_nodes = Arc::new(own_key(store).server());
-    // The admin key names the key that the node had at its start, even if that changes later.
+    // The command line expects the TLS key that the admin key's id names. That is the one that the
+    // node had at its start, even if the node gets another one later.
     let key_at_start = store.identity().secret;
     let for_admin = Arc::new(OwnKey::new(move || key_at_start).server());
     let mut for_relaying = own_key(store).server();
@@ -79,6 +80,8 @@ pub(super) fn chooser(
             return Some(config);
         }
 
+        // All remaining clients get a raw public key, including those for which there is no
+        // certificate.
         if !peers.allows_handshake(client_address) {
             return None;
         }

@@ -37,7 +37,8 @@ impl ContentPolicy {
     /// Returns the `Content-Security-Policy` for a file of that media type. The files of a site get
     /// none.
     pub fn header(self, media_type: &str) -> Option<HeaderValue> {
-        // A browser takes the last type of a list, so a list that begins with PDF may be anything.
+        // Given a comma-separated list of types, a browser uses the last. So a list does not count
+        // as PDF, even if it begins with that type.
         let is_pdf = essence(media_type) == "application/pdf" && !media_type.contains(',');
         let policy = match self {
             Self::Site => return None,

@@ -38,7 +38,9 @@ impl Exposure {
         headers.remove(header::EXPIRES);
     }
 
-    /// Changes all headers that would expose a response to more clients than this exposure allows.
+    /// Restricts the headers of a response to this exposure. Shared caches may not store one that
+    /// needed an access key or a shared link. Other web sites may not read or embed one unless it
+    /// is public or was reached by a shared link.
     pub fn confine(self, headers: &mut HeaderMap) {
         self.restrict_caching(headers);
         if matches!(self, Self::Unguarded | Self::Private) {

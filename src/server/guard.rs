@@ -140,8 +140,8 @@ impl Origins {
             return true;
         }
 
-        // A proxy in front of this server may terminate TLS, so the origin's scheme gives the
-        // default port of both.
+        // `host` has no scheme, and a proxy in front of this server may terminate TLS. So a missing
+        // port in either value means the default port of the origin's scheme.
         let (authority, default_port) = match origin.split_once("://") {
             Some(("http", authority)) => (authority, 80),
             Some(("https", authority)) => (authority, 443),

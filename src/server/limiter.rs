@@ -36,6 +36,8 @@ impl Limiter {
 
     /// Counts an event for `address`. If the address has used up its rate, fails with the time
     /// until its next event is allowed.
+    ///
+    /// This is a token bucket for each address, stored as the time at which it is full again.
     pub fn take(&self, address: IpAddr) -> Result<(), Duration> {
         let now = Instant::now();
         let mut buckets = self.full_at.lock();

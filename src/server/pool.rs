@@ -132,8 +132,9 @@ impl Pool {
 }
 
 impl Usage {
-    /// Returns whether `client` may take `amount` more units, by the rules in the module's
-    /// documentation.
+    /// Returns whether `client` may take `amount` more units. Apart from its first permit, a client
+    /// may hold at most `RATIO` times as much as it leaves free, so that room remains for
+    /// latecomers.
     fn allows(&self, client: Client, amount: usize) -> bool {
         let free = self.capacity.saturating_sub(self.used);
         if amount > free {
@@ -141,12 +142,13 @@ impl Usage {
         }
         let held = self.held_by(client);
         match client {
+            // The clients of an open node cannot be told apart, and may use the whole pool.
             Client::Everybody => true,
             Client::Key(_) | Client::Node(_) => is_within_share(held, amount, free),
             Client::Links(_) | Client::Address(_) => {
-                // The anonymous clients count as one, and share its allowance by the same rule.
-                // Together they can take `room` more, which solves
-                // `anonymous + room = RATIO * (free - room)`.
+                // Clients without an access key pass the test twice: together as one client of the
+                // pool, and each alone within the `room` that their group may still take. `room`
+                // solves `anonymous + room = RATIO * (free - room)`.
                 let room = free.saturating_mul(RATIO).saturating_sub(self.anonymous) / (RATIO + 1);
                 is_within_share(self.anonymous, amount, free) && is_within_share(held, amount, room)
             }

@@ -360,8 +360,11 @@ pub async fn not_found(
     };
     let method = request.method();
     let is_unknown_path = allowed.is_empty();
-    // A 405 would be wrong for a method that the table lists, so that gets a 404 too.
+    // A route can decline a request although the table lists its method. That gets 404, because a
+    // 405 would name the same method as allowed.
     let is_listed_method = method != Method::OPTIONS && allowed.contains(method.as_str());
+    // Methods of other protocols, such as WebDAV, never get 404, which would tell their clients
+    // that the path is free.
     if METHODS.contains(method) && (is_unknown_path || is_listed_method) {
         return Err(Problem::of_status(StatusCode::NOT_FOUND).hint(hint));
     }

@@ -147,16 +147,15 @@ pub fn key_of(request: &HttpRequest) -> Option<String> {
     request.extensions().get::<Details>()?.key.clone()
 }
 
-/// Records the client that has sent a request, and the id of its key. The connection then belongs
-/// to that client.
-///
-/// A connection of another node is the exception: it stays that node's, and its anonymous requests
-/// are charged to the node.
+/// Records the client that has sent a request, and the id of its access key. The connection is then
+/// charged to that client too, unless it belongs to another node.
 pub fn identify(request: &HttpRequest, mut client: Client, key: Option<String>) {
     if let Some(connection) = request.conn_data::<Rc<Connection>>() {
         let owner = connection.client.get();
         match (owner, client) {
+            // An anonymous request on a node's connection is charged to that node.
             (Client::Node(_), Client::Address(_)) => client = owner,
+            // Any other request keeps its own client, and the connection stays the node's.
             (Client::Node(_), _) => {}
             _ => connection.client.set(client),
         }
@@ -287,8 +286,9 @@ fn attach_details(request: &ServiceRequest, id: Option<String>) {
     identify(request.request(), Client::at(address), None);
 }
 
-/// Prepares the report for the statistics, which is made when the response has ended. Returns
-/// `None` if the request is counted for nothing, or the application has no [`Tap`].
+/// Prepares the request's entry in the traffic statistics, which is submitted when the response has
+/// ended. Returns `None` if no handler has named a subject to count it for, such as a site, or if
+/// the application has no [`Tap`] to receive it.
 fn prepare_report(
     request: &HttpRequest,
     details: &mut Details,
@@ -319,8 +319,9 @@ fn finish_headers<B>(response: &mut ServiceResponse<B>, id: Option<String>) {
     }
 
     let is_proxied = response.response().extensions().contains::<Proxied>();
+    // Without `no-store` a cache may keep a 404, although the blob may arrive a moment later.
+    // Responses from an origin server keep their own headers.
     if response.status().as_u16() >= 400 && !is_proxied {
-        // A cache may keep a 404 without this header, and the blob may be here a moment later.
         response
             .headers_mut()
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

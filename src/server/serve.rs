@@ -180,6 +180,8 @@ type BoxedBody = Pin<Box<dyn MessageBody<Error = Box<dyn Error>>>>;
 /// Sees a connection before its first request.
 type OnConnect = Arc<dyn Fn(&Stream, &mut Extensions) + Send + Sync>;
 
+/// Does the work of `serve` for an application whose type is erased, so that this code is compiled
+/// only once.
 fn serve_boxed(
     listener: TcpListener,
     settings: Settings,
@@ -210,6 +212,8 @@ fn serve_boxed(
                 on_connect(&accepted.stream, data);
             });
 
+        // Wrap the application, so that an HTTP/1 connection knows when each request begins and
+        // ends.
         let pipelined_app = apply_fn_factory(make_app(), pipeline::call);
         let http = Rc::new(http.finish(map_config(pipelined_app, |()| AppConfig::default())));
 
@@ -217,6 +221,8 @@ fn serve_boxed(
         let connections = settings
             .max_waiting
             .map(|max_waiting| Connections::new(max_waiting / workers));
+        // actix's server takes a factory, which creates the service that handles each accepted
+        // socket.
         fn_factory(move || {
             let http = http.new_service(());
             let settings = settings.clone();
@@ -332,6 +338,7 @@ where
         };
         tokio::select! {
             result = self.http.call((accepted, protocol, peer)) => result,
+            // Close an HTTP/2 connection whose client has stopped taking its responses.
             () = connection.stalls.exceed(self.max_stall), if is_http2 => Ok(()),
         }
     }
@@ -437,15 +444,17 @@ impl AsyncRead for Accepted {
                 let read = pipeline.poll_read(context, buffer, |context, buffer| {
                     connection.read_ahead.poll_read(stream, context, buffer)
                 });
-                // actix-web never gets the end of such a line, so the 414 is sent from here.
+                // The pipeline withholds the rest of a request line that is too long. actix-web
+                // would wait for it forever, so the 414 is sent from here.
                 if read.is_pending() && pipeline.is_in_overlong_line() {
                     return refusal
                         .get_or_insert_with(Refusal::new)
                         .poll_send(stream, context);
                 }
                 if pipeline.has_stopped_reading() {
-                    // The pipeline hides the end of the stream while it holds bytes back. Without
-                    // this, a handler would not notice that such a client has left.
+                    // While the pipeline holds back bytes of later requests, reads do not report
+                    // the end of the stream. So tell the handler directly that its client may have
+                    // left.
                     connection.departure.advance(Phase::HalfClosed);
                 }
                 ready!(read)?;

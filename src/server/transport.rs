@@ -72,8 +72,8 @@ pub fn on_connect(connection: &Stream, data: &mut Extensions) {
 fn plain_from(request: &HttpRequest) -> Option<IpAddr> {
     let is_remote = |ip: &IpAddr| !ip.to_canonical().is_loopback();
     let peer = plain_to_node(request).filter(is_remote);
-    // A header can make the answer stricter, and never more lenient, so it does not matter who sent
-    // it.
+    // The proxy's headers are believed whoever sent them: a forged one can only make a request look
+    // less secure.
     let client = plain_to_proxy(request).filter(is_remote);
     match (peer, client) {
         (Some(peer), Some(client)) if is_private(peer) && !is_private(client) => Some(client),

@@ -40,8 +40,10 @@ impl HttpClient for AcmeClient {
     }
 }
 
-/// Runs `work` with a client that trusts the certificate authorities of this machine. `work` must
-/// drop the client when it ends.
+/// Runs `work` with an HTTP client that trusts the certificate authorities of this machine.
+///
+/// The client only passes its requests through a channel to a loop here, which sends them. That
+/// loop ends when the client is dropped, so `work` must drop it.
 pub(super) async fn with_client<F: Future>(
     work: impl FnOnce(Box<dyn HttpClient>) -> F,
 ) -> F::Output {

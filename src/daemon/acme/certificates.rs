@@ -94,7 +94,8 @@ fn slot_for_client<'a>(slots: &'a BTreeMap<String, Slot>, name: &str) -> Option<
 }
 
 impl Certificates {
-    /// Returns a set without names, whose files are below the data folder `data`.
+    /// Creates an empty set of certificates. Their files are below the data folder `data`, in a
+    /// separate folder for each certificate authority.
     pub(crate) fn new(settings: AcmeSettings, data: &Path) -> Arc<Self> {
         let authority_hash = blake3::hash(settings.directory.as_bytes()).to_hex();
         let folder_name = format!("{:.16}", authority_hash.as_str());
@@ -146,8 +147,10 @@ impl Certificates {
     }
 
     /// Returns the TLS configuration for a client, or `None` while there is no certificate for it.
-    /// The authority gets the answer to its TLS-ALPN-01 challenge. A client that names no known
-    /// host gets the certificate of the node's first name.
+    ///
+    /// The certificate authority, which is recognized by its ALPN protocol, gets the answer to its
+    /// TLS-ALPN-01 challenge. A client that names no known host gets the certificate of the node's
+    /// first name.
     pub(crate) fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         let is_authority = hello
             .alpn()
@@ -155,6 +158,7 @@ impl Certificates {
 
         let slots = self.slots.read();
         let named_slot = match hello.server_name() {
+            // A challenge is for the exact name, even if a wildcard serves its clients.
             Some(name) if is_authority && slots.contains_key(name) => slots.get(name),
             Some(name) => slot_for_client(&slots, name),
             None => None,
@@ -177,7 +181,8 @@ impl Certificates {
         let slots = self.slots.read();
         slots
             .iter()
-            // Previews work without the certificate of their wildcard.
+            // Skip a wildcard whose certificate is missing or overdue: the previews of sites below
+            // it then get certificates of their own.
             .filter(|(name, slot)| slot.is_dependable() || !is_wildcard(name))
             .map(|(_, slot)| match &slot.issued {
                 Some(issued) => issued.until,

@@ -52,7 +52,8 @@ pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<PeerA
     answers
 }
 
-/// Sends a question to one node. Returns `None` if that node gives no answer that can be trusted.
+/// Asks the node `target` about its certificate for a name. Returns `None` if the call fails, or if
+/// that node is not trusted with this node's secrets.
 async fn ask(service: &Service, target: &Target, question: &Question) -> Option<PeerAnswer> {
     let me = service.id();
     let request = service
@@ -69,6 +70,7 @@ async fn ask(service: &Service, target: &Target, question: &Question) -> Option<
 
     Some(PeerAnswer {
         answer: response.json().limit(MAX_MESSAGE).await.ok()?,
+        // The node of the highest rank is the first to order the certificate.
         ranks_higher: rank(&question.name, peer) > rank(&question.name, me),
     })
 }

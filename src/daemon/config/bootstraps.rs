@@ -42,6 +42,7 @@ pub(super) fn read(
                 "--bootstrap and --no-bootstrap contradict each other: use only one of them".into(),
             ));
         }
+        // With `no_bootstrap`, this returns an empty list.
         if has_urls || source.no_bootstrap {
             return Ok(Some(source.urls.iter().map(|url| trim_url(url)).collect()));
         }

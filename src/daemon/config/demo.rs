@@ -62,6 +62,7 @@ impl DemoConfig {
                     .to_owned(),
             ));
         }
+        // If the last node's port is in range, all others are too.
         let last_node = usize::from(self.nodes);
         self.node_address(last_node).map(drop)
     }

@@ -23,8 +23,8 @@ impl FromStr for LanSetting {
             "false" => return Ok(Self(None)),
             _ => {}
         }
-        // Only the interface's mask shows what a broadcast address is. So refuse only what can
-        // never be one.
+        // Any address might be a broadcast address, depending on the mask of its interface. So only
+        // the unspecified address and port 0 are refused here.
         match text.parse::<SocketAddrV4>() {
             Ok(address) if !address.ip().is_unspecified() && address.port() != 0 => {
                 Ok(Self(Some(address)))

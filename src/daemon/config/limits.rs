@@ -105,8 +105,9 @@ pub(super) fn reserve(args: &NodeArgs) -> Reserve {
 }
 
 impl NodeConfig {
-    /// Returns the limit of requests in progress, which is half of the limit of connections. Only a
-    /// locked node has a limit by default.
+    /// Returns the limit of requests in progress, which is half of the limit of connections.
+    /// Without `--max-connections`, there is a limit only if the node `is_locked` (requires access
+    /// keys).
     pub(crate) fn max_requests(&self, is_locked: bool) -> Option<usize> {
         match self.max_connections {
             Some(connections) => Some(connections / 2),

@@ -90,6 +90,7 @@ impl KeyVariables {
             }
         }
 
+        // The demo's key is public, so it must never become a root key.
         let [aws_id, aws_secret] = AWS;
         variables.has_demo_key = variables.value(aws_id) == Some(DEMO_KEY)
             && variables.value(aws_secret) == Some(DEMO_SECRET);
@@ -126,8 +127,9 @@ pub struct ConfiguredKey {
     pub root: Option<RootKey>,
 }
 
-/// Returns the key of the first source that has an id or a secret. Fails if that source lacks the
-/// other half.
+/// Returns the access key that the configuration gives the node. A source is a pair of settings for
+/// an id and a secret, and the first source with either of them counts. Fails if that source lacks
+/// the other one.
 pub(super) fn find(
     variables: &KeyVariables,
     file: &NodeArgs,
@@ -171,7 +173,8 @@ fn values_in_file(file: &NodeArgs) -> [Option<&str>; 2] {
     [id, secret].map(|value| value.filter(|text| !text.is_empty()))
 }
 
-/// Checks that `id` and `secret`, which come from `source`, are fit to lock a node.
+/// Checks that `id` and `secret` are fit to be the access key in a node's configuration. `source`
+/// has the names of the two settings, for error messages.
 fn validate(source: Source, id: &str, secret: &str) -> Result<ConfiguredKey, ConfigError> {
     let [id_name, secret_name] = source;
     if id.contains(':') {
@@ -195,6 +198,8 @@ fn validate(source: Source, id: &str, secret: &str) -> Result<ConfiguredKey, Con
         )));
     }
 
+    // An id in the form of the keys that the network issues does not become a root key. It only
+    // makes the node require access keys.
     let is_issued_key = id.parse::<KeyId>().is_ok();
     let root = if is_issued_key {
         None

@@ -8,8 +8,9 @@ use super::{NodeArgs, join};
 /// The bit of a file's mode that lets all users read it.
 const READABLE_BY_OTHERS: u32 = 0o004;
 
-/// Returns warnings about secrets that other users of the machine can read, and about variables
-/// that hold a key but do not lock the node. `has_key` says whether the configuration has a key.
+/// Returns warnings about secrets that other users of the machine can read, and about environment
+/// variables whose access key the node ignores. `has_key` says whether the configuration has an
+/// access key that it does use.
 pub(super) fn find(
     flags: &NodeArgs,
     is_on_command_line: impl Fn(&str) -> bool,

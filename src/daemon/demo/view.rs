@@ -288,8 +288,8 @@ impl Observer {
 
         loop {
             match feed.try_recv() {
-                // Both ends announce a call, so it is counted at its receiver. A fetch is the
-                // exception, because only its sender announces it.
+                // Both ends announce a call, so it is counted at its receiver. The fetch of a block
+                // is the exception, because only its sender announces it.
                 Ok(EventData::Exchange { from, to, kind }) if to == own_id || kind == "block" => {
                     let number = self.calls.back().map_or(1, |call| call.number + 1);
                     if self.calls.len() == CALLS {
@@ -302,6 +302,7 @@ impl Observer {
                         kind,
                     });
                 }
+                // Skip other events, and carry on after missed ones.
                 Ok(_) | Err(TryRecvError::Lagged(_)) => {}
                 Err(TryRecvError::Empty) => return,
                 // The node was stopped and started again.

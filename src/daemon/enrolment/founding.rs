@@ -59,7 +59,9 @@ impl Opening<'_> {
         )
     }
 
-    /// Enters the state `Waiting`, unless an earlier start has done so.
+    /// Records on disk that the node is waiting for its peers, together with the secret key by
+    /// which they will know it. If an earlier start has already done so, returns that record
+    /// instead.
     pub(super) fn begin_waiting(&self) -> Result<Waiting, OpenError> {
         let state = self.state_file.state();
         if let JoinState::Waiting(waiting) = state {
@@ -83,7 +85,8 @@ impl Opening<'_> {
         Ok(waiting)
     }
 
-    /// Leaves the state `Waiting`, if the node is in it, because the store has its key now.
+    /// Leaves the state `Waiting`, if the node is in it. That state preserved the node's secret
+    /// key, which is in the store now.
     ///
     /// The next state follows from the store, and not from the peers' last answers, because the
     /// store may be from a start that crashed just before this step.
@@ -91,6 +94,7 @@ impl Opening<'_> {
         let JoinState::Waiting(waiting) = self.state_file.state() else {
             return Ok(());
         };
+        // A node that has joined an existing network must first copy its records.
         let lacks_records = identity
             .node_credentials
             .as_ref()
@@ -159,8 +163,9 @@ impl Opening<'_> {
     }
 }
 
-/// Turns the peers' answers into the input for the rules of founding, and into a list of the
-/// members through which to join. A peer whose answer does not count is added to `answers.missing`.
+/// Sorts the peers' answers to one round of greetings. Returns the round, from which the node
+/// decides whether to join or to create a network, and the members through which it could join. A
+/// peer whose answer does not count is added to `answers.missing`.
 pub(super) fn evaluate_answers(
     answers: &mut Answers,
     secret: &NetworkSecret,

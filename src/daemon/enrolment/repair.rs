@@ -105,7 +105,9 @@ impl Opening<'_> {
     }
 }
 
-/// Returns a peer's report on the network, if the peer is a member under `secret` and not a guest.
+/// Extracts the report on the network's health from a peer's answer to a greeting. Returns `None`
+/// unless the peer proves that it is a member under `secret`, and belongs to the network's founder
+/// and not to a guest (another owner).
 fn trusted_health(standing: Standing, secret: &NetworkSecret) -> Option<Health> {
     let Standing::Member(presence, health) = standing else {
         return None;

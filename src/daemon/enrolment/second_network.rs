@@ -23,8 +23,9 @@ pub(crate) fn has_same_secret(meeting: Meeting, identity: &Identity) -> bool {
         .is_some_and(|credentials| credentials.network == meeting.own)
 }
 
-/// Answers every request on `listener` with the reason why the node has stopped. Returns only if
-/// the server for that cannot start.
+/// Answers every request on `listener` with the reason why the node has stopped: it has met an
+/// older network with the same secret, as recorded in `meeting`. Returns only if the server for
+/// that cannot start.
 pub(crate) async fn refuse_requests(
     meeting: Meeting,
     config: &NodeConfig,

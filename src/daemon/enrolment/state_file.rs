@@ -88,8 +88,11 @@ impl StateFile {
         Ok(file)
     }
 
-    /// Returns the node's state. For `SecondNetwork`, returns the state within it, which applies if
-    /// the node has another secret now.
+    /// Returns how far the node has come in joining its network.
+    ///
+    /// `SecondNetwork`, which marks a node that has stopped for an older network with its secret,
+    /// is never returned. It wraps the state that applies once the node has another secret, and
+    /// that state is returned instead.
     pub(crate) fn state(&self) -> JoinState {
         let stored = self.stored.lock();
         if let JoinState::SecondNetwork { otherwise, .. } = &*stored {
@@ -106,7 +109,9 @@ impl StateFile {
         None
     }
 
-    /// Stores a new state. In `SecondNetwork`, this replaces only the state within it.
+    /// Stores how far the node has come in joining its network. If the node has stopped for an
+    /// older network (`SecondNetwork`), that mark stays, and only the state that it wraps is
+    /// replaced.
     pub(crate) fn set_state(&self, state: JoinState) -> Result<(), OpenError> {
         self.change(|stored| {
             if let JoinState::SecondNetwork { otherwise, .. } = stored {
@@ -117,8 +122,9 @@ impl StateFile {
         })
     }
 
-    /// Enters the state `SecondNetwork`, and keeps the current state within it. If the node is
-    /// already in that state, replaces the meeting.
+    /// Records that the node has met an older network with the same secret. The current state is
+    /// wrapped in `SecondNetwork`, to apply again under another secret. An earlier meeting is
+    /// replaced.
     pub(crate) fn set_meeting(&self, meeting: Meeting) -> Result<(), OpenError> {
         self.change(|stored| {
             if let JoinState::SecondNetwork { meeting: last, .. } = stored {
@@ -156,8 +162,9 @@ impl StateFile {
         replace(&path, &self.dir.join(DRAFT_NAME), &bytes).map(drop)
     }
 
-    /// Starts the job that takes a running node to the state `Member`. Returns a gate that
-    /// the job keeps at the current state.
+    /// Starts the job that follows the node's progress in joining its network, unless it is a full
+    /// member already. Returns the gate that tells the service the current state, and so what it
+    /// may serve.
     pub(crate) fn spawn_job(&self, jobs: &Jobs, driver: &Handle) -> JoinGate {
         let gate = JoinGate::default();
         gate.set(self.state());
@@ -170,7 +177,8 @@ impl StateFile {
         gate
     }
 
-    /// Waits for each further state in turn, stores it, and then passes it to `gate`.
+    /// Follows the node through the remaining steps of joining its network. Each state that it
+    /// reaches is stored, and then passed to `gate`, which decides what the node may serve.
     async fn advance(self, gate: JoinGate, driver: Handle) {
         let mut state = self.state();
         while let Some(next) = state.await_next(&driver).await {

@@ -53,7 +53,8 @@ impl Backend {
         let health = Health::default();
         let writer = spawn_writer(move || writer.run(), health.guard())?;
 
-        // The import of a database that was set aside needs the writer, and must precede the core.
+        // Import from a damaged database that was set aside, if there is one. This needs the
+        // writer, and must precede the start of the protocol core.
         let importing = store.clone();
         spawn_blocking(move || importing.import_set_aside())
             .await
@@ -146,6 +147,8 @@ fn core_config(
 ) -> node::Config {
     let node_credentials = identity.node_credentials.as_ref();
     let is_locked = node_credentials.is_some();
+    // A node founds the replicated log by itself if it has created its network alone, or was the
+    // only member at its backup, unless its configuration names other nodes.
     let was_restored_alone = state.restore().is_some_and(|restore| restore.founds);
     let began_alone = node_credentials.is_some_and(NodeCredentials::began_alone);
     let knows_of_others = config.join.is_some() || !config.peers.is_empty();

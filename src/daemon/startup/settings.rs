@@ -24,10 +24,12 @@ pub(super) fn for_service(
     advertised: &Advertised,
 ) -> Settings {
     let identity = store.identity();
+    // A member of a closed network is locked: its clients need access keys.
     let is_locked = identity.node_credentials.is_some();
     let listens_beyond_loopback = config
         .listen
         .is_some_and(|listen| !listen.ip().to_canonical().is_loopback());
+    // With a setup file, the node is not ready until it has applied that file.
     let unapplied = match config.setup {
         Some(_) => setup::closed_gate(),
         None => Gate::default(),
@@ -89,8 +91,8 @@ fn load_or_create_admin_key(dir: &Path, identity: Identity) -> Option<AdminKey> 
     }
 }
 
-/// Logs which key locks the node, the warnings about its configuration, and whether the node is
-/// open to other machines.
+/// Logs which configured access key locks the node (makes it require keys from clients), the
+/// warnings about its configuration, and whether other machines can use it without a key.
 pub(super) fn log_who_has_access(config: &NodeConfig, settings: &Settings) {
     match &config.key {
         Some(key) if key.root.is_some() => tracing::info!(

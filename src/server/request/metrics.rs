@@ -186,7 +186,8 @@ impl Recorder {
         if let Some(counters) = tables.buckets.get(name) {
             return counters.clone();
         }
-        // A worker has this entry only if it already has those of all named buckets.
+        // The overflow entry is created last, below, after this worker has copied all buckets with
+        // counters of their own. So if it exists, `name` is not one of those.
         if let Some(counters) = tables.buckets.get(OVERFLOW) {
             return counters.clone();
         }

@@ -85,16 +85,17 @@ impl TrustedProxies {
             self.find_client(x_forwarded_for),
             self.find_client(forwarded),
         ) {
-            // Most proxies write one of the two headers and pass the other one on, so the client
-            // has forged one of them.
+            // Most proxies write one of the two headers and pass the other one on unchanged. If
+            // they disagree, the client may have forged either, so neither is believed.
             (Some(one), Some(other)) if one != other => peer,
             (Some(client), _) | (None, Some(client)) => client,
             (None, None) => peer,
         }
     }
 
-    /// Returns the first of the `hops`, which run from right to left, that is not a trusted proxy.
-    /// If they end before that, or one is unreadable (`None`), it returns the last readable hop.
+    /// Finds the client in a chain of proxies. `hops` begins with the address nearest to this node,
+    /// and the first one that is not a trusted proxy is the client. If the chain ends before that,
+    /// or has an unreadable hop (`None`), returns the last readable one.
     fn find_client(&self, hops: impl Iterator<Item = Option<IpAddr>>) -> Option<IpAddr> {
         let mut client = None;
         for hop in hops {

@@ -85,8 +85,9 @@ impl Connections {
         })
     }
 
-    /// Counts `bytes` of new memory in waiting connections. It sweeps only after each eighth of the
-    /// budget, so that the cost for each connection is small.
+    /// Counts `bytes` of new memory in connections that have no admitted request. Each time that
+    /// adds up to an eighth of the budget, checks whether some must be closed. Checking so rarely
+    /// keeps the cost for each connection small.
     fn add(&self, bytes: usize) {
         self.added.update(|added| added + bytes);
         if self.added.get() >= self.budget / 8 {
@@ -126,8 +127,11 @@ impl Connections {
             .collect()
     }
 
-    /// Sorts connections so that those to keep come first. A connection's rank is the memory that
-    /// its client uses for it and for all its more recently active connections.
+    /// Sorts connections so that those to keep come first, and those to evict last.
+    ///
+    /// Each client's connections are added up from the most recently active to the least. A
+    /// connection's rank is that running total of memory, so the oldest connections of the largest
+    /// clients come last.
     fn order_by_priority(&self, mut connections: Vec<Rc<Connection>>) -> Vec<Rc<Connection>> {
         connections.sort_by_key(|connection| Reverse(connection.since.get()));
 
@@ -135,7 +139,8 @@ impl Connections {
         let mut ranked = Vec::with_capacity(connections.len());
         for connection in connections {
             let client = connection.client.get();
-            // With this handicap, even a crowd of addresses leaves each key some connections.
+            // Clients without an access key start with a higher total, so that even a crowd of them
+            // leaves some connections to each client that has one.
             let handicap = if client.is_anonymous() {
                 self.budget / 8
             } else {
@@ -254,11 +259,11 @@ pub(crate) struct InRequest {
 }
 
 impl InRequest {
-    /// Notes that the server has polled the body of the response, and has got a chunk of `length`
-    /// bytes, or none if that is 0. The poll also shows that the server has sent the previous
-    /// chunk.
+    /// Tracks whether the response is waiting for a slow client. Call this after each poll of its
+    /// body, with the `length` of the chunk that the poll has yielded, or 0 if there was none.
     pub(crate) fn on_body_polled(&mut self, length: usize) {
         if self.has_chunk {
+            // The server polls again only after it has sent the previous chunk.
             self.connection.stalls.on_chunk_taken();
         }
         self.has_chunk = length > 0;
@@ -278,7 +283,8 @@ impl Drop for InRequest {
 
         let remaining = connection.requests.get() - 1;
         connection.requests.set(remaining);
-        // Permits are not tied to a request, so one stays for each that is still in progress.
+        // The connection does not know which pool permit belongs to which request, so it keeps one
+        // for each request that is still in progress.
         connection.permits.borrow_mut().truncate(remaining);
 
         // A body may outlive its request. What the client still sends then has to be read and

@@ -65,14 +65,15 @@ impl Position {
         }
     }
 
-    /// Advances over the first of the `bytes`, but never past the end of the headers or of the
-    /// request. Returns how many bytes it has consumed, and the position after them.
+    /// Consumes leading `bytes` of an HTTP/1 stream, but never past the end of the headers or of
+    /// the request. Returns how many bytes it has consumed, and the position after them.
     ///
     /// Returns `None` if it cannot advance: there are no bytes, the headers have to be parsed
     /// first, or the request line is too long.
     pub(super) fn step(self, bytes: &[u8]) -> Option<(usize, Self)> {
         let first = *bytes.first()?;
         Some(match self {
+            // Empty lines may precede a request.
             Self::BeforeHead if matches!(first, b'\r' | b'\n') => (1, Self::BeforeHead),
             Self::BeforeHead => (1, Self::RequestLine(1)),
             Self::RequestLine(length) => Self::step_in_request_line(length, bytes),
@@ -85,6 +86,8 @@ impl Position {
                 (count, 0) => (count, Self::BeforeHead),
                 (count, left) => (count, Self::Body(left)),
             },
+            // A chunk has its size in hexadecimal, the rest of that line, its data and a line
+            // break. The last chunk has the size 0, and is followed by the trailers.
             Self::ChunkSize(size) => match char::from(first).to_digit(16) {
                 Some(digit) => {
                     let size = size.saturating_mul(16).saturating_add(digit.into());
@@ -109,7 +112,9 @@ impl Position {
         })
     }
 
-    /// Does the work of [`Self::step`] in a request line of which `length` bytes have passed.
+    /// Advances within a request line of which `length` bytes have already been consumed. Returns
+    /// how many of `bytes` it consumes, and the next position. Consumes nothing if the line would
+    /// exceed `MAX_REQUEST_LINE`.
     fn step_in_request_line(length: usize, bytes: &[u8]) -> (usize, Self) {
         let (count, next) = match line_length(bytes) {
             Some(count) => (count, Self::Head(Line::Empty)),
@@ -123,9 +128,9 @@ impl Position {
 }
 
 impl Line {
-    /// Advances over the first of the `bytes`, at most to the end of the line. Returns how many
-    /// bytes it has consumed, and the next state. That is `None` after an empty line, which ends
-    /// the headers or trailers.
+    /// Consumes leading `bytes` of a header or trailer line, at most to the end of the line.
+    /// Returns how many bytes it has consumed, and the next state. That is `None` after an empty
+    /// line, which ends the headers or trailers.
     fn step(self, bytes: &[u8]) -> (usize, Option<Self>) {
         match (self, bytes.first()) {
             (Self::Empty, Some(b'\n')) => (1, None),

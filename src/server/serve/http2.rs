@@ -94,6 +94,7 @@ impl Frames {
 fn is_tiny_data(frame_type: u8, flags: u8, length: usize) -> bool {
     let ends_request = flags & END_STREAM != 0;
     let is_padded = flags & PADDED != 0;
+    // The length includes any padding, so assume the most that a frame can have.
     let min_length = if is_padded { TINY + MAX_PADDING } else { TINY };
     frame_type == DATA && !ends_request && length < min_length
 }
@@ -106,7 +107,8 @@ impl Stalls {
         }
     }
 
-    /// Notes that a response has a chunk that waits for the client.
+    /// Notes that a response has a chunk that waits for the client. If no other chunk is waiting,
+    /// the time that counts as a stall starts now.
     pub(super) fn on_chunk(&self) {
         if self.waiting.get() == 0 {
             self.progress.set(Instant::now());

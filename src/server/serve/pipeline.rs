@@ -77,7 +77,8 @@ impl Pipeline {
         let mut held = self.held.borrow_mut();
         let start = buffer.filled().len();
         loop {
-            // The socket will not signal again for bytes that were already read from it.
+            // Ask to be woken when the held bytes may pass: the socket will not signal again for
+            // bytes that were already read from it.
             if !held.is_empty() {
                 self.waiting.set(Some(context.waker().clone()));
             }
@@ -93,7 +94,8 @@ impl Pipeline {
             ready!(read(context, buffer))?;
             let arrived = &buffer.filled()[start..];
             self.has_ended.set(arrived.is_empty());
-            // New bytes must not overtake held ones.
+            // Leave the bytes of the current request in `buffer`, and hold back the rest. If older
+            // bytes are held, all new ones must queue behind them.
             let passed = if held.is_empty() {
                 self.advance(arrived)
             } else {
@@ -146,8 +148,9 @@ impl Pipeline {
         }
     }
 
-    /// Advances the position over those of the `bytes` that may be passed on now, and returns their
-    /// number.
+    /// Returns how many of the leading `bytes` actix-web may get now, and moves the position in the
+    /// request past them. Stops at the end of the headers until they are parsed, and at the start
+    /// of the next request until the previous response is written.
     fn advance(&self, bytes: &[u8]) -> usize {
         let mut passed = 0;
         while !self.must_hold_next_request() {

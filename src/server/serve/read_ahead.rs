@@ -61,8 +61,9 @@ impl ReadAhead {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns the most bytes that the connection may read now, or `None` if there is no limit. It
-    /// is pending while the window is used up.
+    /// Returns the most bytes that the connection may read now, or `None` if so few request bodies
+    /// are open in this process that there is no limit. Under the limit, a connection reads one
+    /// `WINDOW` of bytes, and this is then pending until the handler has taken them.
     fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
         if OPEN_BODIES.load(Ordering::Relaxed) <= FEW_BODIES {
             return Poll::Ready(None);
@@ -71,8 +72,9 @@ impl ReadAhead {
             return Poll::Ready(Some(WINDOW - self.bytes.get()));
         }
 
-        // The window is used up. If no handler reads a body, the connection only yields once, so
-        // that actix-web parses what it has.
+        // The window is used up. If no handler reads a body, none would open the next window, so
+        // that happens here. The connection still yields once, so that actix-web parses what it
+        // has.
         self.paused.set(Some(context.waker().clone()));
         if !self.has_open_body.get() {
             self.resume();
