@@ -134,6 +134,7 @@ fn open_with(
         last_location = location;
 
         let Some(disk) = shared.online_disk(location.disk) else {
+            // The block may have moved to another disk since the snapshot.
             if is_from_snapshot {
                 continue;
             }

@@ -207,9 +207,12 @@ fn unfinished_bytes(view: &View, owner: OwnerId, bucket: &str) -> Result<u64, Er
     Ok(stored_usage(view, &index_key(owner, bucket, UNFINISHED))?.bytes)
 }
 
-/// Returns the key of the row that counts a record, or `None` if no row counts it.
+/// Returns the key of the usage row that counts a record, or `None` if no row counts it. There is a
+/// row for the objects of each bucket, one for its unfinished uploads, and one for the queue of
+/// each webhook.
 fn counter_key(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
     let owner = blob.owner()?;
+    // Hidden records are internal ones. A record that is not hidden counts if it is an object.
     if !blob.is_hidden() {
         let (bucket, key) = record.place()?;
         if key.is_empty() {

@@ -163,6 +163,7 @@ impl Database {
 
         // The failed write may have torn the header, which is page 0. redb can still use it: it
         // picks the intact one of the two commits that the header names.
+        // Even an empty read verifies the header's checksum. `accept` gives it a new one.
         let is_header_intact = file.read(0, &mut []).is_ok();
         if !is_header_intact {
             file.accept(0)?;

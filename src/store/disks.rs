@@ -297,8 +297,9 @@ fn fullness(used: u64, room: u64) -> u128 {
 }
 
 impl Store {
-    /// Describes the further disks, in the order of their paths. The data folder's `blocks` is
-    /// listed too if its files cannot be moved to them.
+    /// Describes the further disks (those besides the data folder), in the order of their paths.
+    /// The data folder's `blocks` is listed too if moving its files to them has failed, and so are
+    /// configured paths that the node has not accepted as disks.
     pub fn disks(&self) -> Vec<DiskReport> {
         let shared = &self.shared;
         let mut reports = Vec::new();

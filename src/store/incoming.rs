@@ -196,6 +196,8 @@ impl Incoming {
                 &arrival.data,
                 Some(&arrival.outboard).filter(|_| size > TREELESS_MAX as u64),
             );
+            // If a further disk has failed, the block counts as not received, because another
+            // transfer may find a better disk.
             placed.map_err(|error| {
                 if arrival.data.disk().is_further() {
                     PutError::Incomplete
@@ -249,8 +251,9 @@ impl RangeRequest {
         }
     }
 
-    /// Takes a holder's bao encoding of [`Self::range`]. Ends early if other bytes have become more
-    /// urgent. Blocks the thread.
+    /// Reads a peer's answer to this request: the bytes of [`Self::range`] with their Merkle proof
+    /// (Bao encoding). Verifies them, and writes them to the block's file. Ends early if a reader
+    /// needs other bytes more urgently. Blocks the thread.
     pub fn receive(&self, encoded: impl Read) -> Result<(), ReceiveError> {
         let mut sink = Sink::new(&self.shared, &self.arrival, self.range.start);
         let decoded = self.decode(&self.range, encoded, &mut sink);
@@ -302,8 +305,8 @@ impl RangeRequest {
         Ok(())
     }
 
-    /// Returns whether to break off before `offset`, because all waiting readers need bytes that
-    /// are not about to come. This is checked once in each [`STRIDE`].
+    /// Returns whether to break off this request before `offset`, because all waiting readers need
+    /// bytes that it will not deliver soon. This is checked once in each [`STRIDE`] of bytes.
     fn should_yield_at(&self, offset: u64) -> bool {
         let is_due =
             offset > self.range.start && (offset - self.range.start).is_multiple_of(STRIDE);

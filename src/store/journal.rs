@@ -197,8 +197,9 @@ impl Journal {
         checksum
     }
 
-    /// Returns the head of the commit mark for all records before `sequence`. It cannot be mistaken
-    /// for a record, because its checksum is not that of an empty body.
+    /// Returns the head of a commit mark, which is written behind the last record and says that all
+    /// records before `sequence` are durable. It looks like a record of length 0, but cannot be
+    /// mistaken for one, because its checksum is not that of an empty body.
     fn mark(&self, sequence: u64) -> Vec<u8> {
         [
             &sequence.to_be_bytes()[..],
@@ -211,6 +212,7 @@ impl Journal {
     /// Returns the sequence number in the commit mark at `offset`, or `None` if no mark is there.
     fn mark_at(&self, bytes: &[u8], offset: usize) -> Option<u64> {
         let head = bytes.get(offset..offset + HEAD)?;
+        // A mark has the length 0, in the 4 bytes behind its sequence number.
         let length_field = &head[8..12];
         if *length_field != [0; 4] {
             return None;
@@ -280,8 +282,9 @@ impl Journal {
         self.file.sync_data()
     }
 
-    /// Appends a record durably. Returns false, and writes nothing, if there is no room for it and
-    /// its mark.
+    /// Appends a record durably. Returns false, and writes nothing, if the current half of the file
+    /// has no room for the record and for the commit mark, a page behind it which says that the
+    /// record is durable.
     pub(super) fn append(&mut self, body: &[u8]) -> io::Result<bool> {
         let Ok(length) = u32::try_from(body.len()) else {
             return Ok(false);

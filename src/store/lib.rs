@@ -573,8 +573,8 @@ impl Store {
 
         let size = bytes.len() as u64;
         let _guard = BlockGuard::new(&self.shared, hash);
-        // A block that garbage collection has condemned is still visible until the commit that
-        // removes it, so it must be stored again.
+        // Skip a block that is here already, unless garbage collection is deleting it (it is
+        // condemned). Such a block is still visible until the commit that removes it.
         if !self.shared.guards.is_condemned(hash) && self.shared.holds(hash)? {
             self.shared.traffic.lock().redundant += size;
             return Ok(());
@@ -702,8 +702,8 @@ impl ReadView {
 }
 
 impl Shared {
-    /// Notes that the copy of a block is damaged. The block is no longer here for readers, and
-    /// the next commit makes it a suspect.
+    /// Notes that the copy of a block is damaged. Readers no longer find it, and the next commit
+    /// makes it a suspect: a copy that stays for repair, but does not count.
     fn note_damage(&self, hash: ContentHash, evidence: Evidence) {
         if let Evidence::File(location, SuspectCause::ReadError) = evidence
             && let Some(disk) = self.online_disk(location.disk)

@@ -266,7 +266,8 @@ impl Log {
         Ok(slots)
     }
 
-    /// Returns the decided slots of outcomes that have not been deleted yet.
+    /// Returns the numbers of the decided slots that hold outcomes (the verdicts of the leader on
+    /// ordered writes), and have not been deleted yet.
     fn tail(&self) -> Result<Vec<u64>, Error> {
         let mut slots = Vec::new();
         for row in self.rows_from(tables::TAIL, self.state.cut + 1)? {

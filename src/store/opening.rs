@@ -209,7 +209,8 @@ fn begin_incarnation(
     committer.begin_generation(identity, abandoned.into_iter().collect(), rows)?;
     sweep_at_start(shared)?;
 
-    // A large store has skipped its checks, and looks for lost files in the background.
+    // Look for lost files now only if the records were checked at this start. A large store skips
+    // both, and does them in the background.
     if shared.is_verified.load(Ordering::Relaxed) {
         mark_gone_files_missing(shared, committer)?;
     }
@@ -288,6 +289,7 @@ fn sweep_unguarded(shared: &Shared) -> Result<(), Error> {
         if needs_file(&view, hash)? {
             return Ok(true);
         }
+        // The file stays if it cannot be marked as being deleted, because it is guarded.
         let is_condemned = shared.guards.condemn_files(hash);
         Ok(!is_condemned)
     })?;
@@ -295,9 +297,9 @@ fn sweep_unguarded(shared: &Shared) -> Result<(), Error> {
     Ok(())
 }
 
-/// Runs a triage of the closed database if one of its pages has failed its checksum, or if it has
-/// no checksums. Returns whether all records must be checked, because of this triage or an earlier
-/// one.
+/// Runs a triage of the closed database, which decides whether its damage can be tolerated, if one
+/// of its pages has failed its checksum, or if it has no checksums. Returns whether all records
+/// must be checked, because of this triage or an earlier one.
 fn triage_if_due(folder: &Folder, database: &Database, hasher: &ItemHasher) -> Result<bool, Error> {
     let path = folder.database();
     if path.try_exists()? {
@@ -318,7 +320,7 @@ fn database_path(folder: &Folder) -> Result<PathBuf, OpenError> {
         return Ok(named);
     }
     if at(&named, folder.has_blocks())? {
-        // With an empty database the sweep would remove them all.
+        // With a new, empty database, the cleanup at the start would delete all these block files.
         return Err(OpenError::Database {
             dir: folder.dir.clone(),
             reason: "the database file store.redb is missing, although the folder contains block \
@@ -621,7 +623,8 @@ fn reason_to_refuse(
     {
         return Ok(Some(OpenError::OpenNetwork));
     }
-    // A configured secret without a network to enter needs the credentials in the database.
+    // A secret in the configuration does not say which network to enter. The node then needs the
+    // credentials in its database, so their absence means that the database was lost.
     let needs_credentials = matches!(options.entry, Some(Enrolment::Configured(_)));
     if needs_credentials && identity.node_credentials.is_none() {
         return Err(Error::Corrupted(
@@ -679,8 +682,9 @@ fn enrolment_rows(
     let fingerprint = credentials.owner_fingerprint();
     let has_same_secret = old_credentials.is_some_and(|old| old.owner_fingerprint() == fingerprint);
     if !has_same_secret && let Some(mut ledger) = view.meta::<Ledger>(tables::LEDGER)? {
-        // No node with the new secret has given this node an access key yet. So a thief has planted
-        // any key that names the new secret.
+        // The owner's secret has just changed, so no node with the new secret has given this node
+        // an access key yet. Any access key that names the new secret was therefore planted by a
+        // thief of the old one, and is removed.
         ledger.retain(|key| key.owner_key != fingerprint);
         rows.push((tables::LEDGER, tables::to_json(&[], &ledger)?));
     }

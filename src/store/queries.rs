@@ -27,6 +27,7 @@ use crate::view::View;
 use crate::{KeyQuery, Store, journal, reading};
 
 impl gossip_cdn_protocol::Store for Store {
+    /// Returns all pins: the durable promises to keep a block until its ordered write is decided.
     fn pins(&self) -> Result<Vec<Pin>, StoreError> {
         reading(|| {
             let view = self.shared.view()?;
@@ -90,6 +91,8 @@ impl gossip_cdn_protocol::Store for Store {
         Ok(keys.iter().map(tables::key_of).collect())
     }
 
+    /// Returns the key hash and the state hash, which peers compare, of at most `limit` records
+    /// from `from` on.
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let from = tables::key_bytes(from);
         reading(|| {
@@ -157,8 +160,8 @@ impl gossip_cdn_protocol::Store for Store {
         reading(|| self.shared.view()?.meta(tables::FLOORS)).map(Option::unwrap_or_default)
     }
 
-    /// Returns at most `limit` tombstones of the floor's log that `floor` allows to be removed, the
-    /// oldest first.
+    /// Returns at most `limit` tombstones that garbage collection may remove, the oldest first. A
+    /// `floor` names a log, and the timestamp up to which that log's tombstones may go.
     fn collectable(&self, floor: Floor, limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
         let lowest_floor = Floor {
             stamp: Stamp(0),
@@ -276,6 +279,8 @@ impl gossip_cdn_protocol::Store for Store {
         reading(|| hashes_after(&self.shared.view()?, tables::DAMAGED, None, limit))
     }
 
+    /// Returns at most `limit` blocks whose garbage collection is deferred, after `after` in the
+    /// order of their hashes.
     fn deferred(
         &self,
         after: Option<ContentHash>,

@@ -160,7 +160,8 @@ impl RemoteLink {
     /// Checks that the marker object names this node, and remembers the result. Blocks the thread.
     fn check_marker(&self, me: NodeId) -> Result<(), RemoteTierError> {
         let result = self.read_marker(me);
-        // A failed request does not show that a lost prefix is back.
+        // Once the marker was found to be gone or to name another node, a request that merely fails
+        // does not overwrite that finding.
         let stays_lost = self.is_lost() && matches!(result, Err(RemoteTierError::Failed(_)));
         if !stays_lost {
             *self.marked.lock() = result.clone().map(|()| me);
@@ -194,6 +195,8 @@ impl RemoteLink {
 
     /// Checks the marker object at a start. If the folder has never had a remote tier (`is_new`),
     /// writes a marker where there is none. Blocks the thread.
+    ///
+    /// The marker holds the id of the node that owns this prefix of the object store.
     fn check_or_create_marker(&self, me: NodeId, is_new: bool) -> Result<(), RemoteTierError> {
         match self.check_marker(me) {
             Err(RemoteTierError::Unmarked) if is_new => {
@@ -262,6 +265,7 @@ impl Store {
         let Some(unsent) = self.offloading() else {
             return false;
         };
+        // The local files of the `unsent` bytes can be evicted after their upload.
         unsent > bytes || self.room_for(bytes - unsent).unwrap_or(false)
     }
 

@@ -103,8 +103,8 @@ impl View {
         Ok(hashes.iter().copied().map(ContentHash).collect())
     }
 
-    /// Returns whether this node needs a good file with that hash: it is that of a missing block, a
-    /// lost shard or a suspect.
+    /// Returns whether this node needs a good file with that hash: that of a missing block, of a
+    /// listed shard whose file is lost, or of a suspect (a copy that has failed a read or a check).
     pub(crate) fn lacks(&self, hash: ContentHash) -> Result<bool, Error> {
         let is_lost_shard =
             self.has(tables::SHARD_FILES, &hash.0)? && !self.has(tables::BLOCKS, &hash.0)?;
@@ -164,7 +164,8 @@ impl Store {
         cache.get_or_insert_async(&striping, compute).await
     }
 
-    /// Computes the hash of each shard of a block: that of its unit of every stripe, and its label.
+    /// Computes the hash of each shard of a block from a whole copy. A shard's file consists of its
+    /// share (unit) of every stripe, followed by a label that identifies it.
     fn compute_hashes(&self, striping: Striping) -> io::Result<Vec<ContentHash>> {
         // The hashers are buffered, because BLAKE3 is fastest on long, aligned inputs, which units
         // are not.

@@ -159,8 +159,9 @@ impl SpaceState {
         self.http_cache.get().map_or(0, |cache| cache.bytes())
     }
 
-    /// Returns the space of a node without a limit, whose disk could hold `possible` bytes of
-    /// blocks. Keeps the previous result unless the change is large (see [`STEADY`]).
+    /// Returns the space that a node without a storage limit offers to its network, if its disk
+    /// could hold `possible` bytes of blocks. Keeps the previous result unless the change is large
+    /// (see [`STEADY`]).
     fn derive(&self, possible: u64) -> u64 {
         let previous = self.derived.load(Ordering::Relaxed);
         let is_large_change = previous.abs_diff(possible) > previous / STEADY;
@@ -345,7 +346,7 @@ impl Shared {
     fn local_bytes(&self) -> LocalBytes {
         let usage = self.usage.lock();
         let remote = usage.remote.unwrap_or_default();
-        // An offloaded block takes local space only while it has a spare file.
+        // A block in the remote tier takes local space only while it also has a local (spare) file.
         let local_blocks = (usage.block_bytes + remote.spare_bytes).saturating_sub(remote.bytes);
         let mut evictable_blocks = usage.cached_bytes;
         if self.may_evict_spares() {
@@ -436,11 +437,13 @@ impl Shared {
         let (mut given, room) = match self.options.space {
             Some(limit) => (limit, limit.saturating_sub(kept).min(free)),
             None => {
-                // A space of 0 would drain the node, although it is merely full.
+                // Offer at least 1 byte. An offer of 0 would move all blocks away from the node,
+                // although it is merely full.
                 let possible = (kept + free).max(1).min(size);
                 (self.space.derive(possible), free)
             }
         };
+        // With a remote tier, the local disks do not limit what the node can keep.
         if given > 0 && self.remote.get().is_some() {
             given = crate::remote::ENDLESS;
         }

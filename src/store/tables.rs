@@ -404,7 +404,9 @@ pub(super) fn pin_bytes(hash: ContentHash, request: RequestId) -> [u8; 64] {
     )
 }
 
-/// Decodes a row of [`PINS`], whose value is the id of the `log` and the `period`.
+/// Decodes a row of [`PINS`]. A pin promises to keep a block until an ordered write is decided. Its
+/// key is the block's hash and the id of the write, and its value is the id of the `log` and the
+/// `period`.
 pub(super) fn pin_of(key: &[u8; 64], log: &[u8; 16], period: u64) -> Pin {
     let (hash, request) = halves::<32, 32>(key);
     let (blob, name) = halves::<16, 16>(&request);

@@ -133,7 +133,8 @@ impl Store {
         Ok(is_here.then_some(stored))
     }
 
-    /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
+    /// Queues the bytes of a small upload for the writer now. They normally wait in memory for the
+    /// commit of their record, but some writes succeed without a new record.
     pub async fn save_ahead(&self, hash: ContentHash) -> Result<(), StoreError> {
         if let Some(bytes) = self.shared.guards.peek_waiting(hash) {
             let row = BlockRow::small(&self.shared, hash, bytes);
@@ -158,7 +159,8 @@ impl Upload {
     /// Reserves space for the bytes so far and `bytes` more. If that fails with
     /// [`io::ErrorKind::StorageFull`], it may be tried again.
     pub async fn book(&mut self, bytes: u64) -> io::Result<()> {
-        if let more @ 1.. = (self.size + bytes).saturating_sub(self.booked) {
+        let more = (self.size + bytes).saturating_sub(self.booked);
+        if more > 0 {
             self.booking.extend(more).await?;
             self.booked += more;
         }
@@ -183,7 +185,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Waits for the client's next bytes. If they come late, writes what is buffered, to free its
+    /// Awaits `next`, which yields the client's next bytes. If the upload has borrowed a large
+    /// buffer and the loan expires first, writes the buffered whole groups to the disk to free that
     /// memory. Fails like [`Self::write`].
     pub async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> io::Result<T> {
         let mut next = pin!(next);
@@ -205,6 +208,7 @@ impl Upload {
     /// Borrows a larger buffer from the shared budget. Returns false if the buffer has its greatest
     /// size already, or if the budget is used up.
     fn enlarge_buffer(&mut self) -> bool {
+        // A client that has filled a whole buffer before gets the largest one at once.
         let size = if self.is_fast {
             BUFFER
         } else {
@@ -231,10 +235,11 @@ impl Upload {
         true
     }
 
-    /// Waits until the previous buffer is written, and then starts a task that hashes and writes
-    /// the first `length` buffered bytes. Only the last buffer may end inside a group.
+    /// Waits until the previous buffer is written, and then starts a task that hashes the first
+    /// `length` buffered bytes and appends them to the block's temporary file. Except at the end of
+    /// the block, `length` must be a multiple of the 16 KiB group.
     async fn spill(&mut self, length: usize) -> io::Result<()> {
-        let before = match self.spilling.take() {
+        let previous = match self.spilling.take() {
             Some(spilling) => Some(spilling.await.map_err(io::Error::other)??),
             None => None,
         };
@@ -246,11 +251,14 @@ impl Upload {
         self.is_fast = length == BUFFER;
         let observer = self.observer.clone();
         self.spilling = Some(spawn_blocking(move || {
+            // The buffer counts against the shared memory budget until it is written.
             let _loan = loan;
             observe(observer.as_ref(), &buffer);
-            before
-                .map_or_else(|| Spill::new(&shared, buffer.len() as u64), Ok)?
-                .absorb(&shared, &buffer)
+            let spill = match previous {
+                Some(spill) => spill,
+                None => Spill::new(&shared, buffer.len() as u64)?,
+            };
+            spill.absorb(&shared, &buffer)
         }));
         Ok(())
     }
@@ -258,6 +266,7 @@ impl Upload {
     /// Ends the upload. A large block's file becomes durable and its row is queued. A small
     /// block waits for its record.
     pub async fn finish(mut self) -> io::Result<Stored> {
+        // If earlier bytes have gone to a file already, the rest follows them.
         if self.size > self.buffered.len() as u64 {
             self.spill(self.buffered.len()).await?;
         }
@@ -294,8 +303,9 @@ impl Upload {
         observe(observer.as_ref(), &bytes);
         let guard = BlockGuard::new(&shared, hash).with(booking);
         let generation = shared.generation();
-        // The bytes stay in memory until thousands of rows go into the tables at once.
+        // Free the spare capacity, because the bytes stay in memory until the next checkpoint.
         bytes.shrink_to_fit();
+        // If too many small blocks are waiting for their records, this one is queued at once.
         if let Err(bytes) = shared.guards.await_record(hash, bytes.into()) {
             let row = BlockRow::small(&shared, hash, bytes);
             shared

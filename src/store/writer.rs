@@ -118,8 +118,8 @@ impl Writer {
         let outcome = self.committer.write(batch, released, &noted);
 
         // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between:
-        // an error would spare the condemned blocks, and they could be stored again before they
-        // are unlinked.
+        // an error clears the marks of the blocks that are being deleted, so one of them could be
+        // stored again, and then lose its new file to the unlink.
         self.shared.queue.on_answered(weight);
         let Some(outcome) = outcome else {
             return;

@@ -119,7 +119,8 @@ impl Restoration {
         let folder = Folder::open(dir, cluster, Faults::default())?;
         let listed = in_database(dir, || load_dump(&folder, fresh_key, dump, is_local))?;
 
-        // Files for the data folder are copied now. The other blocks need an open store.
+        // Files for the data folder are copied now. The other blocks need an open store. They are
+        // sorted into those that need only rows in the database, and those for further disks.
         let mut imported = Imported::default();
         let mut for_database = Vec::new();
         let mut for_disks = Vec::new();

@@ -66,8 +66,8 @@ impl Covered {
         Some(displaced)
     }
 
-    /// Notes a peer's request for a block. If it is a covered block that stays, renews its lease
-    /// and returns true.
+    /// Notes a peer's request for a block. If the block belongs to an overwritten version and is
+    /// being kept for such readers, extends that time and returns true.
     pub(crate) fn on_request(&mut self, hash: ContentHash, now: Instant) -> bool {
         self.last_request = Some(now);
         if !self.contains(hash) {

@@ -137,6 +137,9 @@ impl Guards {
     }
 
     /// Returns whether the block has a guard that is not a cache guard.
+    ///
+    /// A guard protects a block that is in use. Any guard but a cache guard also keeps the node
+    /// from giving up its copy to other nodes (a handoff).
     pub(crate) fn forbids_handoff(&self, hash: ContentHash) -> bool {
         let state = self.state.lock();
         let all_guards = state.counts.get(&hash).copied().unwrap_or(0);
@@ -148,7 +151,8 @@ impl Guards {
         self.state.lock().condemned.contains(&hash)
     }
 
-    /// Notes that a record refers to the block, which therefore is no garbage any more.
+    /// Notes that a record refers to the block, and takes it off all lists of blocks that wait for
+    /// garbage collection.
     pub(crate) fn on_referenced(&self, hash: ContentHash) {
         let mut state = self.state.lock();
         state.skipped.remove(&hash);
@@ -188,8 +192,9 @@ impl Guards {
         state.covered.contains(hash)
     }
 
-    /// Releases the covered blocks whose leases have expired. Returns whether the writer has any
-    /// released block to check.
+    /// Hands the blocks of overwritten versions to garbage collection, once their time of staying
+    /// for readers at other nodes has run out. Returns whether the writer has any released block to
+    /// check.
     pub(crate) fn expire_covered(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         let expired = state.covered.take_expired(now);

@@ -41,8 +41,8 @@ impl Weighter<ContentHash, Option<Bytes>> for HotWeight {
 impl Hot {
     /// Creates a cache of at most `capacity` bytes.
     pub(crate) fn new(capacity: usize) -> Self {
-        // With this number of expected entries, each shard of the cache has room for large
-        // blocks.
+        // The cache splits its capacity into shards according to the expected number of entries. A
+        // low estimate keeps each shard big enough for large blocks.
         Self {
             blocks: Cache::with_weighter(capacity / INLINE_MAX, capacity as u64, HotWeight),
         }
@@ -64,6 +64,7 @@ impl Hot {
         }
         let is_first_read = self.blocks.get(&hash).is_none();
         if is_first_read {
+            // An entry without bytes only remembers that the block was read.
             self.blocks.insert(hash, None);
             return reader;
         }

@@ -192,6 +192,7 @@ pub(crate) fn adopt_file(
     // A further disk has too many files to hash them all when it returns. There the right length
     // suffices, unless the file has failed a read or a check before.
     let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
+    // The length that suffices, or `None` if the file must be hashed.
     let trusted_size = match suspect {
         Some(suspect) => {
             let was_only_offline =
@@ -296,8 +297,9 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
                 }
             }
         }
-        // Without further disks, the start has removed all strays, and a file that an operator has
-        // copied here since may be waiting for its record.
+        // Delete the strays (unlisted files), except in two cases. An inherited disk keeps the
+        // files of its earlier node. And a node without further disks has removed all strays at its
+        // start, so an operator has copied this file here, and its record may still come.
         if shared.disks.has_further() && !disk.is_inherited() {
             disk.chores.lock().strays.extend(strays);
             upkeep::delete_strays(shared, disk)?;
@@ -323,8 +325,9 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
     result.map_err(|error| StoreError(error.to_string()))
 }
 
-/// Makes the file of a missing block a suspect, after [`adopt_file`] has failed with `error`.
-/// Returns `error` if that is not the file's fault. Blocks the thread.
+/// Lists the file of a missing block as a suspect, a damaged copy that is kept for later checks,
+/// after [`adopt_file`] has failed with `error`. Returns `error` if that is not the file's fault.
+/// Blocks the thread.
 pub(crate) fn keep_as_suspect(
     shared: &Shared,
     disk: &Arc<Disk>,
@@ -347,10 +350,12 @@ pub(crate) fn keep_as_suspect(
         size: file.length()?,
         location: shared.disks.locate(disk),
         object: None,
-        // A suspect that was merely offline would count again without being verified.
+        // Never store the cause `Offline`, with which the file would later be accepted without
+        // being verified.
         cause: cause.max(SuspectCause::ReadError),
         is_cache: false,
     };
+    // A block this small is stored in the database, and never as a file.
     if suspect.size <= INLINE_MAX as u64 {
         return Ok(());
     }

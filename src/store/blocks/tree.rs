@@ -95,8 +95,9 @@ impl<W: Write> TreeHasher<W> {
 
     /// Pushes the hash of the current group onto the stack, and begins the next group.
     fn close_group(&mut self) -> io::Result<()> {
-        // The earlier groups form one complete subtree for each set bit in their number. Another
-        // group follows them, so none of these subtrees is the root.
+        // First merge the earlier groups into complete subtrees. As in a binary counter, there is
+        // one for each set bit in their count: 6 groups form subtrees of 4 and 2. Another group
+        // follows them, so none of these subtrees is the root.
         let subtrees = usize::try_from(self.groups.count_ones()).unwrap_or(usize::MAX);
         while self.stack.len() > subtrees {
             let (left, right) = self.pop_pair()?;

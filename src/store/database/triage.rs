@@ -100,6 +100,7 @@ impl Database {
             Err(_) => false,
         };
 
+        // `is_intact` is the verdict of redb's own checksums, which are separate from ours.
         if is_intact {
             // Only our checksums are wrong.
             for page in 0..file.len()? / PAGE as u64 {
@@ -181,13 +182,14 @@ fn find_damaged_pages(path: &Path, hasher: &ItemHasher) -> Result<BTreeSet<u64>,
     // Reading a table adds its damaged pages to `mismatches`.
     let read_tables_except = |skipped: &[u8]| tables::visit(&view, skipped, &mut |_, _, _| Ok(()));
 
+    // Damage is fatal in the tables whose rows have no checks of their own.
     read_tables_except(&SELF_CHECKING)?;
     if !mismatches.is_empty() {
         return Err(corrupt("the node's log, settings or list of blocks"));
     }
 
-    // The hash of a record does not cover the SHA-256 of its content. So a damaged page may hold a
-    // wrong record although all hashes match.
+    // If a page of the records is damaged but every record matches its hash, the damage cannot be
+    // located. It may be in the SHA-256 of a record's content, which that hash does not cover.
     let records = rows::check_partitions(&view, hasher, 0..=u8::MAX)?;
     if records.damaged.is_empty() && !mismatches.is_empty() {
         return Err(corrupt("a record"));

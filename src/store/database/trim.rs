@@ -94,8 +94,8 @@ impl Marks {
         Ok(byte_ranges(pages.filter(|page| is_marked(bitmap, *page))))
     }
 
-    /// Punches holes for those of `pages` that have no mark. The lock keeps the database from
-    /// writing them meanwhile.
+    /// Punches holes for those of `pages` that are not marked as in use, which returns their space
+    /// to the file system. The lock keeps the database from writing them meanwhile.
     fn sweep(&self, file: &File, pages: Range<u64>) -> io::Result<()> {
         let marks = self.0.lock();
         let bitmap = marks.as_ref().ok_or_else(cancelled)?;
@@ -230,7 +230,8 @@ impl Trimmer {
         allocated_bytes(shared).is_ok_and(|allocated| freed >= allocated / WORTHWHILE)
     }
 
-    /// Runs one trim. Returns false if the file system cannot punch holes.
+    /// Runs one trim, which returns the free pages of the database to the file system. Returns
+    /// false if the file system cannot punch holes.
     async fn trim(&mut self) -> Result<bool, StoreError> {
         let shared = &self.store.shared;
         let freed = shared.freed.swap(0, Ordering::Relaxed);
@@ -250,8 +251,9 @@ async fn mark_and_sweep(shared: &Arc<Shared>) -> Result<bool, StoreError> {
     // This commit frees the pages of the latest deletes, and keeps the next one small.
     shared.queue.ask(Request::Checkpoint).await?;
     shared.database.marks.begin();
-    // After this commit, whatever the database wrote without a mark either belongs to a durable
-    // commit or is free.
+    // From here on, every page that is written gets a mark. After this second commit, each page
+    // that was written earlier is either free or part of a durable commit, whose pages
+    // `mark_last_commit` marks.
     shared.queue.ask(Request::Checkpoint).await?;
 
     let shared = Arc::clone(shared);

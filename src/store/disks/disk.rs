@@ -261,6 +261,7 @@ impl Disk {
         match &self.queues {
             None => work(),
             Some(queues) if self.is_online() => queues.names.queue(work),
+            // The disk is offline.
             Some(_) => {}
         }
     }

@@ -164,6 +164,7 @@ impl Disk {
         if tests_device || was_read_only {
             let was_writable = was_online && !was_read_only;
             match self.try_writing() {
+                // Nothing has changed.
                 Ok(()) if was_writable => {}
                 Ok(()) => self.become_writable()?,
                 // The disk was unmounted.
@@ -197,7 +198,8 @@ impl Disk {
     fn update_ownership(&self, marker: Option<&Owner>, node: &ProbeContext) -> io::Result<()> {
         let names_this_node = marker.is_some_and(|marker| marker.node == node.owner.node);
         let names_other_node = marker.is_some() && !names_this_node;
-        // Open networks have no id, so there the disk could be from another network.
+        // A node that has all records can tell which files of an earlier node are needed. That does
+        // not hold in an open network: it has no id, so the disk could be from another one.
         let knows_needed_files = node.has_all_records && node.owner.network.is_some();
         let is_own = names_this_node || knows_needed_files || self.is_taken_over();
         if names_other_node {
@@ -304,6 +306,8 @@ impl Disk {
         let device = lock.metadata()?.dev();
         let is_shared = device == node.data_folder.metadata()?.dev();
         let is_on_root_device = device == Path::new("/").metadata()?.dev();
+        // A path on the root file system may be a mount point whose disk is not mounted, unless it
+        // is inside the data folder.
         let is_on_root = is_on_root_device
             && !self
                 .path

@@ -83,6 +83,7 @@ impl Store {
         for (id, setting) in &list {
             let disk = shared.start_disk(*id, setting)?;
             // After any other error the disk stays offline, and is probed again later.
+            // `WouldBlock` means that another node has locked the disk.
             if let Err(error) = disk.probe_first(shared.probe_context())
                 && error.kind() == io::ErrorKind::WouldBlock
             {
@@ -225,6 +226,9 @@ impl Store {
 impl Shared {
     /// Reads the markers at the paths in `settings` and `remembered`, and returns the disks that
     /// the node uses from now on. Logs the others.
+    ///
+    /// A marker is the file by which a node recognises a disk. A remembered disk that is absent
+    /// stays in the result, because it may come back.
     fn identify_disks(
         &self,
         settings: &[DiskSetting],
@@ -302,7 +306,8 @@ impl Shared {
             self.set_limit(disk, Some(0))?;
         }
 
-        // In this order, because a file is unlisted until the usage counts it.
+        // A new file counts as unlisted until its commit adds it to the usage. Reading the two in
+        // this order cannot miss a file that is committed in between.
         if disk.unlisted() > 0 || self.usage_of(disk).files > 0 {
             return Ok(false);
         }
@@ -314,7 +319,8 @@ impl Shared {
             }
         }
 
-        // The usage counts neither suspects nor the files of a disk that has just returned.
+        // Look at the files themselves, because the usage counts neither damaged files nor those of
+        // a disk that has just returned.
         for byte in 0..=u8::MAX {
             let shelf = disk
                 .shelf(byte)
@@ -361,7 +367,8 @@ impl Shared {
         if let Some(suspect) = suspect
             && suspect.location.disk == disk.id
         {
-            // The file will count again, and then be moved.
+            // The file is suspect only because the disk was offline. It will count as stored again,
+            // and then be moved.
             if suspect.cause == SuspectCause::Offline {
                 return Ok(true);
             }
@@ -375,11 +382,13 @@ impl Shared {
             return Ok(true);
         }
 
-        // The database does not list the file on this disk. An inherited disk keeps such files.
+        // The database does not list the file on this disk. Such files stay on a disk that was
+        // inherited from an earlier node.
         if disk.is_inherited() {
             return Ok(false);
         }
-        // A check adopts a needed file. It deletes any other, if the disk can be written.
+        // The next check of the disk lists a needed file in the database. It deletes any other, if
+        // the disk can be written.
         Ok(is_needed || !disk.is_read_only())
     }
 

@@ -137,9 +137,9 @@ fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) {
     }
 }
 
-/// Reports the blocks on absent disks, so that they no longer count as stored. The turn of a
-/// further disk does that for itself if it is offline. The turn of the data folder does it for the
-/// disks that the node no longer has.
+/// Reports the blocks on absent disks, so that they no longer count as stored. This is part of the
+/// background work for `disk`: a further disk reports its own blocks if it is offline, and the data
+/// folder reports those on disks that the node no longer has.
 fn report_absent_disks(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
     let known = Vec::from_iter(shared.disks.further().iter().map(|disk| disk.id));
     let disks_with_blocks = Vec::from_iter(shared.usage.lock().disks.keys().copied());
@@ -182,6 +182,9 @@ fn do_chores(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) -> Result
 }
 
 /// Compares a disk with the database if that was requested, or if files seem to be gone.
+///
+/// Files seem to be gone if the fingerprint (some metadata of the folder of blocks) has changed, or
+/// if a sample file in the data folder is absent. `sampled_byte` selects that file.
 fn check_if_changed(
     shared: &Arc<Shared>,
     disk: &Arc<Disk>,
@@ -232,8 +235,8 @@ fn to_store_error(error: io::Error) -> StoreError {
     }
 }
 
-/// Lets later transfers resume those of the unfinished blocks at `paths` that are still missing or
-/// pinned, and removes the others.
+/// Goes through `paths`, the files of partly received blocks. Registers those whose blocks are
+/// still missing or pinned, so that later transfers resume them, and removes the others.
 pub(crate) fn keep_partials(
     shared: &Shared,
     disk: &Arc<Disk>,
@@ -280,7 +283,7 @@ fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreErr
             {
                 let copied = copy_to_another_disk(shared, hash).map_err(to_store_error);
                 result = result.and(copied);
-                // The commit of the copy has made the original a stray.
+                // The database now lists the copy, so the original is a stray (unlisted) file.
                 delete_strays(shared, disk)?;
             }
         }
@@ -309,7 +312,8 @@ fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<(
         copy = copy.absorb(shared, &chunk)?;
     }
 
-    // A row that is marked as cache leaves a kept block kept, and a cached block cached.
+    // The move must not change whether the block is cache. `is_cache` achieves that: such a row
+    // never turns a kept copy into cache, while any other row would make a cached copy kept.
     let row = BlockRow {
         is_cache: true,
         ..copy.place(shared)?

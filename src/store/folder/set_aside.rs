@@ -210,8 +210,8 @@ impl Store {
         Ok(records.len())
     }
 
-    /// Takes over those shards that were set aside whose blocks a record refers to by now. Blocks
-    /// the thread.
+    /// Searches the damaged stores that were set aside (moved out of the way) for shards of blocks
+    /// that a record refers to by now, and moves those shards into this store. Blocks the thread.
     pub fn adopt_shards(&self) {
         for folder in self.set_aside() {
             for shelf in readable_entries(&folder.join("blocks")) {
@@ -301,14 +301,16 @@ impl Store {
                 small_writes.push(self.put_verified(block.hash, bytes));
             }
         }
+        // Errors are ignored, because those blocks merely stay missing.
         drop(Handle::current().block_on(join_all(small_writes)));
     }
 
-    /// Looks for a large block among the files that the database may not list: those on further
-    /// disks that are unchecked or inherited, and those that were set aside. Makes such a file this
-    /// node's copy. Blocks the thread.
+    /// Looks for the file of a large block where the database may not list it, and makes it this
+    /// node's copy. It searches the further disks that are not checked yet or come from an earlier
+    /// node, and the folders of damaged stores that were set aside (moved out of the way).
     ///
-    /// Returns whether the node stores the block now, or false if there is nowhere to look.
+    /// Returns whether the node stores the block now, or false if there is nowhere to look. Blocks
+    /// the thread.
     pub fn adopt(&self, hash: ContentHash) -> bool {
         let folders = self.set_aside();
         let mut disks = self.shared.disks.further();

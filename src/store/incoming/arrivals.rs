@@ -138,8 +138,8 @@ impl Arrival {
         state.over && self.readers.load(Ordering::Acquire) == 0
     }
 
-    /// Removes the files: at once if there is no transfer, else when the last transfer that goes on
-    /// for readers ends.
+    /// Removes the files of the partial block. While transfers are still running for its readers,
+    /// the files are only marked for removal.
     fn discard(&self, state: &ArrivalState) {
         for file in [&self.data, &self.outboard] {
             file.discard();
@@ -187,8 +187,9 @@ impl Arrivals {
         partial.map_or(0, |partial| partial.allocated())
     }
 
-    /// Begins a transfer, and keeps the bytes that came before. Blocks the thread while it reads
-    /// what an earlier run left.
+    /// Begins a transfer of a block, and returns the `Arrival` (the partly received files) that it
+    /// writes to. That is the open arrival if there is one, else one that resumes the files of an
+    /// earlier transfer, else a new one. Blocks the thread while it verifies earlier files.
     pub(crate) fn join(
         &self,
         shared: &Shared,
@@ -202,6 +203,8 @@ impl Arrivals {
             return Ok(arrival);
         }
 
+        // Only one block is resumed at a time, to spare the disk. Another transfer may open this
+        // block during the wait for that lock, so look again afterwards.
         let _one_at_a_time;
         let mut resumed = None;
         if self.known.lock().left.contains_key(&hash) {
@@ -259,9 +262,11 @@ impl Arrivals {
         Ok(fresh)
     }
 
-    /// Joins the open arrival of the block, if there is one of that size. Removes files of another
-    /// size, because one of the block's records states a false size. Fails if a transfer is using
-    /// those.
+    /// Adds a transfer to the block's `Arrival` (its partly received files), if that is open and
+    /// expects `size` bytes. Returns `None` if there is no such arrival.
+    ///
+    /// Partial files for another size are removed, because one of the block's records states a
+    /// false size. Fails if a transfer is using those files.
     fn join_known(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<Arrival>>, StoreError> {
         let mut known = self.known.lock();
         if known.left.get(&hash).is_some_and(|left| left.size != size)
@@ -316,8 +321,9 @@ impl Arrivals {
         }
     }
 
-    /// Ends a transfer. If it was the last one of its block, the files are kept only if they save a
-    /// later transfer some bytes.
+    /// Ends one transfer of an `arrival`, the partly received block that all its transfers share.
+    /// After the last transfer, the files stay for a later one, unless they are empty or the block
+    /// is no longer needed.
     pub(crate) fn leave(&self, arrival: &Arc<Arrival>) {
         let mut known = self.known.lock();
         let mut state = arrival.state();

@@ -80,6 +80,7 @@ impl Arriving {
                 if state.over && state.transfers == 0 {
                     return Err(Stalled);
                 }
+                // Register the wait once, so that transfers fetch this offset first.
                 reader.get_or_insert_with(|| {
                     state.progress.begin_wait(offset);
                     WaitingReader {
@@ -92,9 +93,10 @@ impl Arriving {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) | Err(_) => return Err(Stalled),
             }
-            let now = changed.borrow_and_update().groups;
-            if now != groups {
-                groups = now;
+            // Only newly written bytes extend the deadline, and other changes do not.
+            let latest_groups = changed.borrow_and_update().groups;
+            if latest_groups != groups {
+                groups = latest_groups;
                 deadline = Instant::now() + STALL_TIMEOUT;
             }
         }

@@ -44,11 +44,13 @@ impl Progress {
     pub(super) fn next(&self) -> Option<Range<u64>> {
         self.awaited
             .iter()
+            // Offset 0 comes last, as the fallback.
             .chain([&0])
             .find_map(|offset| self.gap_from(*offset))
     }
 
-    /// Returns the first missing range from the group at `offset` on, cut to the size of a request.
+    /// Returns the first range of missing bytes, searching from the start of the 16 KiB group that
+    /// contains `offset`. Returns `None` if nothing is missing from there on.
     fn gap_from(&self, offset: u64) -> Option<Range<u64>> {
         let start = self.readable(offset - offset % GROUP);
         let next_here = self
@@ -56,7 +58,9 @@ impl Progress {
             .range(start..)
             .next()
             .map_or(self.size, |(start, _)| *start);
-        let end = next_here.min((start - start % MAX_REQUEST).saturating_add(MAX_REQUEST));
+        // A request never crosses a multiple of `MAX_REQUEST`.
+        let next_boundary = (start - start % MAX_REQUEST).saturating_add(MAX_REQUEST);
+        let end = next_here.min(next_boundary);
         (start < end).then_some(start..end)
     }
 
@@ -101,8 +105,8 @@ impl Progress {
         self.here.insert(range.start, range.end);
     }
 
-    /// Returns the end of the bytes that are here from `offset` on without a gap; `offset` itself
-    /// if that byte is not here.
+    /// Returns the offset of the first byte at or after `offset` that has not arrived. All bytes
+    /// from `offset` up to there can be read.
     pub(super) fn readable(&self, offset: u64) -> u64 {
         self.here
             .range(..=offset)

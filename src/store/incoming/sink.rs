@@ -32,10 +32,13 @@ pub(super) struct Sink<'a> {
 }
 
 impl<'a> Sink<'a> {
-    /// Creates a sink for the groups from the offset `start` on.
+    /// Creates a sink that writes the verified groups (16 KiB each) of an arriving block to its
+    /// file, from the offset `start` on. A large block that is not for the cache is written with
+    /// direct I/O.
     pub(super) fn new(shared: &'a Shared, arrival: &'a Arrival, start: u64) -> Self {
         let is_large_kept_copy = arrival.size > MEDIUM && !shared.space.is_for_cache(arrival.hash);
-        // A file that was discarded has no name any more, but its readers may still need bytes.
+        // Reopening fails if the file was discarded, and so has no name any more. Its readers may
+        // still need bytes, so the sink then writes through the handle that is open already.
         let direct = is_large_kept_copy
             .then(|| arrival.data.reopen().ok())
             .flatten();
@@ -53,7 +56,9 @@ impl<'a> Sink<'a> {
     /// I/O.
     pub(super) fn push(&mut self, group: &[u8]) -> io::Result<()> {
         let offset = self.start + self.buffered.len() as u64;
-        if self.room.as_ref().is_none_or(|(_, end)| offset >= *end) {
+        // Disk space is reserved one step at a time, and released once that step is written.
+        let needs_reservation = self.room.as_ref().is_none_or(|(_, end)| offset >= *end);
+        if needs_reservation {
             self.flush()?;
             self.room = None;
             let step = STEP.min(self.arrival.size.saturating_sub(offset));

@@ -173,6 +173,7 @@ impl LogUpdate {
             LogChange::Decide(slot, batch, epoch) => self.decide(rows, *slot, batch, epoch)?,
             LogChange::Skip(slot) => self.skip(rows, *slot)?,
             LogChange::Cut(slot) => self.cut(rows, *slot)?,
+            // `lacks` is the last slot whose versions may be missing from the records.
             LogChange::Lack(slot) => self.state.lacks = self.state.lacks.max(Some(*slot)),
             LogChange::CaughtUp(slot) => {
                 if self.state.lacks.is_some_and(|lacks| lacks <= *slot) {
@@ -180,6 +181,7 @@ impl LogUpdate {
                 }
             }
             LogChange::Deliver(place, message) => self.deliver(rows, place, message)?,
+            // All slots up to this one are delivered.
             LogChange::Reach(slot) => self.state.slot = *slot,
         }
         Ok(())
@@ -188,15 +190,15 @@ impl LogUpdate {
     /// Leaves the current log, and makes the log of `founding` the current log.
     fn join(&mut self, rows: &mut Changes, founding: &Founding) -> Result<(), Error> {
         if self.id.is_nil() {
-            // The nil log has only undelivered messages, which later changes store again under the
-            // real id.
+            // The nil id means that the node had no log yet. It then has only undelivered messages,
+            // which later changes store again under the real id.
             let (first, last) = rows::key_bounds::<41>(self.id);
             for key in rows.keys_between(tables::KEPT, &first, &last)? {
                 rows.remove(tables::KEPT, &key);
             }
             rows.remove(tables::LOGS, self.id.as_bytes());
         } else {
-            // The old log keeps its messages, and loses its slots of outcomes.
+            // The old log keeps its messages, and loses the slots with verdicts on ordered writes.
             self.cut(rows, u64::MAX)?;
             self.close(rows)?;
         }
@@ -208,8 +210,8 @@ impl LogUpdate {
         Ok(())
     }
 
-    /// Ends the withholding of all messages. If a message was delivered under the id of a withheld
-    /// message, the withheld message is deleted.
+    /// Ends the withholding of this node's own messages, so that they may be sent to other nodes. A
+    /// withheld message is deleted instead if a message was delivered under its id.
     fn release(&mut self, rows: &mut Changes) -> Result<(), Error> {
         for id in std::mem::take(&mut self.state.withheld) {
             if rows.has(tables::INDEXES, &rows::message_key(self.id, id))? {
@@ -302,7 +304,8 @@ impl LogUpdate {
         Ok(())
     }
 
-    /// Deletes the decided slots of outcomes up to `last`.
+    /// Deletes the decided slots up to `last` that hold outcomes, the leader's verdicts on ordered
+    /// writes. The table `TAIL` lists those slots. Slots with messages stay.
     fn cut(&mut self, rows: &mut Changes, last: u64) -> Result<(), Error> {
         let last = last.min(self.state.decided);
         if last <= self.state.cut {
@@ -311,7 +314,8 @@ impl LogUpdate {
         for key in self.slot_keys(rows, tables::TAIL, self.state.cut, last)? {
             rows.remove(tables::TAIL, &key);
             rows.remove(tables::SLOTS, &key);
-            // The next slot continues the hash chain from the last decided slot.
+            // Keep the hash of the last decided slot, because the next slot continues the chain
+            // from it.
             if rows::position_of(&key) != self.state.decided {
                 rows.remove(tables::CHAIN, &key);
             }

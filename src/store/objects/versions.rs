@@ -156,6 +156,7 @@ impl Start {
             // Skip the key's current version, and its archived versions down to `before`.
             (None, Some(before)) => {
                 let current = index_bound(head, query.after, BEFORE_VERSIONS);
+                // Older versions sort later. The zero byte excludes the version `before` itself.
                 let archived = [&current[..], &inverted(before), &[0]].concat();
                 Self { current, archived }
             }

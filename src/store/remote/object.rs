@@ -99,8 +99,9 @@ impl RemoteObject {
             Err(error) => error.to_string(),
         };
 
-        // A missing bucket or a confused proxy says "not found" too, but then also of the marker.
-        // So the object must seem lost both before and after a good check of the marker.
+        // A missing bucket or a confused proxy says "not found" too, but then it says so of every
+        // object, including the marker that names this node. So the object counts as lost only if
+        // it seems so both before and after the marker was read successfully.
         let seems_lost = || remote.size(&name).is_ok_and(|size| size != Some(self.size));
         if seems_lost() && self.link.check_marker(self.me).is_ok() && seems_lost() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));

@@ -234,8 +234,8 @@ impl Offloader {
         let shared = &self.store.shared;
         let temporary = shared.folder.disk.temporary()?;
         for offset in (0..size).step_by(STEP) {
-            // Without --space, cache makes way only as the disk fills. Booking nothing waits for
-            // that.
+            // Extending the booking by 0 bytes only waits until excess cache is evicted. Without
+            // --space, the excess arises step by step, as the download fills the disk.
             tokio::runtime::Handle::current().block_on(booking.extend(0))?;
             let _room = shared.reserve_room(STEP as u64)?;
             let chunk = read_verified(reader, offset..size.min(offset + STEP as u64))?;

@@ -172,7 +172,8 @@ impl Store {
                 )?);
             }
 
-            // The indexes can be judged only against intact records.
+            // The indexes can be judged only against intact records. If a record is damaged, they
+            // are not compared, and pass as right.
             let damaged = checked.damaged.len();
             let are_indexes_right = damaged > 0 || checked.matches_indexes(&view)?;
             Ok(RowCheck {

@@ -96,8 +96,8 @@ impl Striping {
         }
     }
 
-    /// Returns the length of each unit of the stripe with that number: its bytes and its Merkle
-    /// proof, divided among the data shards.
+    /// Returns the length of a unit, which is one shard's share of the stripe with that number: the
+    /// stripe's bytes and its Merkle proof, divided among the data shards.
     fn unit_size(self, stripe: u64) -> usize {
         // Every stripe has room for the longest proof: its ancestors in the tree, and its own inner
         // nodes.
@@ -176,14 +176,16 @@ impl Striping {
         Ok(units.swap_remove(shard.index()))
     }
 
-    /// Rebuilds some stripes from `spans`, which has their [`Self::span`] of at least k different
-    /// shards. The stripes are not verified yet.
+    /// Rebuilds some stripes (the sections in which a block is erasure-coded) from `spans`. That
+    /// has the bytes at their [`Self::span`] in at least as many different shards as the code has
+    /// data shards. The stripes are not verified yet.
     pub fn join(
         self,
         stripes: Range<u64>,
         spans: &[(Shard, Bytes)],
     ) -> impl Iterator<Item = io::Result<Stripe>> {
         stripes.enumerate().map(move |(index, number)| {
+            // Only the last stripe of a block can be shorter than the first.
             let offset = index * self.unit_size(0);
             self.join_stripe(number, spans, offset)
         })

@@ -59,6 +59,7 @@ impl FileSystem {
         let disk = rustix::fs::statvfs(path)?;
         let size = disk.f_blocks.saturating_mul(disk.f_frsize);
         let reserve = match reserve {
+            // 5% of the disk, but at most 1 GiB.
             Reserve::Usual => (size / 20).min(1 << 30),
             Reserve::Bytes(bytes) => bytes,
         };

@@ -72,7 +72,9 @@ impl Suspect {
         spawn_blocking(move || suspect.check_now()).await?
     }
 
-    /// Does the work of [`Self::check`] on the caller's thread.
+    /// Verifies the stored bytes of the suspect on the caller's thread, and makes them a good copy
+    /// again if they are intact. Reports them to the writer if they are gone, or fail for a graver
+    /// cause than before.
     fn check_now(&self) -> io::Result<()> {
         let location = self.row.location;
         match self.verify() {
@@ -110,7 +112,8 @@ impl Suspect {
         }
 
         if let Some(serial) = self.row.object {
-            // Reading one byte shows only whether the object is gone.
+            // An object in the remote tier is not verified here. Reading one byte shows only
+            // whether it is gone, which is reported as `InvalidData`.
             let object = shared
                 .open_object(ObjectName { hash, serial }, self.row.size)
                 .map_err(io::Error::other)?;

@@ -22,6 +22,9 @@ const AT_ONCE: usize = 1024;
 
 impl Store {
     /// Returns the version of the dropped object with this GUID, if it is still here.
+    ///
+    /// A catch-up *drops* an object that other nodes lack. It stays for a day, in case it was not
+    /// really deleted.
     pub fn dropped(&self, blob: BlobId) -> Result<Option<Version>, StoreError> {
         let key = tables::key_bytes(self.key(blob));
         reading(|| {
@@ -36,6 +39,9 @@ impl Store {
 
     /// Returns the GUIDs of at most `limit` dropped objects, each with the time when it was
     /// dropped. For the next page, pass the last GUID as `after`.
+    ///
+    /// A catch-up *drops* an object that other nodes lack. It stays for a day, in case it was not
+    /// really deleted.
     pub fn dropped_page(
         &self,
         after: Option<BlobId>,
@@ -72,6 +78,9 @@ impl Store {
 
     /// Deletes dropped objects when they expire, or sooner if the node needs the room.
     /// `trusted_time` returns the current time, or `None` if the time is in doubt. Never returns.
+    ///
+    /// A catch-up *drops* an object that other nodes lack. It stays for a day, in case it was not
+    /// really deleted.
     pub async fn watch_dropped(self, trusted_time: impl Fn() -> Option<WallTime>) {
         let ticks_per_search = EXPIRY_INTERVAL.as_secs() / ROOM_INTERVAL.as_secs();
         for tick in (0..ticks_per_search).cycle() {
@@ -92,6 +101,9 @@ impl Store {
 
     /// Deletes the dropped objects that have expired at `now`. While the node needs room, it
     /// deletes the others too.
+    ///
+    /// A catch-up *drops* an object that other nodes lack. It stays for a day, in case it was not
+    /// really deleted.
     async fn expire_dropped(&self, now: Option<WallTime>) -> Result<(), StoreError> {
         let mut page = self.dropped_page(None, AT_ONCE)?;
         while let Some(&(last, _)) = page.last() {

@@ -162,10 +162,12 @@ fn index_record(
         return;
     };
     count_guest_bytes(action, blob, record, usage);
+    // Index a tombstone by the floor (a log and a timestamp) at which it may be removed.
     if let Some(floor) = record.collected_at() {
         let key = tables::collectable_bytes(floor, blob);
         rows.apply(action, tables::COLLECTABLE, &key, ());
     }
+    // Hidden records are internal, such as the parts of uploads, and appear in no listing of blobs.
     if blob.is_hidden() {
         index_hidden_record(rows, action, blob, record);
         return;

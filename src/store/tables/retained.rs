@@ -28,8 +28,9 @@ pub(crate) fn row_of(version: &Version) -> Vec<u8> {
     [&ContentHash::of(&encoded).tag()[..], &encoded].concat()
 }
 
-/// Returns a copy of a version without its lists of blocks, parts, headers and tags. The rows of
-/// all blocks but the first store this outline, because whole versions could take gigabytes.
+/// Returns a copy of a version without its lists of blocks, parts, headers and tags. Each retained
+/// block of an overwritten version has a row with that version. All but the first store only this
+/// outline, because whole versions could take gigabytes.
 pub(crate) fn outline_of(version: &Version) -> Version {
     let mut outline = version.clone();
     if let Content::Payload(payload) = &mut outline.content {
@@ -67,7 +68,7 @@ fn is_stored_whole(view: &View, version: &Version) -> Result<bool, Error> {
 }
 
 impl Store {
-    /// Returns the newest version of a blob, live or covered, whose blocks are all here.
+    /// Returns the newest version of a blob, live or overwritten, whose blocks are all here.
     pub fn surviving_version(&self, blob: BlobId) -> Result<Option<Version>, StoreError> {
         reading(|| {
             let view = self.shared.view()?;

@@ -272,6 +272,7 @@ pub(crate) fn rebuild_derived_rows(
 
     // Treat the records as new, one page of them in each commit.
     let guards = Guards::default();
+    // The first page begins at the least possible key.
     let mut next_start = Some([0; 24]);
     while let Some(start) = next_start {
         let memtables = Memtables::default();

@@ -42,7 +42,8 @@ pub(crate) fn kept(view: &View, hasher: &SketchHasher) -> Result<Option<Summary>
     Ok(Some(summary))
 }
 
-/// Removes the summary at the beginning of a checkpoint.
+/// Removes the stored summary of the records at the beginning of a checkpoint, which will make it
+/// outdated. It is the only row of its table, with the key 0.
 pub(crate) fn remove(checkpoint: &WriteTransaction) -> Result<(), Error> {
     checkpoint
         .open_table(tables::SUMMARY.definition)?
@@ -50,8 +51,9 @@ pub(crate) fn remove(checkpoint: &WriteTransaction) -> Result<(), Error> {
     Ok(())
 }
 
-/// Stores the summary of `view` in a checkpoint that has all rows of that view. Does nothing in a
-/// small database.
+/// Stores the summary of `view` (the hashes of its records, for anti-entropy) in a checkpoint that
+/// has all rows of that view. Does nothing in a small database, where a start can quickly compute
+/// it.
 pub(crate) fn keep(
     view: &View,
     hasher: &SketchHasher,

@@ -18,9 +18,9 @@ use crate::{Store, reading, tables};
 
 type Key = [u8; 38];
 
-/// Returns the key of a hidden record in the index, or `None` unless one of its versions is an
-/// upload or a part. All versions count, because after a recovery a tombstone may be the winner and
-/// hide a part.
+/// Returns the key of a record in the index of unfinished uploads, or `None` unless one of its
+/// versions is an upload or a part. All versions count, because after a recovery a tombstone may be
+/// the winner and hide a part.
 pub(crate) fn index_key(blob: BlobId, record: &Record) -> Option<Key> {
     let (upload, number) = record
         .versions()
@@ -112,6 +112,7 @@ impl Store {
                 break;
             }
             let (_, number) = decode_key(row_key.value());
+            // The range includes `after` itself.
             if number == after {
                 continue;
             }

@@ -32,7 +32,7 @@ struct Written {
 }
 
 impl Spill {
-    /// Begins a block of at least so many bytes.
+    /// Creates the temporary files for a block of at least `bytes` bytes, on a disk that has room.
     pub(crate) fn new(shared: &Shared, bytes: u64) -> io::Result<Self> {
         let mut tried = Vec::new();
         shared
@@ -96,7 +96,8 @@ impl Spill {
         Ok(())
     }
 
-    /// Makes the block durable after its last buffer. The caller queues the row.
+    /// Gives the complete block's files their final names, durably. If that fails, copies the block
+    /// to another disk and tries again. Returns the block's row, which the caller must queue.
     pub(crate) fn place(mut self, shared: &Arc<Shared>) -> io::Result<BlockRow> {
         loop {
             let Self { written, tree } = self;
@@ -134,13 +135,15 @@ impl Written {
     /// back, or no longer match their checksum.
     fn copy_to(&self, shared: &Shared, disk: &Arc<Disk>) -> io::Result<Option<Spill>> {
         let mut spill = Spill::on(disk)?;
-        while let rest @ 1.. = self.length - spill.length() {
+        while spill.length() < self.length {
+            let rest = self.length - spill.length();
             let length = usize::try_from(rest).map_or(TREELESS_MAX, |rest| rest.min(TREELESS_MAX));
             let Ok(buffer) = self.data.file.rescue(spill.length(), length) else {
                 return Ok(None);
             };
             spill.append(shared, &buffer)?;
         }
-        Ok((spill.written.checksum.finalize() == self.checksum.finalize()).then_some(spill))
+        let is_intact = spill.written.checksum.finalize() == self.checksum.finalize();
+        Ok(is_intact.then_some(spill))
     }
 }

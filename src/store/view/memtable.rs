@@ -38,6 +38,8 @@ struct VersionedKey {
 }
 
 impl VersionedKey {
+    /// Creates the key for the row that `commit` has written at `key`. Its `prefix` is the first 8
+    /// bytes of `key`, padded with zeros.
     fn new(key: Bytes, commit: u64) -> Self {
         let mut prefix = [0; 8];
         let length = key.len().min(prefix.len());

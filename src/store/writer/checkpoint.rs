@@ -126,6 +126,7 @@ pub(crate) fn put(
     let view = Memtables::of(Arc::clone(rows), u64::MAX).view(|| database.begin_read())?;
     summary::remove(&transaction)?;
 
+    // `room` is how many more bytes the current commit may change.
     let mut room = commit_bytes;
     for (table, rows) in rows.tables() {
         let mut rows = rows.peekable();

@@ -351,8 +351,8 @@ impl<'guards> Batch<'guards> {
         self.stop_retaining_if_gone(hash)
     }
 
-    /// Deletes the bytes of a condemned block. A small block is deleted in this commit, and a file
-    /// after it.
+    /// Deletes the bytes of a block that the caller has marked as being deleted (condemned). A
+    /// small block is deleted in this commit, and a file after it.
     fn remove_bytes(&mut self, disk: DiskId, removal: Removal) -> Result<(), Error> {
         self.outcome.deleted.push(removal.hash);
         match removal.size {
@@ -400,8 +400,8 @@ impl<'guards> Batch<'guards> {
         if self.references(hash)?.are_durable() {
             return Ok(());
         }
-        // Another thread may guard the block at any time, so `condemn` checks for guards under its
-        // lock.
+        // The block of an overwritten version may stay as cache, for readers at other nodes.
+        // Otherwise `condemn` marks it as being deleted, unless another thread is using it.
         let must_stay = self.keep_covered(hash)? || !self.guards.condemn(hash);
         if must_stay {
             self.rows.insert(tables::UNREFERENCED, &hash.0, ());

@@ -53,6 +53,8 @@ impl Committer {
     /// Makes the first commit of a generation, which stores the node's `identity` and the
     /// `meta_rows` for [`crate::tables::META`]. The blocks in `released` are deleted unless
     /// something refers to them.
+    ///
+    /// A generation lasts from one opening of the database to the next.
     pub(crate) fn begin_generation(
         &mut self,
         identity: Identity,
@@ -254,6 +256,7 @@ impl Committer {
                     }
                 }
                 Request::Meta(name, value, _) => changes.set_meta(name, value),
+                // Blocks were added above, and eviction follows below. The others change no rows.
                 Request::Block(..)
                 | Request::Reopen(_)
                 | Request::Checkpoint(_)
@@ -375,8 +378,8 @@ impl Committer {
         Ok(())
     }
 
-    /// Leaves notes for the upkeep of each online disk: its new strays, and whether it has received
-    /// files.
+    /// Leaves notes for the background work of each online disk: which of its files the database no
+    /// longer lists there (strays), and whether it has received files.
     fn note_chores(&self, outcome: &Outcome) {
         for (disk, hash) in &outcome.strays {
             if let Some(disk) = self.shared.online_disk(*disk) {
@@ -425,8 +428,8 @@ fn log_damage(outcome: &Outcome) {
     }
 }
 
-/// Unlinks the block files that a commit has removed, and ends the garbage collection of its
-/// blocks. Files on an offline disk become strays when that disk returns.
+/// Unlinks the block files that a commit has removed, and then lets their blocks be stored again.
+/// Files on an offline disk are left, and are cleaned up when that disk returns.
 pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
     for (disk, removal) in &outcome.removals {
         if let Some(disk) = shared.online_disk(*disk) {

@@ -42,6 +42,7 @@ const SOURCE_GONE: u8 = 16;
 /// Appends the encoding of `outcomes` to `bytes`.
 pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
     write_number(bytes, outcomes.period);
+    // One byte says whether a floor (the stamp up to which tombstones are removed) follows.
     match outcomes.floor {
         Some(Floor { log, stamp }) => {
             bytes.push(1);

@@ -23,8 +23,8 @@ use crate::{Shared, tables};
 const MAX_PASSED: usize = 2048;
 
 impl Batch<'_> {
-    /// Evicts about the `excess` bytes from each disk: first cached copies, and then spare files of
-    /// offloaded blocks.
+    /// Evicts about the `excess` bytes from each disk: first cached copies, and then spare files,
+    /// which are the local files of blocks that the remote tier has too.
     pub(crate) fn evict(&mut self, excess: &Excess, shared: &Shared) -> Result<(), Error> {
         let space = &shared.space;
         for &(disk, bytes) in excess {
@@ -42,7 +42,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Deletes a cached copy. The caller must have condemned the block.
+    /// Deletes a cached copy. The caller must have marked the block as being deleted, with
+    /// `Guards::condemn_files`.
     pub(super) fn remove_cache(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let removal = Removal {
             hash,
@@ -53,10 +54,11 @@ impl Batch<'_> {
         self.lose_copy(hash, size)
     }
 
-    /// Moves the clock's hand through the blocks in `table`, and evicts them with `remove` until
-    /// `bytes` are freed. If `disk` is given, only its blocks are evicted.
+    /// Evicts blocks in `table` with `remove` until `bytes` are freed. If `disk` is given, only its
+    /// blocks are evicted. Returns how many of the bytes could not be freed.
     ///
-    /// Returns how many of the bytes could not be freed.
+    /// This is the CLOCK algorithm: a hand cycles through the hashes, and spares a block once if it
+    /// was read recently.
     fn sweep(
         &mut self,
         table: ByHash,
@@ -81,8 +83,9 @@ impl Batch<'_> {
             }
 
             let was_read = space.read.remove(&hash).is_some();
+            // Late in the sweep no block is spared, so that the sweep frees something.
             let gets_second_chance = was_read && passed < MAX_PASSED / 2;
-            // A guarded block cannot be condemned, and stays.
+            // `condemn_files` marks the block as being deleted, and refuses if it is in use.
             if !gets_second_chance && self.guards.condemn_files(hash) {
                 remove(self, hash, size)?;
                 bytes = bytes.saturating_sub(size);

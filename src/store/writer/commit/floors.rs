@@ -18,7 +18,8 @@ pub(super) const TOMBSTONE_BYTES: u64 = 400;
 const EXPIRY: ContentHash = ContentHash([0; 32]);
 
 impl Batch<'_> {
-    /// Stores the floors in `persist`, and logs if it drops records. If it ends a catch-up,
+    /// Stores the floors in `persist`: the timestamps up to which garbage collection removes
+    /// tombstones. Also logs if `persist` drops records. If it ends a catch-up with the log,
     /// releases the blocks that wait for archived records which will never come.
     pub(super) fn apply_floors(&mut self, persist: &Persist) -> Result<(), Error> {
         if let Some(floors) = &persist.floors {
@@ -42,6 +43,10 @@ impl Batch<'_> {
 
     /// Releases the retained blocks of versions below the floors that still wait for their archived
     /// records. After a catch-up, such a record is either here or was deleted for good.
+    ///
+    /// A record retains the blocks of an overwritten version until the record that archives this
+    /// version arrives. A *floor* is the timestamp up to which a log's tombstones are removed, so
+    /// below it the deletion of an archived record may have left no trace.
     fn release_after_catch_up(&mut self) -> Result<(), Error> {
         let floors = self.rows.meta(tables::FLOORS)?.unwrap_or_default();
         let mut ended_waits = Vec::new();
@@ -62,8 +67,11 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Saves the object that a catch-up is about to drop with `change`, and retains its blocks
-    /// until it expires. Does nothing if the record loses no object.
+    /// Saves the object that `change` removes, and retains its blocks until it expires. Does
+    /// nothing if the record loses no object.
+    ///
+    /// A catch-up *drops* an object that other nodes lack, because it was presumably deleted while
+    /// this node was away. It is saved in case that is wrong.
     pub(super) fn keep_dropped(
         &mut self,
         change: &RecordChange,
@@ -86,7 +94,8 @@ impl Batch<'_> {
         self.retain(&key, version, EXPIRY)
     }
 
-    /// Deletes a dropped object for good, and releases its blocks.
+    /// Deletes for good an object that a catch-up has dropped and saved for a while, and releases
+    /// its blocks.
     pub(crate) fn forget_dropped(&mut self, key: &KeyBytes) -> Result<(), Error> {
         if self.rows.has(tables::DROPPED, key)? {
             self.outcome.usage.dropped = self.outcome.usage.dropped.saturating_sub(1);

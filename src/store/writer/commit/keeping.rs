@@ -19,10 +19,12 @@ impl Batch<'_> {
         change: KeepingChange,
     ) -> Result<(), Error> {
         match change {
+            // A cached copy becomes a kept one, which is never evicted.
             KeepingChange::Keep => {
                 self.unmark_cache(hash)?;
             }
             KeepingChange::HandOff(piece, names) => self.hand_off(hash, piece, names)?,
+            // Garbage collection must leave the block alone until `Collect`.
             KeepingChange::Defer => {
                 if self.has_piece(hash)? {
                     self.rows.insert(tables::DEFERRED, &hash.0, ());
@@ -45,8 +47,9 @@ impl Batch<'_> {
     /// Gives up a piece of a block that other nodes now keep: a whole copy becomes cache, and a
     /// shard is deleted.
     ///
-    /// Does nothing if the piece is still needed here, or if the records that name the block have
-    /// changed since the replicas `confirmed` their pieces.
+    /// `confirmed` is a digest of the records that referred to the block when the replicas
+    /// confirmed their pieces. Does nothing if those records have changed since, or if the piece is
+    /// still needed here.
     fn hand_off(&mut self, hash: ContentHash, piece: Piece, confirmed: Names) -> Result<(), Error> {
         // A cache guard does not prevent a handoff.
         let references = retention::References {
@@ -92,8 +95,8 @@ impl Batch<'_> {
         Ok(stays)
     }
 
-    /// Adds a block that was fetched only for readers. It becomes cache, unless it is pinned or
-    /// replaces a kept copy or a kept suspect.
+    /// Adds a block that was fetched only for readers. It becomes evictable cache, unless an
+    /// undecided write has pinned it, or it replaces a copy (intact or damaged) that was not cache.
     pub(crate) fn add_cached_block(&mut self, row: &BlockRow) -> Result<(), Error> {
         let hash = row.hash;
         let suspect = self.suspect(hash)?.map(|suspect| LocalCopy {
@@ -141,6 +144,7 @@ impl Batch<'_> {
         self.update_disk_usage(self.disk_of(hash)?, |usage| {
             usage.cached_bytes = usage.cached_bytes.saturating_sub(size)
         });
+        // The end of the commit queues the block for the remote tier, if it is still here then.
         self.newly_kept.push(hash);
         Ok(true)
     }

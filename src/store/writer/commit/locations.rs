@@ -63,8 +63,8 @@ impl Batch<'_> {
         }
     }
 
-    /// Applies `change` to the usage of a further disk. The data folder has no such entry, and
-    /// neither has a disk without files.
+    /// Applies `change` to the usage counters of `disk`, and removes them if the disk has no files
+    /// left. Does nothing for the data folder, because only further disks have such counters.
     pub(super) fn update_disk_usage(&mut self, disk: DiskId, change: impl FnOnce(&mut DiskUsage)) {
         if disk != DiskId::FOLDER {
             change(self.outcome.usage.disks.entry(disk).or_default());
@@ -95,13 +95,16 @@ impl Batch<'_> {
                     // The database lists this very file.
                     continue;
                 }
+                // Another disk has the block's file.
                 Reason::Replaced
             } else if self.rows.lacks(hash)? || self.rows.is_pinned(hash)? {
                 // The node needs this block, and has no other copy of it.
                 continue;
             } else if online.is_taken_over() {
+                // The operator has allowed deleting the unknown files of an earlier node.
                 Reason::GivenUp
             } else {
+                // No record refers to the block.
                 Reason::Unnamed
             };
 

@@ -38,8 +38,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Passes the next page of the blocks from before the remote tier to
-    /// [`Self::queue_newly_kept`].
+    /// Takes the next page of the blocks that were stored before the remote tier was attached, and
+    /// notes them for [`Self::queue_newly_kept`], which queues their upload.
     fn adopt_existing_blocks(&mut self) -> Result<(), Error> {
         let Some(start) = self.remote().unseen else {
             return Ok(());
@@ -75,8 +75,8 @@ impl Batch<'_> {
         self.mark_spare(name.hash, size)
     }
 
-    /// Queues for upload to the remote tier the block files that this commit has made kept copies.
-    /// Each gets a new serial.
+    /// Queues for upload to the remote tier the block files that this commit has made kept copies,
+    /// as opposed to cache. Each gets a new serial number, which is part of its object's name.
     pub(super) fn queue_newly_kept(&mut self) -> Result<(), Error> {
         if self.outcome.usage.remote.is_none() {
             return Ok(());
@@ -199,6 +199,7 @@ impl Batch<'_> {
             return Ok(true);
         }
 
+        // The object is damaged, or the remote tier cannot be relied on. Stop using the object.
         let name = ObjectName { hash, serial };
         tracing::error!(
             %name,
@@ -210,6 +211,8 @@ impl Batch<'_> {
         // against which it was verified.
         self.cancel_deletion(name)?;
         self.newly_kept.push(hash);
+        // The block stays readable only if it has a local file, and the damage was not in that
+        // file.
         Ok(is_object_damaged && has_file)
     }
 
@@ -246,7 +249,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Removes a block from the list of spare files, if it is there.
+    /// Removes a block from the list of spare files, if it is there. A spare file is the evictable
+    /// local file of a block that is also in the remote tier.
     fn unmark_spare(&mut self, hash: ContentHash) -> Result<(), Error> {
         if let Some(size) = self.take(tables::SPARE, hash)? {
             self.remote().spare_bytes -= size;

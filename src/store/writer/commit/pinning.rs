@@ -13,7 +13,8 @@ use super::Batch;
 use crate::tables;
 
 impl Batch<'_> {
-    /// Stores or removes the pin of an undecided write.
+    /// Stores or removes a pin: a durable promise to keep a block until the log has decided the
+    /// write that needs it.
     pub(super) fn change_pin(&mut self, change: PinChange) -> Result<(), Error> {
         match change {
             PinChange::Add(Pin {

@@ -40,7 +40,8 @@ impl Batch<'_> {
                 self.add_live_reference(key, hash, size)?;
             }
         }
-        // Decide what to retain before the old references end, because retained blocks keep theirs.
+        // The blocks of an overwritten version may have to be retained for a while. Decide that
+        // before the old references end, because retained blocks keep theirs.
         for covered in retention::removed_versions(old, new) {
             if let Some(awaited) = self.awaited_by(key, covered, new)? {
                 self.retain(key, covered, awaited)?;
@@ -62,8 +63,12 @@ impl Batch<'_> {
         hash: ContentHash,
         size: u64,
     ) -> Result<(), Error> {
-        self.rows
-            .insert(tables::REFERENCES, &tables::reference_key(hash, key), true);
+        let is_live = true;
+        self.rows.insert(
+            tables::REFERENCES,
+            &tables::reference_key(hash, key),
+            is_live,
+        );
         if self.has_piece(hash)? {
             // Whatever is stored of the block is no longer garbage.
             self.candidates.remove(&hash);
@@ -81,16 +86,22 @@ impl Batch<'_> {
     /// Notes that no live version of the record at `key` names a block any more. The reference
     /// stays if the record retains the block.
     fn end_live_reference(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
-        // The record no longer needs this block, so its older blocks must not wait for it.
+        // The record no longer needs this block, so the blocks of its overwritten versions must not
+        // wait for it to arrive.
         self.release(key, hash)?;
-        self.rows
-            .insert(tables::REFERENCES, &tables::reference_key(hash, key), false);
+        let is_live = false;
+        self.rows.insert(
+            tables::REFERENCES,
+            &tables::reference_key(hash, key),
+            is_live,
+        );
         self.remove_reference_if_unused(key, hash)?;
         self.update_missing(hash)
     }
 
-    /// Removes the reference from the record at `key` to a block, unless a live version names the
-    /// block or the record retains it. Several versions of one record may share a block.
+    /// Removes the reference from the record at `key` to a block, unless a live version lists the
+    /// block, or the record retains it for an overwritten version. Several versions of one record
+    /// may share a block.
     fn remove_reference_if_unused(
         &mut self,
         key: &KeyBytes,
@@ -194,8 +205,9 @@ impl Batch<'_> {
         })
     }
 
-    /// Returns what must arrive before the blocks of `covered` may be deleted: the hash of a block,
-    /// or the token of an archived record. Returns `None` if they may be deleted now.
+    /// Returns what must arrive before the blocks of the overwritten version `covered` may be
+    /// deleted: the hash of a block, or a token that stands for the record which archives that
+    /// version. Returns `None` if they may be deleted now.
     ///
     /// `new` is the record at `key`, which no longer has the version `covered`.
     fn awaited_by(
@@ -216,8 +228,9 @@ impl Batch<'_> {
         )
     }
 
-    /// Makes the record at `key` retain the stored blocks of the version `covered`, until `awaited`
-    /// has arrived.
+    /// Makes the record at `key` retain the stored blocks of the overwritten version `covered`,
+    /// which protects them from garbage collection until `awaited` has arrived. `awaited` is the
+    /// hash of a block of the new version, or a token that stands for another event.
     pub(super) fn retain(
         &mut self,
         key: &KeyBytes,
@@ -249,7 +262,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Returns the covered version for which the record at `key` retains a block.
+    /// Returns the overwritten version for whose sake the record at `key` retains a block.
     fn retained_version(
         &self,
         key: &KeyBytes,
@@ -261,11 +274,11 @@ impl Batch<'_> {
         Ok(row.and_then(|row| retained::version_of(row.value())))
     }
 
-    /// Stores the covered `version` for which the record at `key` retains a block.
+    /// Stores the overwritten `version` for whose sake the record at `key` retains a block.
     ///
-    /// If several covered versions share the block, the latest replaces the others. But a version
-    /// with an id does not replace a null version, because [`retention::still_waits`] needs the
-    /// latter.
+    /// If several overwritten versions share the block, the latest replaces the others. But a null
+    /// version (one without a version id) is replaced only by another null version, because
+    /// [`retention::still_waits`] needs it.
     fn store_retained_version(
         &mut self,
         key: &KeyBytes,
@@ -301,7 +314,8 @@ impl Batch<'_> {
         Ok(!self.rows_retaining(key, hash)?.is_empty())
     }
 
-    /// Returns the keys of the rows by which the record at `key` retains a block.
+    /// Returns the keys of the rows by which the record at `key` retains a block of an overwritten
+    /// version. There is one row for each arrival that the block waits for.
     ///
     /// The record's rows are grouped by what they wait for, so this looks for the block once in
     /// each group.
@@ -330,7 +344,8 @@ impl Batch<'_> {
         }
     }
 
-    /// Releases the blocks that any record retains until the block `awaited` has arrived.
+    /// Makes all records release the blocks of overwritten versions that they have retained until
+    /// the block `awaited` arrives.
     pub(super) fn release_in_all_records(&mut self, awaited: ContentHash) -> Result<(), Error> {
         for referrer in self.referrers(awaited)? {
             self.release(&referrer.key, awaited)?;
@@ -338,7 +353,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Releases the blocks that the record at `key` retains until `awaited` has arrived.
+    /// Releases the blocks of overwritten versions that the record at `key` has protected from
+    /// garbage collection until `awaited` arrives.
     pub(super) fn release(&mut self, key: &KeyBytes, awaited: ContentHash) -> Result<(), Error> {
         for hash in self.blocks_waiting_for(key, awaited)? {
             self.release_block(key, awaited, hash)?;
@@ -346,8 +362,9 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Ends the wait of the retained block `hash` for `awaited`. The record at `key` goes on
-    /// retaining the block if it also waits for something else.
+    /// Notes that the block `hash`, which the record at `key` retains for an overwritten version,
+    /// no longer waits for `awaited`. The record goes on retaining the block if that also waits for
+    /// something else.
     fn release_block(
         &mut self,
         key: &KeyBytes,
@@ -365,8 +382,9 @@ impl Batch<'_> {
         self.remove_reference_if_unused(key, hash)
     }
 
-    /// If the `record` of `blob` archives a version of an object, releases the blocks that the
-    /// object's own record has retained until this record arrives.
+    /// If the `record` of `blob` is the archived form of an object's overwritten version, releases
+    /// that version's blocks in the object's own record. That record has retained them, to protect
+    /// them from garbage collection until this one arrives.
     pub(super) fn release_if_archived(
         &mut self,
         blob: BlobId,
@@ -389,11 +407,12 @@ impl Batch<'_> {
         self.release_archived_loser(&object_key, blob, record)
     }
 
-    /// Releases the blocks of an object's null version, if the `record` of `blob` archives that
-    /// version as the loser of a conflict.
+    /// Handles an object's null version (the one without a version id) that has lost a conflict. If
+    /// the `record` of `blob` archives that version, the object's record at `object_key` stops
+    /// retaining its blocks.
     ///
-    /// Such a loser is archived under an id made from its stamp, while its blocks wait for the
-    /// record with the null id.
+    /// This needs a step of its own: the blocks wait for the archived record with the null id, but
+    /// a loser is archived under an id made from its stamp.
     fn release_archived_loser(
         &mut self,
         object_key: &KeyBytes,
@@ -415,10 +434,10 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Makes all records stop retaining a block whose copy was lost, because nothing is left to
-    /// retain.
+    /// Handles the loss of a block's copy: records that retain the block for an overwritten version
+    /// stop doing so, because nothing is left to protect.
     ///
-    /// If a shard or a suspect of the block remains, the references stay, and the block only
+    /// If a shard or a damaged copy of the block remains, the references stay, and the block only
     /// becomes a candidate for garbage collection.
     pub(super) fn stop_retaining_if_gone(&mut self, hash: ContentHash) -> Result<(), Error> {
         if self.has_piece(hash)? {

@@ -116,6 +116,8 @@ impl Batch<'_> {
 
     /// Unlists the shards of each candidate for garbage collection that nothing refers to any more,
     /// so that their files are deleted.
+    ///
+    /// A block is a candidate if this commit may have removed its last reference.
     pub(super) fn unlist_garbage_shards(&mut self) -> Result<(), Error> {
         if !self.lists_shards() {
             return Ok(());

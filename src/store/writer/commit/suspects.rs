@@ -17,10 +17,11 @@ use crate::suspects::SuspectRow;
 use crate::tables::{self, inline};
 
 impl Batch<'_> {
-    /// Acts on a report that the copy of a block is damaged. The copy no longer counts as here, and
-    /// whatever is left of its bytes stays as a suspect.
+    /// Acts on a report that the copy of a block is damaged. The copy no longer counts as stored.
+    /// Whatever is left of its bytes stays as a *suspect*, which may be repaired later.
     ///
-    /// `may_evict_spares` says whether the remote tier can be relied on.
+    /// `may_evict_spares` says whether the remote tier can be relied on, so that a damaged local
+    /// file of an offloaded block may be deleted.
     pub(crate) fn on_damage_report(
         &mut self,
         hash: ContentHash,
@@ -73,6 +74,7 @@ impl Batch<'_> {
     /// replaced the damaged copy since the report.
     fn is_about_current_copy(&self, hash: ContentHash, evidence: &Evidence) -> Result<bool, Error> {
         Ok(match evidence {
+            // A small block has no location to compare, so check its bytes again.
             Evidence::Inline => match inline::get(&self.rows, hash)? {
                 Some(bytes) => ContentHash::of(&bytes) != hash,
                 None => true,
@@ -86,8 +88,8 @@ impl Batch<'_> {
         })
     }
 
-    /// Acts on a report about a block that does not count as here: adds, updates or removes its
-    /// suspect.
+    /// Acts on a damage report about a block that has no good copy here. Adds, updates or removes
+    /// the block's suspect: the row for a copy that has failed a read or a check.
     fn update_suspect(&mut self, hash: ContentHash, evidence: &Evidence) -> Result<(), Error> {
         let Some(suspect) = self.suspect(hash)? else {
             // An unlisted file of a block that this node lacks becomes a suspect.
@@ -111,6 +113,7 @@ impl Batch<'_> {
                 self.forget_suspect(hash);
                 self.stop_retaining_if_gone(hash)
             }
+            // The report is about another copy, or says nothing new.
             Evidence::File(..)
             | Evidence::NoFile(_)
             | Evidence::Inline
@@ -119,8 +122,8 @@ impl Batch<'_> {
         }
     }
 
-    /// Removes a block's suspect, if it has one, because a verified copy has arrived at `location`.
-    /// Disposes of the suspect's bytes.
+    /// Removes a block's suspect (a copy that has failed a read or a check), if it has one, because
+    /// a verified copy has arrived at `location`. Disposes of the suspect's bytes.
     pub(super) fn replace_suspect(
         &mut self,
         hash: ContentHash,
@@ -131,8 +134,8 @@ impl Batch<'_> {
         };
         self.forget_suspect(hash);
 
-        // If a kept piece's block is no longer marked as damaged, the repair has finished without
-        // this piece.
+        // If the block is no longer marked as damaged, the repair has finished without this piece,
+        // which therefore counts as a late return. A cached copy never sets that mark.
         let block = self.block_of_shard(hash)?.unwrap_or(hash);
         if !suspect.is_cache && !self.rows.has(tables::DAMAGED, &block.0)? {
             self.outcome.late_returns += 1;
@@ -144,13 +147,15 @@ impl Batch<'_> {
             // Overwrite the suspect object with the new copy.
             self.queue_upload(ObjectName { hash, serial }, suspect.size);
         } else if suspect.location.disk != location.disk {
-            // On the same disk, the new file has replaced the old file already.
+            // The old file is on another disk, and must be deleted there. On the same disk, the new
+            // file has replaced it already.
             self.outcome.strays.push((suspect.location.disk, hash));
         }
         Ok(())
     }
 
-    /// Deletes a block's suspect with its bytes, unless something refers to the block or guards it.
+    /// Deletes a block's suspect (a copy that has failed a read or a check) with its bytes, unless
+    /// something refers to the block or still uses it.
     pub(super) fn delete_suspect_if_garbage(&mut self, hash: ContentHash) -> Result<(), Error> {
         let Some(suspect) = self.suspect(hash)? else {
             return Ok(());
