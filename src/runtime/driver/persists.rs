@@ -41,7 +41,7 @@ struct Queued {
     persist: Persist,
     /// What to announce once it is durable.
     events: Vec<EventData>,
-    /// Protects the blocks that the persist guards, until it is written.
+    /// Protects the blocks that the persist pins, until it is written.
     guards: Vec<BlockGuard>,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Submitted {
     pub(super) events: Vec<EventData>,
     result: oneshot::Receiver<Result<(), StoreError>>,
     submitted_at: Instant,
-    _pins: Vec<BlockGuard>,
+    _guards: Vec<BlockGuard>,
 }
 
 impl Persists {
@@ -154,7 +154,7 @@ impl Persists {
             events: queued.events,
             result,
             submitted_at: Instant::now(),
-            _pins: queued.guards,
+            _guards: queued.guards,
         });
         room.persist(queued.persist, reply);
     }

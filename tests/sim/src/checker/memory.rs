@@ -218,14 +218,14 @@ impl Checker {
 
     /// The bytes that can be read from disks on which a version names them that is expected to
     /// stay.
-    pub(crate) fn claimed<'a>(
+    pub(crate) fn referenced<'a>(
         &self,
         disks: impl Iterator<Item = &'a Platter>,
     ) -> BTreeSet<ContentHash> {
         let expected = self.expected();
         let mut pieces = BTreeMap::<_, Vec<_>>::new();
         for disk in disks {
-            for hash in claimed(disk, &expected) {
+            for hash in referenced(disk, &expected) {
                 let whole = disk.is_sound(hash).then_some(Piece::Whole);
                 pieces
                     .entry(hash)
