@@ -37,7 +37,7 @@ enum Guard {
 }
 
 impl Kept {
-    /// Describes a file of one block, which `stored` pins at this node.
+    /// Describes a file of one block, which `stored` guards at this node.
     pub(crate) fn here(extent: Extent, stored: Stored) -> Self {
         Self {
             extent,

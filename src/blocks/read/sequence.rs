@@ -72,9 +72,9 @@ struct Progress {
     _announcement: Option<Announcement>,
 }
 
-/// Returns a step for each block that holds bytes of the range `wanted` of the file, and pins these
-/// blocks.
-fn pin_steps(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<Step> {
+/// Returns a step for each block that holds bytes of the range `wanted` of the file, and guards
+/// these blocks.
+fn guarded_steps(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<Step> {
     let mut steps = VecDeque::new();
     for (segment, range_in_file) in file.extent.segments_in(wanted.clone()) {
         let start = wanted.start.max(range_in_file.start) - range_in_file.start;
@@ -82,7 +82,7 @@ fn pin_steps(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<Step
         steps.push_back(Step {
             segment,
             range: start..end,
-            _pin: reader.blocks().store.guard_for_reader(segment.block.hash),
+            _guard: reader.blocks().store.guard_for_reader(segment.block.hash),
         });
     }
     steps
@@ -90,7 +90,7 @@ fn pin_steps(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<Step
 
 impl ReadStart {
     /// Finds the segment of `file` in which `range` begins. If the file has a list of blocks, also
-    /// pins the blocks of that range.
+    /// guards the blocks of that range.
     pub(super) fn new(reader: &Reader, file: &File, range: &Range<u64>) -> Self {
         let Some(first_in_list) = file.extent.list.as_slice().first() else {
             // A file without a list is one plain block.
@@ -105,7 +105,7 @@ impl ReadStart {
             };
         };
 
-        let steps = pin_steps(reader, file, range);
+        let steps = guarded_steps(reader, file, range);
         let (segment, range_in_segment) = match steps.front() {
             Some(step) => (step.segment, step.range.clone()),
             // The range touches no block.
@@ -142,7 +142,7 @@ impl Sequence {
     ) -> impl Stream<Item = io::Result<Bytes>> + use<> {
         // Each step is one block to read, and protects it from garbage collection. Create the new
         // steps before those from the opening are dropped, so that the protection has no gap.
-        let steps = pin_steps(&self.reader, &self.file, &range);
+        let steps = guarded_steps(&self.reader, &self.file, &range);
         let opened_segment = self.first_steps.take().pop_front().map(|step| step.segment);
 
         let chunks = match steps.front() {

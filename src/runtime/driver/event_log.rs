@@ -63,6 +63,7 @@ impl EventLog {
 }
 
 /// Writes the log line for an event. `names` supplies the names of members.
+#[expect(clippy::too_many_lines, reason = "one arm for each event")]
 fn log(event: &Event, names: &Names) {
     match event {
         Event::MemberChanged(id, MemberState::Alive) if names.knows(*id) => {

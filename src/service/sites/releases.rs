@@ -97,8 +97,8 @@ impl KeptFiles {
 
     /// Protects the blocks of those objects from eviction, and notes which are missing. Returns
     /// `None` if the cache has no room for them all. This blocks on the disk.
-    fn pin(store: &Store, blobs: Vec<BlobId>) -> Result<Option<Self>, Error> {
-        let mut pins = Vec::new();
+    fn guard(store: &Store, blobs: Vec<BlobId>) -> Result<Option<Self>, Error> {
+        let mut guards = Vec::new();
         let mut missing = Vec::new();
         let mut total_bytes = 0_u64;
         for blob in blobs {
@@ -109,7 +109,7 @@ impl KeptFiles {
             };
             total_bytes = total_bytes.saturating_add(payload.size);
             for block in payload.blocks() {
-                pins.push(store.guard_as_cache(block.hash));
+                guards.push(store.guard_as_cache(block.hash));
                 if store.block(block.hash)?.is_none() {
                     missing.push(Missing::new(block, store.key(blob)));
                 }
@@ -120,7 +120,7 @@ impl KeptFiles {
             return Ok(None);
         }
         Ok(Some(Self {
-            _pins: pins,
+            _guards: guards,
             missing,
         }))
     }

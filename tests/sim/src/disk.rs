@@ -61,7 +61,6 @@ impl Bytes {
 
 /// A step that waits for the disk.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most steps are persists")]
 pub(crate) enum Queued {
     /// The file of a block, under the hash by which it was requested.
     File { name: ContentHash, bytes: Bytes },
@@ -480,9 +479,11 @@ impl Platter {
         }
         match owner {
             Some((size, key)) if !here => {
-                drop(self.missing.insert(hash, Missing { hash, size, key }))
+                self.missing.insert(hash, Missing { hash, size, key });
             }
-            Some(_) => drop(self.missing.remove(&hash)),
+            Some(_) => {
+                self.missing.remove(&hash);
+            }
             None => {
                 self.missing.remove(&hash);
                 self.owners.remove(&hash);
