@@ -275,7 +275,7 @@ fn run_demo(config: DemoConfig) -> i32 {
     let announce = |addresses: &Addresses| {
         print(demo_welcome(&config, addresses).as_bytes());
     };
-    let servers = daemon::demo::run(config.clone(), announce);
+    let servers = daemon::demo::run(config.clone(), &announce);
     serve(config.log_format, &config.log, servers)
 }
 

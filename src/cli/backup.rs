@@ -16,6 +16,7 @@ use awc::ClientResponse;
 use awc::http::Method;
 use bytes::BytesMut;
 use clap::Args;
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_model::ContentHash;
 use gossip_cdn_schema::backup::{Frame, Manifest};
 use gossip_cdn_schema::plural::counted;
@@ -77,11 +78,21 @@ pub fn backup_url(location: &Path) -> Option<&str> {
 
 /// Downloads and decrypts the backup at `url` into `dir`, from where it can be restored. With
 /// `is_previous`, downloads the earlier backup that is kept while later runs are incomplete.
+pub fn download_backup<'a>(
+    url: &'a str,
+    arguments: DownloadArgs,
+    is_previous: bool,
+    dir: &'a Path,
+) -> LocalBoxFuture<'a, Result<(), CommandError>> {
+    Box::pin(download_backup_unboxed(url, arguments, is_previous, dir))
+}
+
+/// Downloads a backup, or refuses if this build lacks the feature for remote backups.
 #[cfg_attr(
     not(feature = "remote-backup"),
     expect(unused_variables, reason = "it only refuses")
 )]
-pub async fn download_backup(
+async fn download_backup_unboxed(
     url: &str,
     arguments: DownloadArgs,
     is_previous: bool,

@@ -51,6 +51,7 @@ use address::NodeUrl;
 use clap::Subcommand;
 use credentials::Connection;
 use error::{CommandError, Tally};
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_client::{address, client, connector};
 use health::{salvage, scrub};
 use screen::Screen;
@@ -329,7 +330,12 @@ pub enum DataCommand {
 
 /// Runs a client command, prints its error if it fails, and returns the exit code. Must be called
 /// inside an actix system.
-pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
+pub fn run(command: ClientCommand, is_json: bool) -> LocalBoxFuture<'static, i32> {
+    Box::pin(run_unboxed(command, is_json))
+}
+
+/// Passes a client command to the module that implements it, and returns the exit code.
+async fn run_unboxed(command: ClientCommand, is_json: bool) -> i32 {
     let screen = Screen::new(is_json);
     let outcome = match command {
         ClientCommand::Put(arguments) => put::run(&screen, arguments).await,

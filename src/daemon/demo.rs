@@ -26,6 +26,7 @@ mod view;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
 use gossip_cdn_schema::site::admin::RolloutResponse;
 use gossip_cdn_server::serve;
@@ -58,7 +59,15 @@ pub struct Addresses {
 
 /// Runs the demo until SIGINT or SIGTERM, or until a node ends by itself. Calls `announce` when all
 /// nodes serve.
-pub async fn run(config: DemoConfig, announce: impl FnOnce(&Addresses)) -> Result<(), RunError> {
+pub fn run(
+    config: DemoConfig,
+    announce: &dyn Fn(&Addresses),
+) -> LocalBoxFuture<'_, Result<(), RunError>> {
+    Box::pin(run_unboxed(config, announce))
+}
+
+/// Starts the demo's nodes and its console, serves the console's requests, and then stops them all.
+async fn run_unboxed(config: DemoConfig, announce: &dyn Fn(&Addresses)) -> Result<(), RunError> {
     let shutdown = gossip_cdn_server::signals::shutdown().map_err(StartError::System)?;
     let listener = serve::listen(config.console_address()).map_err(StartError::Ports)?;
     let console_address = listener.local_addr().map_err(StartError::Ports)?;

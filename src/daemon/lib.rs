@@ -32,6 +32,7 @@ mod webhooks;
 use std::net::SocketAddr;
 use std::pin::pin;
 
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::{NetworkId, StoreError, WallTime};
 use gossip_cdn_server::{serve, signals};
@@ -62,10 +63,15 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
 
 /// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` when
 /// the node answers requests.
-pub async fn run_node(
+pub fn run_node(
     config: NodeConfig,
-    announce: impl FnOnce(Announcement) + 'static,
-) -> Result<(), RunError> {
+    announce: fn(Announcement),
+) -> LocalBoxFuture<'static, Result<(), RunError>> {
+    Box::pin(run_node_unboxed(config, announce))
+}
+
+/// Starts the node, waits for a reason to stop it, and stops it in the way that the reason needs.
+async fn run_node_unboxed(config: NodeConfig, announce: fn(Announcement)) -> Result<(), RunError> {
     let mut shutdown = pin!(signals::shutdown().map_err(StartError::System)?);
     let mut announcer = Announcer::new(config.clone(), announce);
 
@@ -128,21 +134,23 @@ async fn stop_for_older_network(
 
 /// Runs a bootstrap node until SIGINT or SIGTERM, or until its server fails. Calls `announce` when
 /// it serves.
-pub async fn run_bootstrap(
+pub fn run_bootstrap(
     config: gossip_cdn_bootstrap::Config,
-    announce: impl FnOnce(SocketAddr),
-) -> Result<(), RunError> {
-    let shutdown = signals::shutdown().map_err(StartError::System)?;
-    let mut running = gossip_cdn_bootstrap::start(config)
-        .await
-        .map_err(StartError::Bootstrap)?;
-    announce(running.address);
+    announce: fn(SocketAddr),
+) -> LocalBoxFuture<'static, Result<(), RunError>> {
+    Box::pin(async move {
+        let shutdown = signals::shutdown().map_err(StartError::System)?;
+        let mut running = gossip_cdn_bootstrap::start(config)
+            .await
+            .map_err(StartError::Bootstrap)?;
+        announce(running.address);
 
-    tokio::select! {
-        () = shutdown => running.stop().await,
-        () = running.failed() => return Err(RunError::Bootstrap),
-    }
-    Ok(())
+        tokio::select! {
+            () = shutdown => running.stop().await,
+            () = running.failed() => return Err(RunError::Bootstrap),
+        }
+        Ok(())
+    })
 }
 
 /// Returns the time of this machine's own clock, as opposed to the network's time.

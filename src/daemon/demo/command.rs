@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_client::client::printable;
 use gossip_cdn_client::{Client, Error, NodeUrl};
 use gossip_cdn_protocol::model::member::is_node_name;
@@ -92,7 +93,12 @@ struct Node {
 
 impl DemoCommand {
     /// Runs the command, and returns the lines to print.
-    pub async fn run(self) -> Result<Vec<String>, Error> {
+    pub fn run(self) -> LocalBoxFuture<'static, Result<Vec<String>, Error>> {
+        Box::pin(self.run_unboxed())
+    }
+
+    /// Sends the command to the running demo's console, and returns the lines to print.
+    async fn run_unboxed(self) -> Result<Vec<String>, Error> {
         let (target, action) = match self {
             Self::Status(demo) => return demo.status().await,
             Self::Add(demo) => return demo.control("/-/demo/nodes").await,
