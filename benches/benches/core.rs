@@ -5,7 +5,7 @@ use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use gossip_cdn_protocol::model::item::ItemHasher;
-use gossip_cdn_protocol::model::summary::sketch::{Decoder, Sketch, SketchHasher};
+use gossip_cdn_protocol::model::item::sketch::{Decoder, Sketch, SketchHasher};
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
 use gossip_cdn_protocol::wire::RecordEntry;
 use gossip_cdn_protocol::{
@@ -111,7 +111,7 @@ fn sketches(criterion: &mut Criterion) {
     for differences in [1_usize, 12, 100, 2000] {
         let theirs = sketch(items(0, 10_000 + differences));
         let ours = sketch(items(0, 10_000));
-        let cells = gossip_cdn_protocol::model::summary::sketch::cells_for(differences).min(4096);
+        let cells = gossip_cdn_protocol::model::item::sketch::cells_for(differences).min(4096);
         group.throughput(Throughput::Elements(differences as u64));
         group.bench_function(format!("decode {differences}"), |bench| {
             bench.iter_batched_ref(

@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::{NoHolder, WriteError};
 use gossip_cdn_protocol::model::blocks::TooManyBlocks;
-use gossip_cdn_protocol::model::blocks::upload::UploadId;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::{BlobId, StoreError};
 use gossip_cdn_runtime::driver::{Handle, Stopped};
 use gossip_cdn_server::tasks::Tasks;

@@ -7,7 +7,8 @@ use std::fmt::Display;
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
-use gossip_cdn_protocol::model::grant::link::{Creator, LinkCredential, PARAMETER};
+use gossip_cdn_protocol::model::grant::Creator;
+use gossip_cdn_protocol::model::grant::link::{LinkCredential, PARAMETER};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{BlobId, WallTime};

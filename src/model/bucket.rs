@@ -24,9 +24,10 @@ pub mod site;
 use serde::{Deserialize, Serialize};
 
 pub use self::config::BucketConfig;
+use crate::is_default;
 use crate::object::{ObjectError, check_place, has_control};
 use crate::record::Record;
-use crate::record::json::{self, is_default};
+use crate::record::json;
 use crate::time::WallTime;
 
 /// The largest [`BucketConfig`], in bytes of JSON, without its lifecycle rules. Most requests read

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::blocks::upload::Upload;
 use crate::bucket::{BucketSettings, Incarnation};
+use crate::error::Rejection;
 use crate::ids::{BlobId, ContentHash};
 use crate::object::edit::Edit;
 use crate::object::import::Insertion;
@@ -128,40 +129,6 @@ pub enum Precondition {
 /// The preconditions of a write. The default accepts anything.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition(pub Vec<Precondition>);
-
-/// Why the state of a blob or its bucket forbids a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Rejection {
-    /// A precondition does not hold. This is the hash of the winner's payload, if it has one.
-    Unexpected(Option<ContentHash>),
-    /// The blob to delete or restore was never written.
-    Unknown,
-    /// The blob to delete is deleted already, by that version.
-    Deleted(VersionId),
-    /// The version to restore is not live, or is a tombstone.
-    NoSuchVersion,
-    /// [`Precondition::AbsentOrSame`] does not hold.
-    Exists,
-    /// The bucket has no live settings.
-    NoBucket,
-    /// [`Precondition::BucketIsEmpty`] does not hold.
-    BucketNotEmpty,
-    /// The disks of a majority of the voters are at their reserve.
-    NoRoom,
-    /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
-    StampsExhausted,
-    /// So many nodes wrote this blob that its record would exceed [`crate::record::MAX_BYTES`].
-    ClockTooLong,
-    /// A retention or a legal hold protects the version.
-    Locked,
-    /// The GUID is that of an archived version, which only an edit of its key may change.
-    Archived,
-    /// The object's tags would exceed [`crate::object::MAX_HEADERS`].
-    MetadataTooLarge,
-    /// The write takes its blocks from other records, but those records no longer have them.
-    SourceGone,
-}
 
 impl Tag {
     /// Returns whether this is an entity tag of `payload`.
@@ -417,9 +384,10 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::blocks::upload::{UploadId, UploadPart};
+    use crate::blocks::upload::UploadPart;
     use crate::fixture::{node, payload, write};
     use crate::object::Object;
+    use crate::object::upload_id::UploadId;
     use crate::owner::OwnerId;
     use crate::stamp::Stamp;
     use crate::time::WallTime;

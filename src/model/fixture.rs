@@ -2,9 +2,9 @@
 
 use crate::horizon::Horizon;
 use crate::ids::{ContentHash, NodeId, Sha256Digest};
+use crate::item::sketch::{Sketch, SketchHasher};
 use crate::record::Record;
 use crate::stamp::Stamp;
-use crate::summary::sketch::{Sketch, SketchHasher};
 use crate::time::WallTime;
 use crate::version::{Content, Payload, Version};
 

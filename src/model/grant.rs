@@ -38,6 +38,28 @@ const ID_PREFIX: &str = "GCDN";
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub u64);
 
+/// The key that created a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Creator {
+    /// The admin key of the node that signed the link. The node revokes this id when the key is
+    /// replaced.
+    AdminKey(KeyId),
+    /// The root key of the node that signed the link. The node revokes this id when the key is
+    /// changed or removed.
+    RootKey(KeyId),
+    /// An issued key.
+    Issued(KeyId),
+}
+
+impl Creator {
+    /// Returns the id under which the key's revocation is recorded.
+    pub fn id(self) -> KeyId {
+        let (Self::AdminKey(id) | Self::RootKey(id) | Self::Issued(id)) = self;
+        id
+    }
+}
+
 /// A key that a node has issued. None of its fields ever changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IssuedKey {

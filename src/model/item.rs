@@ -6,10 +6,12 @@
 //! a difference only until the record changes again. The hash keys are derived from the cluster
 //! name, so the items of different clusters are unrelated.
 
+pub mod sketch;
+
+use self::sketch::SketchHasher;
 use crate::ids::{BlobId, first_eight};
 use crate::record::Record;
 use crate::record::json;
-use crate::summary::sketch::SketchHasher;
 use crate::vector_clock::VectorClock;
 use crate::version::{Content, Payload, Version};
 

@@ -6,7 +6,7 @@
 //! | ids and time | [`ids`], [`time`], [`stamp`], [`vector_clock`], [`horizon`] |
 //! | blobs | [`version`], [`record`], [`object`], [`bucket`], [`condition`] |
 //! | large files | [`blocks`], with [`blocks::upload`] |
-//! | comparing sets of records | [`item`], [`summary`], with [`summary::sketch`] |
+//! | comparing sets of records | [`item`], with [`item::sketch`]; [`summary`] |
 //! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
 //! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::retention`] |
 //! | the HTTP cache | [`purge`] |
@@ -46,3 +46,8 @@ pub use stamp::Stamp;
 pub use time::{Instant, NetworkTime, Now, WallTime};
 pub use vector_clock::VectorClock;
 pub use version::{Content, Payload, Version, VersionId};
+
+/// Returns whether a field has its default value, and so is left out of [`record::json`].
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

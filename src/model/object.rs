@@ -17,6 +17,8 @@ pub mod edit;
 pub mod import;
 pub mod lock;
 pub mod parts;
+pub mod upload_id;
+pub mod version_id;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -28,12 +30,12 @@ use self::checksum::{Algorithm, Checksum, Digest};
 use self::import::Imported;
 use self::lock::Retention;
 use self::parts::{MAX_PARTS_BYTES, Part, Parts};
-use crate::blocks::upload::UploadId;
+use self::upload_id::UploadId;
 use crate::bucket::site::RELEASE_PREFIX;
 use crate::bucket::{MAX_CONFIG, MAX_LIFECYCLE};
 use crate::ids::BlobId;
+use crate::is_default;
 use crate::owner::OwnerId;
-use crate::record::json::is_default;
 use crate::stamp::Stamp;
 
 /// Longest key, in bytes, as in S3.

@@ -12,15 +12,13 @@
 //!
 //! A summary takes 140 KiB for a set of any size, and an update takes 0.2 microseconds.
 
-pub mod sketch;
-
 use std::fmt;
 use std::str::FromStr;
 
 use crate::ids::NameError;
 use crate::item::Item;
+use crate::item::sketch::{MAX_CELLS, Sketch, SketchHasher};
 use crate::planted::{Bug, is_planted};
-use crate::summary::sketch::{MAX_CELLS, Sketch, SketchHasher};
 use crate::text_serde;
 
 /// The number of partitions into which the records are divided.

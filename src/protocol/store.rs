@@ -14,17 +14,17 @@ use crate::model::blocks::Block;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
 use crate::model::ids::{BlobId, ContentHash};
+use crate::model::item::sketch::SketchHasher;
 use crate::model::item::{Item, KeyHash, RecordKey, first_key};
 use crate::model::layout::code::Piece;
 use crate::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use crate::model::layout::{Layout, SuspectCause};
-use crate::model::object::archive::ObjectVersionId;
+use crate::model::object::version_id::ObjectVersionId;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::record::floors::{Floor, Floors};
 use crate::model::stamp::Stamp;
 use crate::model::summary::Summary;
-use crate::model::summary::sketch::SketchHasher;
 use crate::model::time::TimeMemory;
 
 /// A block that a record names and this node does not have.

@@ -331,8 +331,8 @@ impl Rules for Rumors {
 mod tests {
     use super::*;
     use crate::model::fixture::horizon;
+    use crate::model::item::sketch::{Cell, MAX_CELLS};
     use crate::model::item::{Item, KeyHash, StateHash};
-    use crate::model::summary::sketch::{Cell, MAX_CELLS};
     use crate::model::summary::{PARTITIONS, Root};
 
     fn envelope<T>(body: T) -> Envelope<T> {

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use gossip_cdn_protocol::model::blocks::upload::Upload;
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::{ContentHash, WallTime};
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_service::auth::Resource;

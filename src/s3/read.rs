@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use gossip_cdn_protocol::Payload;
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::checksum::Checksum;
 use gossip_cdn_protocol::model::object::parts::Part;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::object::{HEADERS, Object};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;

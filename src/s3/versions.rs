@@ -4,12 +4,13 @@
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::Condition;
-use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
+use gossip_cdn_protocol::model::object::archive::Versioning;
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::object::import::Imported;
 use gossip_cdn_protocol::model::object::lock::{
     DefaultRetention, LockMode, LockSettings, Period, Retention,
 };
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::object::{Object, Tags};
 use gossip_cdn_protocol::{Payload, Stamp, WallTime};
 use gossip_cdn_schema::headers::ONE_COPY;

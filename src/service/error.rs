@@ -12,7 +12,7 @@ use std::{fmt, io};
 use gossip_cdn_protocol::io::{NoHolder, Unavailable, WriteError};
 use gossip_cdn_protocol::log::message::MAX_BODY;
 use gossip_cdn_protocol::model::blocks::MAX_BLOCKS;
-use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::error::Rejection;
 use gossip_cdn_protocol::model::grant::ledger::{
     LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_TO_ISSUE,
 };

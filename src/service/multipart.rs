@@ -26,13 +26,12 @@ use std::sync::{Arc, Weak};
 
 use gossip_cdn_protocol::io::Write;
 use gossip_cdn_protocol::model::blocks::Extent;
-use gossip_cdn_protocol::model::blocks::upload::{
-    ClientPart, Digests, Upload, UploadId, UploadPart,
-};
+use gossip_cdn_protocol::model::blocks::upload::{ClientPart, Digests, Upload, UploadPart};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, ChecksumType};
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{MemberState, Payload, Version, WallTime};
 use gossip_cdn_server::pool::Client;

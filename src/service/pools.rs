@@ -8,8 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use gossip_cdn_protocol::model::grant::KeyId;
-use gossip_cdn_protocol::model::grant::link::Creator;
+use gossip_cdn_protocol::model::grant::{Creator, KeyId};
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 
 use crate::auth::{ADMIN, Principal, ROOT};

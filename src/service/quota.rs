@@ -17,10 +17,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gossip_cdn_protocol::model::blocks::upload::UploadId;
 use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload};
 use gossip_cdn_runtime::driver::Handle;

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `visit` | the path above |
 //! | `site`, `rules` | a validated site; which of its rules apply to a request |
+//! | `asked` | the properties of a request that rules match |
 //! | `setting` | errors in single settings; durations |
 //! | `file` | a site as TOML, and errors with their line numbers |
 //! | `guards`, `passwords` | restrictions by address, password and rate |
@@ -22,6 +23,7 @@
 //! | `explain` | what a request would get, and why |
 
 pub mod admission;
+mod asked;
 mod explain;
 mod file;
 mod guards;
@@ -46,9 +48,9 @@ use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_service::sites::{SiteRecord, SiteRecords};
 use parking_lot::RwLock;
 
+pub use self::asked::with_asked;
 pub use self::file::{from_toml, hash_passwords, to_toml};
 use self::local_releases::LocalReleases;
-pub use self::releases::with_asked;
 pub use self::responses::{apply_file_rules, redirect};
 pub use self::rollout::Rollout;
 pub use self::setting::SiteError;

@@ -10,23 +10,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::http::header;
 use actix_web::web::Payload;
-use actix_web::{HttpMessage, HttpRequest, HttpResponse};
+use actix_web::{HttpMessage, HttpResponse};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, Route};
 use gossip_cdn_schema::site::{Password, Series, SiteHead, VisitorRequest, is_page};
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::sites::{LoadedRelease, SiteName};
 use gossip_cdn_service::{Error, Service};
-use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 
 use crate::Sites;
+use crate::asked::with_asked;
 use crate::guards::Checks;
 use crate::local_releases::HeldRelease;
 use crate::overrides::PathOverrides;
@@ -56,38 +54,6 @@ struct Routed<'a> {
     /// The path that was asked for.
     path: &'a Spellings,
     passwords: &'a [Password],
-}
-
-/// Calls `action` with the properties of `request` that rules can match, and returns its result.
-pub fn with_asked<T>(
-    request: &HttpRequest,
-    host: &str,
-    action: impl FnOnce(&VisitorRequest<'_>) -> T,
-) -> T {
-    let header_values = |name| {
-        request
-            .headers()
-            .get_all(name)
-            .filter_map(|value| value.to_str().ok())
-    };
-    let mut cookies = String::new();
-    for value in header_values(header::COOKIE) {
-        cookies.push_str(value);
-        cookies.push(';');
-    }
-
-    let encoded_path = request.path().strip_prefix('/').unwrap_or_default();
-    action(&VisitorRequest {
-        host,
-        is_https: is_https(request),
-        path: &percent_decode_str(encoded_path).decode_utf8_lossy(),
-        encoded_path,
-        query: request.query_string(),
-        languages: header_values(header::ACCEPT_LANGUAGE)
-            .next()
-            .unwrap_or_default(),
-        cookies: &cookies,
-    })
 }
 
 impl Sites {

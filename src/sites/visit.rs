@@ -25,9 +25,9 @@ use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
 
+use crate::asked::with_asked;
 use crate::guards::Checks;
 use crate::overrides::PathOverrides;
-use crate::releases::with_asked;
 use crate::responses::{apply_site_rules, make_private, redirect};
 use crate::rules::Decision;
 use crate::site::{Site, needs_locked_node};

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::model::blocks::upload::UploadId;
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::owner::system::EventBatch;
 use gossip_cdn_protocol::{BlobId, Content, Payload, Record, StoreError};

@@ -21,7 +21,7 @@
 pub(crate) mod schedule;
 pub(crate) mod versions;
 
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::Date;
 use gossip_cdn_protocol::{ContentHash, Stamp, StoreError, Version, WallTime};

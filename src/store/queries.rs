@@ -7,15 +7,15 @@ use std::sync::atomic::Ordering;
 
 use gossip_cdn_protocol::log::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
+use gossip_cdn_protocol::model::item::sketch::SketchHasher;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use gossip_cdn_protocol::model::layout::{Layout, SuspectCause};
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::record::floors::{Floor, Floors};
 use gossip_cdn_protocol::model::summary::Summary;
-use gossip_cdn_protocol::model::summary::sketch::SketchHasher;
 use gossip_cdn_protocol::model::time::TimeMemory;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, Record, Stamp, StoreError};

@@ -29,28 +29,11 @@ use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
-use serde::{Deserialize, Serialize};
 
 pub use self::repair::Suspect;
-use crate::disks::Location;
+use crate::blocks::damage::SuspectRow;
 use crate::view::View;
 use crate::{Shared, Store, reading, tables};
-
-/// A row of [`tables::SUSPECTS`].
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct SuspectRow {
-    /// The length that it should have, in bytes.
-    pub(crate) size: u64,
-    /// Where its file and its tree are, unless it is small enough for the database.
-    pub(crate) location: Location,
-    /// The serial of its object, if only the remote tier has its bytes.
-    pub(crate) object: Option<u64>,
-    /// The gravest cause so far.
-    pub(crate) cause: SuspectCause,
-    /// Whether it was cache. Such a copy stays too, because it may have the last good bytes of its
-    /// block.
-    pub(crate) is_cache: bool,
-}
 
 impl View {
     pub(crate) fn suspect(&self, hash: ContentHash) -> Result<Option<SuspectRow>, Error> {

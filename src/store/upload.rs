@@ -11,8 +11,6 @@
 //!    the record, or in an earlier commit. A large block is a file, which is synced with fsync
 //!    before `finish` returns.
 
-pub(crate) mod spill;
-
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,9 +23,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
-use self::spill::Spill;
 use super::blocks::guards::BlockGuard;
 use super::blocks::tree::{GROUP, TREELESS_MAX};
+use super::disks::spill::Spill;
 use super::writer::queue::{BlockRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 

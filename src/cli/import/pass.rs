@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use awc::http::StatusCode;
 use futures_util::{StreamExt as _, TryStreamExt as _, future};
-use gossip_cdn_model::object::archive::ObjectVersionId;
 use gossip_cdn_model::object::import::{Imported, Insertion};
+use gossip_cdn_model::object::version_id::ObjectVersionId;
 use gossip_cdn_model::object::{Acl, check_place};
 use gossip_cdn_schema::buckets::import::ComparedVersion;
 

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use awc::ClientResponse;
 use bytes::Bytes;
 use gossip_cdn_model::bucket::policy::{Policy, matches_any};
-use gossip_cdn_model::object::archive::ObjectVersionId;
 use gossip_cdn_model::object::import::Imported;
 use gossip_cdn_model::object::lock::{LockMode, Retention};
+use gossip_cdn_model::object::version_id::ObjectVersionId;
 use gossip_cdn_model::object::{Acl, Tags};
 use gossip_cdn_schema::buckets::import::{
     Annotations, ComparedPage, ComparedVersion, SOURCE_HEADER,

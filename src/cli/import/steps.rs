@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_model::object::archive::ObjectVersionId;
+use gossip_cdn_model::object::version_id::ObjectVersionId;
 use gossip_cdn_schema::buckets::import::ComparedVersion;
 
 use super::listing::KeyVersions;

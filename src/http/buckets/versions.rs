@@ -3,7 +3,8 @@
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post};
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
+use gossip_cdn_protocol::model::object::archive::Versioning;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse, RestoreResponse};
 use gossip_cdn_schema::time::parse_rfc3339;

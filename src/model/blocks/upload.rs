@@ -11,36 +11,20 @@
 //! 3. The GUID of a hidden record tells that it is one, and whether it is ordered. So its tombstone
 //!    is hidden too.
 
-use std::fmt;
-use std::str::FromStr;
-
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::bucket::Incarnation;
-use crate::ids::{BlobId, NameError, NodeId};
+use crate::ids::BlobId;
+use crate::is_default;
 use crate::object::checksum::{Algorithm, Checksum, ChecksumType};
+use crate::object::upload_id::UploadId;
 use crate::object::{Object, ObjectError, is_bucket_name};
 use crate::owner::OwnerId;
-use crate::record::json::is_default;
-use crate::text_serde;
-use crate::time::WallTime;
 use crate::vector_clock::VectorClock;
 
 /// The bits of a GUID's ninth byte that mark a hidden record. No GUID of RFC 9562 has both.
 const HIDDEN: u8 = 0b1100_0000;
-/// The bit of an upload id's last byte that marks an ordered upload.
-const ORDERED: u8 = 1;
-
-/// The name of an upload: `<GUID>.<node>`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct UploadId {
-    /// A UUID of version 7, so that uploads sort by their beginning. Its last bit is set if the
-    /// upload is ordered.
-    pub uuid: Uuid,
-    /// The node where it began.
-    pub node: NodeId,
-}
 
 /// An unfinished multipart upload.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -118,26 +102,6 @@ pub struct Heir {
 }
 
 impl UploadId {
-    /// Creates the id of an upload that begins at `node` at the time `now`.
-    ///
-    /// `is_ordered` says whether the log decides the upload's writes. It is stored as a bit of the
-    /// id.
-    pub fn new(node: NodeId, is_ordered: bool, now: WallTime, mut random: [u8; 10]) -> Self {
-        // The last random byte becomes the last byte of the UUID.
-        if is_ordered {
-            random[9] |= ORDERED;
-        } else {
-            random[9] &= !ORDERED;
-        }
-        let uuid = uuid::Builder::from_unix_timestamp_millis(now.0, &random).into_uuid();
-        Self { uuid, node }
-    }
-
-    /// Returns whether the log orders the records of this upload.
-    pub fn is_ordered(self) -> bool {
-        self.uuid.as_bytes()[15] & ORDERED != 0
-    }
-
     /// Returns the GUID of this upload's own record, the [`Upload`].
     pub fn record(self, owner: OwnerId) -> BlobId {
         self.part(owner, 0)
@@ -149,27 +113,6 @@ impl UploadId {
         BlobId::hidden(owner, &format!("{self} {number}"), self.is_ordered())
     }
 }
-
-impl fmt::Display for UploadId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.uuid, self.node)
-    }
-}
-
-impl FromStr for UploadId {
-    type Err = NameError;
-
-    fn from_str(text: &str) -> Result<Self, NameError> {
-        let invalid = || NameError::new(text, "the id of an upload");
-        let (uuid, node) = text.split_once('.').ok_or_else(invalid)?;
-        Ok(Self {
-            uuid: uuid.parse().map_err(|_| invalid())?,
-            node: node.parse().map_err(|_| invalid())?,
-        })
-    }
-}
-
-text_serde!(UploadId);
 
 impl UploadPart {
     /// Checks the part's number and, in a multipart upload, its bucket name and checksum.
@@ -219,6 +162,7 @@ impl BlobId {
 mod tests {
     use super::*;
     use crate::fixture::node;
+    use crate::time::WallTime;
 
     #[test]
     fn only_the_guids_of_uploads_are_hidden_and_they_tell_the_kind_of_their_upload() {

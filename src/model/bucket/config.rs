@@ -10,11 +10,11 @@ use super::events::EventRule;
 use super::lifecycle::Lifecycle;
 use super::policy::{Policy, matches_any};
 use super::site::{FileSource, SiteSettings};
+use crate::is_default;
 use crate::object::Tags;
 use crate::object::archive::Versioning;
 use crate::object::import::ImportState;
 use crate::object::lock::LockSettings;
-use crate::record::json::is_default;
 
 /// The settings of a bucket. By default it is private and strong, and has no rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

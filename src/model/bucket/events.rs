@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::archive::ObjectVersionId;
-use crate::record::json::is_default;
+use crate::is_default;
+use crate::object::version_id::ObjectVersionId;
 use crate::time::WallTime;
 
 /// Most rules of a bucket.

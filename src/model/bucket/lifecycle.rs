@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::is_default;
 use crate::object::Tags;
 use crate::object::lock::DAY;
-use crate::record::json::is_default;
 use crate::time::WallTime;
 
 /// The id of the rule that `bucket set --keep-versions` maintains.

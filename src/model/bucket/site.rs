@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::json::is_default;
+use crate::is_default;
 
 /// The keys of all releases and previews of a site begin with this.
 pub const RELEASE_PREFIX: &str = "-/";

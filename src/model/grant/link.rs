@@ -13,11 +13,10 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::stored_link::LinkSecret;
-use super::{Invalid, KeyId};
+use super::{Creator, Invalid, KeyId};
 use crate::ids::{BlobId, NodeId, first_eight};
 use crate::signing::{SecretKey, Signature};
 use crate::time::WallTime;
@@ -32,20 +31,6 @@ pub const LINK_BIT: u64 = 1 << 63;
 pub const CREATOR_BITS: u64 = 0xffff << 47;
 /// The encoded length of the folder's prefix in a link that opens no folder.
 const NO_FOLDER: u16 = u16::MAX;
-
-/// The key that created a link.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Creator {
-    /// The admin key of the node that signed the link. The node revokes this id when the key is
-    /// replaced.
-    AdminKey(KeyId),
-    /// The root key of the node that signed the link. The node revokes this id when the key is
-    /// changed or removed.
-    RootKey(KeyId),
-    /// An issued key.
-    Issued(KeyId),
-}
 
 /// The signed contents of a link's token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,14 +76,6 @@ impl FromStr for LinkCredential {
             Ok(secret) => Ok(Self::Stored(secret)),
             Err(_) => text.parse().map(Self::Signed),
         }
-    }
-}
-
-impl Creator {
-    /// Returns the id under which the key's revocation is recorded.
-    pub fn id(self) -> KeyId {
-        let (Self::AdminKey(id) | Self::RootKey(id) | Self::Issued(id)) = self;
-        id
     }
 }
 

@@ -10,8 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use super::link::Creator;
-use super::{Invalid, Secret};
+use super::{Creator, Invalid, Secret};
 use crate::ids::{BlobId, ContentHash, NameError, first_eight};
 use crate::owner::OwnerId;
 use crate::owner::system::SystemRecord;

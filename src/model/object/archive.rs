@@ -12,19 +12,16 @@
 //!    keeps the bytes of a replaced version until it has the archived record
 //!    ([`crate::layout::retention::wait`]).
 
-use std::fmt;
-use std::str::FromStr;
-
 use serde::{Deserialize, Serialize};
 
 use super::Object;
-use super::import::{ForeignId, Imported};
-use crate::ids::{BlobId, NameError};
+use super::import::Imported;
+use super::version_id::ObjectVersionId;
+use crate::ids::BlobId;
+use crate::is_default;
 use crate::owner::OwnerId;
 use crate::record::Record;
-use crate::record::json::is_default;
 use crate::stamp::Stamp;
-use crate::text_serde;
 use crate::version::{Content, Payload, Version};
 
 /// Whether a bucket keeps versions. A bucket that has once done so can only be suspended, as in S3.
@@ -72,17 +69,6 @@ pub enum ArchiveLink {
     },
 }
 
-/// The id of a version of an object: `null`, 16 hexadecimal digits, or the id from another server.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum ObjectVersionId {
-    /// The one version of a key that was written while versioning was off or suspended.
-    Null,
-    /// The stamp of the write.
-    Stamp(Stamp),
-    /// Any other text.
-    Foreign(ForeignId),
-}
-
 impl Versioning {
     /// Returns this state's name in S3.
     pub fn name(self) -> &'static str {
@@ -99,33 +85,6 @@ impl Versioning {
             .find(|state| state.name() == name)
     }
 }
-
-impl fmt::Display for ObjectVersionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Null => f.write_str("null"),
-            Self::Stamp(stamp) => stamp.fmt(f),
-            Self::Foreign(id) => id.fmt(f),
-        }
-    }
-}
-
-impl FromStr for ObjectVersionId {
-    type Err = NameError;
-
-    fn from_str(text: &str) -> Result<Self, NameError> {
-        if text == "null" {
-            return Ok(Self::Null);
-        }
-        if let Ok(stamp) = text.parse() {
-            return Ok(Self::Stamp(stamp));
-        }
-        let id = ForeignId::new(text).ok_or_else(|| NameError::new(text, "a version id"))?;
-        Ok(Self::Foreign(id))
-    }
-}
-
-text_serde!(ObjectVersionId);
 
 /// Returns the id of a version: its id at the server that it was `imported` from, or else its
 /// `stamp`. A version with neither is the null version.

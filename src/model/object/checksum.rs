@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NameError;
-use crate::record::json::is_default;
+use crate::is_default;
 use crate::text_serde;
 
 /// A checksum algorithm of S3.

@@ -3,11 +3,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::archive::ObjectVersionId;
 use super::import::Imported;
 use super::lock::{Clearance, Retention};
+use super::version_id::ObjectVersionId;
 use super::{Acl, Tags};
-use crate::condition::Rejection;
+use crate::error::Rejection;
 use crate::planted::{Bug, is_planted};
 use crate::record::json;
 use crate::version::{Payload, Version};

@@ -1,17 +1,14 @@
 //! What objects and buckets remember of their import from another S3 server (proposal 0066).
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::archive::ObjectVersionId;
+use super::version_id::ObjectVersionId;
 use crate::stamp::Stamp;
 use crate::time::WallTime;
 use crate::version::{Content, Version};
 
-/// Longest version id of another server, in bytes. MinIO's have 36, and Amazon's 32.
-const MAX_ID: usize = 64;
 /// The name in [`Version::more`] that marks the write of an import. Its text is empty.
 const BY_IMPORT: &str = "import";
 
@@ -34,10 +31,6 @@ pub struct Insertion {
     /// How many versions between the two could not be copied. They may arrive later.
     pub skipped: u32,
 }
-
-/// A version id of another server: visible ASCII characters, padded with zeros.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ForeignId([u8; MAX_ID]);
 
 /// The import into a bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -85,25 +78,6 @@ impl Insertion {
         let steps = u64::from(self.skipped) + 1;
         let distance = (step * steps).min(gap - 1);
         Some(Stamp(newer.0 - distance))
-    }
-}
-
-impl ForeignId {
-    /// Returns `None` unless `text` has 1 to [`MAX_ID`] visible ASCII characters.
-    pub(super) fn new(text: &str) -> Option<Self> {
-        let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic());
-        if text.is_empty() || text.len() > MAX_ID || !is_visible {
-            return None;
-        }
-        let mut bytes = [0; MAX_ID];
-        bytes[..text.len()].copy_from_slice(text.as_bytes());
-        Some(Self(bytes))
-    }
-}
-
-impl fmt::Display for ForeignId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(String::from_utf8_lossy(&self.0).trim_end_matches('\0'))
     }
 }
 

@@ -10,12 +10,12 @@ use crate::bucket::events::{BucketEvent, is_webhook_name};
 use crate::grant::Secret;
 use crate::grant::stored_link::StoredLink;
 use crate::ids::{BlobId, NodeId};
+use crate::is_default;
 use crate::owner::OwnerId;
 use crate::owner::access_log::AccessLog;
 use crate::owner::dns::DomainSettings;
 use crate::owner::hosts::ApiHosts;
 use crate::record::Record;
-use crate::record::json::is_default;
 
 /// The content of a system record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

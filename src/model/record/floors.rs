@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Record;
-use super::json::is_default;
 use crate::ids::NodeId;
+use crate::is_default;
 use crate::stamp::Stamp;
 use crate::vector_clock::VectorClock;
 use crate::version::Version;

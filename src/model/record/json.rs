@@ -5,11 +5,6 @@
 
 use serde::Serialize;
 
-/// Returns whether a field has its default value, and so is left out.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
 /// Serializes a value from a record or a message. Equal values have equal bytes, because all maps
 /// and sets are ordered.
 pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {

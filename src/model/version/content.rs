@@ -13,15 +13,17 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_SIZE, MAX_TEXT, Malformed};
-use crate::blocks::upload::{Upload, UploadId, UploadPart};
+use crate::blocks::upload::{Upload, UploadPart};
 use crate::blocks::{Block, BlockList, Extent};
 use crate::bucket::BucketSettings;
 use crate::ids::{BlobId, ContentHash, Sha256Digest};
-use crate::object::archive::{DeleteMarker, ObjectVersionId};
+use crate::is_default;
+use crate::object::archive::DeleteMarker;
+use crate::object::upload_id::UploadId;
+use crate::object::version_id::ObjectVersionId;
 use crate::object::{Object, ObjectError, check_place};
 use crate::owner::OwnerId;
 use crate::owner::system::SystemRecord;
-use crate::record::json::is_default;
 use crate::time::WallTime;
 
 /// The content that a version gives its GUID.

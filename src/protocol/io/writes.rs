@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::model::blocks::upload::Heir;
-use crate::model::condition::{Cause, Change, Condition, Rejection};
-use crate::model::error::StoreError;
+use crate::model::condition::{Cause, Change, Condition};
+use crate::model::error::{Rejection, StoreError};
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::layout::NoPlace;
 use crate::model::object::ObjectError;

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::model::condition::Rejection;
+use crate::model::error::Rejection;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::record::floors::Floor;
 use crate::model::record::version_size;

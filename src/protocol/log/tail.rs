@@ -18,8 +18,7 @@ use std::time::Duration;
 use crate::log::disk::LogStore;
 use crate::log::ordered::MAX_AHEAD;
 use crate::log::outcome::{Outcomes, RequestId, Verdict};
-use crate::model::condition::Rejection;
-use crate::model::error::StoreError;
+use crate::model::error::{Rejection, StoreError};
 use crate::model::stamp::Stamp;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
@@ -270,7 +269,7 @@ mod tests {
     use crate::log::memory::MemoryLog;
     use crate::log::ordered::{Batch, Entry};
     use crate::log::outcome::Outcome;
-    use crate::model::condition::Rejection;
+    use crate::model::error::Rejection;
     use crate::model::fixture::{node, payload, write};
     use crate::model::ids::BlobId;
     use crate::model::record::Record;

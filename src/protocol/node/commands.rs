@@ -10,8 +10,8 @@ use crate::io::{
     RecoverError, Reply, Status, Unavailable, Write, WriteError, Written,
 };
 use crate::model::admission::NotAdmitted;
-use crate::model::condition::{Change, Rejection};
-use crate::model::error::StoreError;
+use crate::model::condition::Change;
+use crate::model::error::{Rejection, StoreError};
 use crate::model::grant::ledger::LedgerError;
 use crate::model::ids::BlobId;
 use crate::model::item::RecordKey;

@@ -21,8 +21,8 @@ use crate::membership::Membership;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::RecordKey;
+use crate::model::item::sketch::Cell;
 use crate::model::summary::Root;
-use crate::model::summary::sketch::Cell;
 use crate::model::time::Instant;
 use crate::store::Store;
 use crate::wire::{

@@ -3,7 +3,7 @@
 //!
 //! Every second, a node (the initiator) compares the root hash of its records with that of a random
 //! peer. If the hashes differ, the peer's answer carries the first cells of its sketch, which is an
-//! invertible Bloom lookup table ([`crate::model::summary::sketch`]). If these cells are too few to
+//! invertible Bloom lookup table ([`crate::model::item::sketch`]). If these cells are too few to
 //! decode the difference, the initiator requests more detail, step by step, until it knows the
 //! difference:
 //!
@@ -47,9 +47,9 @@ use crate::calls::Target;
 use crate::io::Counters;
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
+use crate::model::item::sketch::{Cell, Side};
 use crate::model::item::{KeyHash, RecordKey};
 use crate::model::summary::Root;
-use crate::model::summary::sketch::{Cell, Side};
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;

@@ -437,8 +437,8 @@ mod tests {
     use super::*;
     use crate::calls::PersistId;
     use crate::model::fixture::{node, payload, write};
+    use crate::model::item::sketch::SketchHasher;
     use crate::model::item::{Item, ItemHasher, KeyHash, StateHash};
-    use crate::model::summary::sketch::SketchHasher;
     use crate::model::version::Content;
     use crate::store::memory::MemoryStore;
 

@@ -4,8 +4,8 @@
 //! hybrid logical clock stamp is greater. A delete creates a tombstone.
 
 use crate::io::{Write, WriteError};
-use crate::model::condition::{Change, Rejection};
-use crate::model::error::StoreError;
+use crate::model::condition::Change;
+use crate::model::error::{Rejection, StoreError};
 use crate::model::ids::NodeId;
 use crate::model::item::RecordKey;
 use crate::model::record::{Record, is_within_limits};

@@ -5,9 +5,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::{Deserialize, Deserializer, Serializer};
 
+use crate::model::item::sketch::Cell;
 use crate::model::item::{Item, KeyHash};
 use crate::model::summary::Root;
-use crate::model::summary::sketch::Cell;
 
 /// A value of a fixed length in bytes, with its numbers in big-endian order.
 pub(super) trait Packed: Sized {

@@ -9,9 +9,9 @@ use super::{
 };
 use crate::log::rpc::Head;
 use crate::model::horizon::Horizon;
+use crate::model::item::sketch::{Cell, MAX_CELLS};
 use crate::model::item::{Item, KeyHash};
 use crate::model::record::floors::{Floors, MAX_FLOORS};
-use crate::model::summary::sketch::{Cell, MAX_CELLS};
 use crate::model::summary::{PARTITIONS, Root};
 use crate::model::time::WallTime;
 use crate::model::version::Malformed;

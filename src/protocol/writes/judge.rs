@@ -29,18 +29,17 @@ use rand::RngExt;
 use uuid::Uuid;
 
 use self::outbox::EventOutbox;
-use self::versioning::{NoVersion, Versions};
+use self::versioning::Versions;
 use super::Context;
 use super::queue::{Queue, Queued};
 use crate::log::ordered::{BATCH_BUDGET, MAX_BATCH};
 use crate::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use crate::model::bucket::{BucketConfig, BucketSettings};
-use crate::model::condition::Rejection;
-use crate::model::error::StoreError;
+use crate::model::error::{Rejection, StoreError};
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, NodeId};
-use crate::model::object::archive::ObjectVersionId;
 use crate::model::object::edit::Action;
+use crate::model::object::version_id::ObjectVersionId;
 use crate::model::object::{archive, check_place};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
@@ -64,6 +63,31 @@ const GUESTS_TURN: u64 = 8;
 /// Most outcomes of one request's turn: for its key, for the version that it replaces, for three
 /// other archived objects, and for the multipart upload that it completes.
 const MAX_OUTCOMES: usize = 6;
+
+/// Why a request makes no version.
+enum NoVersion {
+    Rejected(Rejection),
+    /// A retention would begin, and the network's time is unknown. The requester tries again.
+    NoTime,
+    /// The record with that GUID has a conflict that must be resolved first.
+    Conflict(BlobId),
+    /// A record has a version of a later timeline. The network was recovered, and this node is
+    /// about to hear of it.
+    LaterTimeline,
+    Store(StoreError),
+}
+
+impl From<Rejection> for NoVersion {
+    fn from(rejection: Rejection) -> Self {
+        Self::Rejected(rejection)
+    }
+}
+
+impl From<StoreError> for NoVersion {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error)
+    }
+}
 
 /// Judges the requests of one slot. It sees the records as they will be after all earlier outcomes.
 struct Judge {

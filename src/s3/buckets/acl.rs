@@ -3,8 +3,8 @@
 //! There is one owner, so an ACL says only whether everybody may read. Any other grant is refused.
 
 use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::edit::Annotation;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::object::{Acl, Object};
 use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_service::auth::{Denial, is_public};

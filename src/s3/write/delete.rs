@@ -3,8 +3,8 @@
 use futures_util::future::join_all;
 use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::edit::Action;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::blobs::WriteOptions;

@@ -17,9 +17,9 @@ mod uploads;
 
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
-use gossip_cdn_protocol::model::grant::link::{Creator, LinkContents, LinkCredential, SignedLink};
+use gossip_cdn_protocol::model::grant::link::{LinkContents, LinkCredential, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::grant::{Invalid, NEVER};
+use gossip_cdn_protocol::model::grant::{Creator, Invalid, NEVER};
 use gossip_cdn_protocol::model::object::{Object, ObjectError};
 use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::{BlobId, PublicKey, WallTime};

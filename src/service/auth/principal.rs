@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::IssuedKey;
-use gossip_cdn_protocol::model::grant::link::{Creator, LINK_BIT};
+use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 use gossip_cdn_protocol::model::grant::stored_link::LinkId;
+use gossip_cdn_protocol::model::grant::{Creator, IssuedKey};
 
 use super::{Denial, Exposure, Resource};
 

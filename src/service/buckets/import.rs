@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::Version;
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::import::{ImportState, Imported};
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_schema::buckets::import::{Annotations, ComparedPage, ComparedVersion};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 

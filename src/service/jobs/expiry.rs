@@ -531,7 +531,7 @@ fn expiry_of_version(version: &Version, sighting: Option<Sighting>) -> Option<Wa
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+    use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
     use gossip_cdn_protocol::model::version::Date;
     use gossip_cdn_protocol::{ContentHash, Stamp};
 

@@ -14,8 +14,9 @@ use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::io::{Counting, Written};
 use gossip_cdn_protocol::model::blocks::Extent;
-use gossip_cdn_protocol::model::blocks::upload::{Upload, UploadId};
+use gossip_cdn_protocol::model::blocks::upload::Upload;
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::{Payload, Stamp};
 use tokio::sync::OwnedRwLockWriteGuard;
 

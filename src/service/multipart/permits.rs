@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gossip_cdn_protocol::model::blocks::upload::{ChargedKey, UploadId};
+use gossip_cdn_protocol::model::blocks::upload::ChargedKey;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 use parking_lot::Mutex;
 

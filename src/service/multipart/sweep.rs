@@ -12,8 +12,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_cdn_protocol::model::blocks::upload::{Upload, UploadId};
+use gossip_cdn_protocol::model::blocks::upload::Upload;
 use gossip_cdn_protocol::model::object::lock::DAY;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::{NetworkTime, WallTime};
 
 use crate::{Error, Service};

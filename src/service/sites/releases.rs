@@ -59,7 +59,8 @@ type Parsed<T> = Cache<ContentHash, (Result<Arc<T>, String>, u64), BySize>;
 struct BySize;
 
 impl<T> Weighter<ContentHash, (T, u64)> for BySize {
-    fn weight(&self, _: &ContentHash, (_, size): &(T, u64)) -> u64 {
+    fn weight(&self, _: &ContentHash, entry: &(T, u64)) -> u64 {
+        let (_, size) = entry;
         size + 1024
     }
 }

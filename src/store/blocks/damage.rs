@@ -15,10 +15,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::disks::Location;
 use crate::remote::ObjectName;
-use crate::suspects::SuspectRow;
+
+/// A row of [`crate::tables::SUSPECTS`].
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct SuspectRow {
+    /// The length that it should have, in bytes.
+    pub(crate) size: u64,
+    /// Where its file and its tree are, unless it is small enough for the database.
+    pub(crate) location: Location,
+    /// The serial of its object, if only the remote tier has its bytes.
+    pub(crate) object: Option<u64>,
+    /// The gravest cause so far.
+    pub(crate) cause: SuspectCause,
+    /// Whether it was cache. Such a copy stays too, because it may have the last good bytes of its
+    /// block.
+    pub(crate) is_cache: bool,
+}
 
 /// What was found to be damaged.
 #[derive(Debug, Clone)]

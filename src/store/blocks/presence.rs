@@ -25,14 +25,13 @@ use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 use tokio::runtime::Handle;
 
-use super::damage::Evidence;
+use super::damage::{Evidence, SuspectRow};
 use super::guards::BlockGuard;
 use super::medium::cause_of;
 use super::tree::{self, TREELESS_MAX};
 use crate::disks::disk::Disk;
 use crate::disks::file::DiskFile;
 use crate::disks::{DiskId, Location, upkeep};
-use crate::suspects::SuspectRow;
 use crate::view::View;
 use crate::writer::queue::{BlockRow, Request};
 use crate::{INLINE_MAX, Shared, reading, shards, tables};

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::chores::Chores;
 use super::threads::{self, Threads};
-use super::upkeep::Chores;
 use super::{DiskId, DiskReport, DiskState, DiskUsage, marker};
 use crate::database::health::is_full;
 use crate::folder::faults::Faults;

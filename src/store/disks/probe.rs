@@ -21,10 +21,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Owner;
+use super::chores::Chores;
 use super::disk::{Disk, WORKERS};
 use super::marker::MARKER;
 use super::threads::{HANG_TIMEOUT, timeout_error};
-use super::upkeep::Chores;
 use crate::blocks::medium::cause_of;
 use crate::database::drop_page_cache;
 use crate::database::health::is_full;

@@ -8,7 +8,7 @@
 //! 4. The files of a disk that is being emptied are copied to the others, and then are strays. The
 //!    data folder is emptied whenever the node has further disks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use tokio::time::Instant;
 use super::DiskId;
 use super::disk::Disk;
 use super::shelves::Partial;
+use super::spill::Spill;
 use crate::blocks::tree::TREELESS_MAX;
 use crate::blocks::{self, presence};
-use crate::upload::spill::Spill;
 use crate::writer::queue::{BlockRow, Request};
 use crate::{BlockReader, Shared, Store, reading, tables};
 
@@ -32,47 +32,6 @@ use crate::{BlockReader, Shared, Store, reading, tables};
 const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 1000 });
 /// The pause after a turn that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-
-/// The work that waits for a disk's next turn.
-pub(crate) struct Chores {
-    /// Whether it has to be compared with the database.
-    pub(crate) needs_check: bool,
-    /// Whether it was compared since it came online.
-    pub(crate) is_checked: bool,
-    /// What its folder of blocks looked like then.
-    fingerprint: Option<presence::Fingerprint>,
-    /// The unfinished transfers that it had when it came online.
-    partials: Vec<PathBuf>,
-    /// Files that have become strays. Bounded by the writes of one turn, and by the guards.
-    pub(crate) strays: BTreeSet<ContentHash>,
-    /// Whether it may have files, if it is to be emptied.
-    pub(crate) has_files: bool,
-    /// Why its last turn has failed.
-    pub(super) last_error: Option<String>,
-    retry_at: Option<Instant>,
-}
-
-impl Default for Chores {
-    fn default() -> Self {
-        Self::after_outage(Vec::new())
-    }
-}
-
-impl Chores {
-    /// Returns the chores of a disk that has just come online, with these unfinished transfers.
-    pub(super) fn after_outage(partials: Vec<PathBuf>) -> Self {
-        Self {
-            needs_check: true,
-            is_checked: false,
-            fingerprint: None,
-            partials,
-            strays: BTreeSet::new(),
-            has_files: true,
-            last_error: None,
-            retry_at: None,
-        }
-    }
-}
 
 impl Store {
     /// Probes the disks each second, and keeps their files and the database in step. Runs until its

@@ -7,7 +7,7 @@
 //!
 //! This is a table of its own, so a list of current objects never reads an earlier version.
 
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Stamp, StoreError};
 use redb::Error;

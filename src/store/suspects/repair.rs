@@ -16,15 +16,14 @@ use gossip_cdn_protocol::{Block, ContentHash, StoreError};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
-use super::SuspectRow;
 use super::unverified::rest_of_page;
-use crate::blocks::damage::Evidence;
+use crate::blocks::damage::{Evidence, SuspectRow};
 use crate::blocks::medium::cause_of;
 use crate::blocks::presence;
 use crate::database::health::is_full;
 use crate::disks::file::DiskFile;
+use crate::disks::spill::Spill;
 use crate::remote::ObjectName;
-use crate::upload::spill::Spill;
 use crate::view::View;
 use crate::writer::queue::{BlockRow, Request};
 use crate::{BlockGuard, Booking, INLINE_MAX, Shared, Stripe, Striping, reading, tables};

@@ -515,12 +515,13 @@ fn damaged(problem: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::BlobId;
-    use gossip_cdn_protocol::model::blocks::upload::{Heir, UploadId, UploadPart};
+    use gossip_cdn_protocol::model::blocks::upload::{Heir, UploadPart};
     use gossip_cdn_protocol::model::blocks::{Block, Extent};
     use gossip_cdn_protocol::model::bucket::{BucketConfig, BucketSettings, Incarnation};
     use gossip_cdn_protocol::model::object::Object;
     use gossip_cdn_protocol::model::object::archive::{ArchiveLink, DeleteMarker};
     use gossip_cdn_protocol::model::object::lock::{LockMode, Retention};
+    use gossip_cdn_protocol::model::object::upload_id::UploadId;
     use proptest::prelude::*;
 
     use super::*;

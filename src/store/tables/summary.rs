@@ -10,7 +10,7 @@
 //! Its one row has the sum (16 bytes) and the count (8) of each partition, and then the items (16),
 //! the checks (8) and the count (2) of each cell of the sketch.
 
-use gossip_cdn_protocol::model::summary::sketch::{Cell, MAX_CELLS, Sketch, SketchHasher};
+use gossip_cdn_protocol::model::item::sketch::{Cell, MAX_CELLS, Sketch, SketchHasher};
 use gossip_cdn_protocol::model::summary::{PARTITIONS, Root, Summary};
 use redb::{Error, ReadableTableMetadata as _, WriteTransaction};
 

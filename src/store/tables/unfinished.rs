@@ -7,7 +7,7 @@
 
 use std::ops::Bound;
 
-use gossip_cdn_protocol::model::blocks::upload::UploadId;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, NodeId, Record, StoreError, Version};
 use redb::Error;

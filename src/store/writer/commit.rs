@@ -450,7 +450,8 @@ mod tests {
 
     use gossip_cdn_protocol::model::item::ItemHasher;
     use gossip_cdn_protocol::model::object::Object;
-    use gossip_cdn_protocol::model::object::archive::{ArchiveLink, ObjectVersionId};
+    use gossip_cdn_protocol::model::object::archive::ArchiveLink;
+    use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
     use gossip_cdn_protocol::model::owner::OwnerId;
     use gossip_cdn_protocol::{BlobId, Content, Payload, Stamp, Store as _, Version};
     use proptest::prelude::*;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::Command;
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Reply, Unavailable, WriteError, Written};
-use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::error::Rejection;
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{ClientRequest, World, key};

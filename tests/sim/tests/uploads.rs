@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::WriteError;
 use gossip_cdn_protocol::log::tail::Retention;
-use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::error::Rejection;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::report::{Coverage, summary, swarm};

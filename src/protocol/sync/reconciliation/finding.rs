@@ -17,8 +17,8 @@ use super::MAX_CALLS_AT_ONCE;
 use super::serving::{MAX_SCANNED, common_end, scan_all, sketch_of};
 use crate::io::Counters;
 use crate::model::error::StoreError;
+use crate::model::item::sketch::{Cell, Decoder, MAX_CELLS, Progress, Side, Sketch, cells_for};
 use crate::model::item::{Item, KeyHash};
-use crate::model::summary::sketch::{Cell, Decoder, MAX_CELLS, Progress, Side, Sketch, cells_for};
 use crate::model::summary::{PARTITIONS, Root, Summary};
 use crate::store::Store;
 use crate::sync::records::Records;
@@ -390,7 +390,7 @@ fn surplus(theirs: &[Cell], ours: &[Cell]) -> i128 {
 mod tests {
     use super::*;
     use crate::model::fixture::sketch;
-    use crate::model::summary::sketch::SketchHasher;
+    use crate::model::item::sketch::SketchHasher;
 
     fn finding(sizes: u64) -> Finding {
         let summary = Summary::new(SketchHasher::new("test"));

@@ -9,15 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use super::versioning::NoVersion;
-use super::{Judge, Place, action_of};
+use super::{Judge, NoVersion, Place, action_of};
 use crate::model::bucket::BucketSettings;
-use crate::model::condition::{Cause, Rejection};
-use crate::model::error::StoreError;
+use crate::model::condition::Cause;
+use crate::model::error::{Rejection, StoreError};
 use crate::model::ids::BlobId;
-use crate::model::object::archive::ObjectVersionId;
 use crate::model::object::edit::Action;
 use crate::model::object::import::{Imported, Insertion};
+use crate::model::object::version_id::ObjectVersionId;
 use crate::model::record::Record;
 use crate::model::version::Version;
 use crate::planted::{Bug, is_planted};

@@ -12,16 +12,16 @@ mod insertion;
 
 use std::collections::BTreeMap;
 
-use super::{Judge, Place, imports};
+use super::{Judge, NoVersion, Place, imports};
 use crate::model::bucket::BucketConfig;
-use crate::model::condition::Rejection;
-use crate::model::error::StoreError;
+use crate::model::error::{Rejection, StoreError};
 use crate::model::ids::BlobId;
 use crate::model::object::Object;
-use crate::model::object::archive::{ArchiveLink, DeleteMarker, ObjectVersionId};
+use crate::model::object::archive::{ArchiveLink, DeleteMarker};
 use crate::model::object::edit::{Action, Edit};
 use crate::model::object::import::Imported;
 use crate::model::object::lock::Clearance;
+use crate::model::object::version_id::ObjectVersionId;
 use crate::model::record::Record;
 use crate::model::stamp::Stamp;
 use crate::model::version::{Content, Payload, Version};
@@ -29,31 +29,6 @@ use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::wire::WriteRequest;
 use crate::writes::Context;
-
-/// Why a request makes no version.
-pub(super) enum NoVersion {
-    Rejected(Rejection),
-    /// A retention would begin, and the network's time is unknown. The requester tries again.
-    NoTime,
-    /// The record with that GUID has a conflict that must be resolved first.
-    Conflict(BlobId),
-    /// A record has a version of a later timeline. The network was recovered, and this node is
-    /// about to hear of it.
-    LaterTimeline,
-    Store(StoreError),
-}
-
-impl From<Rejection> for NoVersion {
-    fn from(rejection: Rejection) -> Self {
-        Self::Rejected(rejection)
-    }
-}
-
-impl From<StoreError> for NoVersion {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
-}
 
 /// The versions of one key, while a request changes them.
 pub(super) struct Versions<'a, 'cx, S> {

@@ -13,10 +13,11 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
-use gossip_cdn_protocol::model::grant::link::Creator;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::stored_link::{LinkId, LinkSecret, StoredLink};
-use gossip_cdn_protocol::model::grant::{Invalid, MAX_NAME, MAX_SECRET, Secret, is_key_name};
+use gossip_cdn_protocol::model::grant::{
+    Creator, Invalid, MAX_NAME, MAX_SECRET, Secret, is_key_name,
+};
 use gossip_cdn_protocol::model::owner::system::SystemRecord;
 use gossip_cdn_schema::keys::path_of;
 use tokio::task::spawn_blocking;

@@ -11,7 +11,7 @@
 //! stamp (8) and its writer (16).
 
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
-use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::error::Rejection;
 use gossip_cdn_protocol::model::record::floors::Floor;
 use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
 use redb::Error;

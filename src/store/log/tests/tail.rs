@@ -2,7 +2,7 @@
 
 use gossip_cdn_protocol::Content;
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
-use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::error::Rejection;
 use gossip_cdn_protocol::model::record::floors::Floor;
 
 use super::*;

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use gossip_cdn_protocol::model::layout::retention::{self, References, Wait};
-use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId};
+use gossip_cdn_protocol::model::object::archive;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::{BlobId, ContentHash, Record, Version};
 use redb::Error;
 

@@ -10,10 +10,9 @@ use redb::Error;
 
 use super::Batch;
 use crate::INLINE_MAX;
-use crate::blocks::damage::Evidence;
+use crate::blocks::damage::{Evidence, SuspectRow};
 use crate::disks::Location;
 use crate::remote::ObjectName;
-use crate::suspects::SuspectRow;
 use crate::tables::{self, inline};
 
 impl Batch<'_> {

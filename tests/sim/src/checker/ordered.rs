@@ -23,7 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::io::{WriteError, Written};
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
-use gossip_cdn_protocol::model::condition::{Condition, Precondition, Rejection, Tag};
+use gossip_cdn_protocol::model::condition::{Condition, Precondition, Tag};
+use gossip_cdn_protocol::model::error::Rejection;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{
     BlobId, Content, ContentHash, NodeId, Payload, Record, Version, VersionId,

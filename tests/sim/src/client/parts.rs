@@ -1,10 +1,11 @@
 //! Builds the writes of uploads in parts, as a node's service does.
 
 use gossip_cdn_protocol::model::blocks::Extent;
-use gossip_cdn_protocol::model::blocks::upload::{Heir, Upload, UploadId, UploadPart};
+use gossip_cdn_protocol::model::blocks::upload::{Heir, Upload, UploadPart};
 use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, Block, Payload, Record};

@@ -1,7 +1,7 @@
 //! The traps for uploads in parts.
 
 use gossip_cdn_protocol::log::tail::Retention;
-use gossip_cdn_protocol::model::blocks::upload::UploadId;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command};
 

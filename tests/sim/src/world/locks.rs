@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Reply, WriteError};
-use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::error::Rejection;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 

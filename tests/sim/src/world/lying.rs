@@ -11,9 +11,9 @@
 
 use gossip_cdn_protocol::log::rpc::{Known, LogAnswer};
 use gossip_cdn_protocol::model::item::Item;
+use gossip_cdn_protocol::model::item::sketch::Cell;
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::model::summary::Root;
-use gossip_cdn_protocol::model::summary::sketch::Cell;
 use gossip_cdn_protocol::wire::{Answer, MAX_FRESH_MEMBERS, Request};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, PublicKey};
 use rand::{Rng, RngExt};

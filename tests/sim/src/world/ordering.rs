@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::log::disk::{Founding, LogChange, LogStore};
 use gossip_cdn_protocol::log::outcome::{Outcomes, Verdict};
-use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::error::Rejection;
 use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist, Record, Version};
 

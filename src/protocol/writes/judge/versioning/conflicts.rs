@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 use super::{NoVersion, Versions, with_locks_of, with_object};
-use crate::model::condition::Rejection;
+use crate::model::error::Rejection;
 use crate::model::ids::BlobId;
 use crate::model::object::archive;
 use crate::model::object::lock::Clearance;

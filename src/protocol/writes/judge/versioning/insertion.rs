@@ -5,10 +5,10 @@
 //!    sorts a key's versions.
 
 use super::{NoVersion, Versions, check_unlocked, imports, with_object};
-use crate::model::condition::Rejection;
-use crate::model::object::archive::ObjectVersionId;
+use crate::model::error::Rejection;
 use crate::model::object::import::Insertion;
 use crate::model::object::lock::Clearance;
+use crate::model::object::version_id::ObjectVersionId;
 use crate::model::record::Record;
 use crate::model::stamp::Stamp;
 use crate::model::version::{Content, Payload, Version};

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Barrier, WriteError};
-use gossip_cdn_protocol::model::blocks::upload::UploadId;
-use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::error::Rejection;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::Ack;
 use gossip_cdn_protocol::{BlobId, Command, Payload, Reply};

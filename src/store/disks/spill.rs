@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use crc_fast::{CrcAlgorithm, Digest};
 
+use super::DiskId;
+use super::disk::Disk;
+use super::file::TempFile;
 use crate::Shared;
 use crate::blocks::tree::{TREELESS_MAX, TreeFile};
-use crate::disks::DiskId;
-use crate::disks::disk::Disk;
-use crate::disks::file::TempFile;
 use crate::writer::queue::BlockRow;
 
 /// The file and tree of a block of several buffers, as far as they are written.

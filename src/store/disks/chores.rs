@@ -1,0 +1,50 @@
+//! What is left to do on a disk. [`super::upkeep`] does it.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use gossip_cdn_protocol::ContentHash;
+use tokio::time::Instant;
+
+use crate::blocks::presence::Fingerprint;
+
+/// The work that waits for a disk's next turn.
+pub(crate) struct Chores {
+    /// Whether it has to be compared with the database.
+    pub(crate) needs_check: bool,
+    /// Whether it was compared since it came online.
+    pub(crate) is_checked: bool,
+    /// What its folder of blocks looked like then.
+    pub(super) fingerprint: Option<Fingerprint>,
+    /// The unfinished transfers that it had when it came online.
+    pub(super) partials: Vec<PathBuf>,
+    /// Files that have become strays. Bounded by the writes of one turn, and by the guards.
+    pub(crate) strays: BTreeSet<ContentHash>,
+    /// Whether it may have files, if it is to be emptied.
+    pub(crate) has_files: bool,
+    /// Why its last turn has failed.
+    pub(super) last_error: Option<String>,
+    pub(super) retry_at: Option<Instant>,
+}
+
+impl Default for Chores {
+    fn default() -> Self {
+        Self::after_outage(Vec::new())
+    }
+}
+
+impl Chores {
+    /// Returns the chores of a disk that has just come online, with these unfinished transfers.
+    pub(super) fn after_outage(partials: Vec<PathBuf>) -> Self {
+        Self {
+            needs_check: true,
+            is_checked: false,
+            fingerprint: None,
+            partials,
+            strays: BTreeSet::new(),
+            has_files: true,
+            last_error: None,
+            retry_at: None,
+        }
+    }
+}
