@@ -27,7 +27,7 @@ use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET};
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// The exit code for a general failure.
-const FAILURE: i32 = 1;
+const FAILED: i32 = 1;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -320,7 +320,7 @@ fn demo_welcome(config: &DemoConfig, addresses: &Addresses) -> String {
 fn control_demo(command: DemoCommand) -> i32 {
     match System::new().block_on(command.run()) {
         Ok(lines) => print(format!("{}\n", lines.join("\n")).as_bytes()),
-        Err(error) => fail(&error, FAILURE),
+        Err(error) => fail(&error, FAILED),
     }
 }
 
@@ -338,7 +338,7 @@ fn restore(mut arguments: RestoreArgs, download: DownloadArgs) -> i32 {
     if let Err(error) =
         System::new().block_on(download_backup(url, download, arguments.previous, &folder))
     {
-        return fail(&error, FAILURE);
+        return fail(&error, FAILED);
     }
 
     // The download has already chosen between the latest and the previous backup.
@@ -363,10 +363,10 @@ fn report_restore(result: Result<daemon::Restored, RestoreError>) -> i32 {
             for line in &restored.notes {
                 note(line);
             }
-            if restored.is_damaged { FAILURE } else { 0 }
+            if restored.is_damaged { FAILED } else { 0 }
         }
         Err(error @ RestoreError::Usage(_)) => fail(&error, USAGE),
-        Err(error) => fail(&error, FAILURE),
+        Err(error) => fail(&error, FAILED),
     }
 }
 
@@ -377,7 +377,7 @@ fn write_manual(folder: &Path) -> i32 {
         Err(error) => {
             let folder = folder.display();
             let message = format!("cannot write the manual pages to {folder}: {error}");
-            fail(&message, FAILURE)
+            fail(&message, FAILED)
         }
     }
 }
@@ -401,7 +401,7 @@ fn serve(
         // The error is not temporary, so a restart would fail too. The usage code tells a
         // supervisor such as systemd not to try.
         Err(RunError::Start(error)) if !error.may_pass() => fail(&error, USAGE),
-        Err(error) => fail(&error, FAILURE),
+        Err(error) => fail(&error, FAILED),
     }
 }
 
@@ -409,7 +409,7 @@ fn serve(
 fn print_clap_message(error: &clap::Error) -> i32 {
     match error.print() {
         Ok(()) => error.exit_code(),
-        Err(_) => FAILURE,
+        Err(_) => FAILED,
     }
 }
 
@@ -418,7 +418,7 @@ fn print(text: &[u8]) -> i32 {
     let mut output = io::stdout().lock();
     match output.write_all(text).and_then(|()| output.flush()) {
         Ok(()) => 0,
-        Err(_) => FAILURE,
+        Err(_) => FAILED,
     }
 }
 
