@@ -76,8 +76,14 @@ impl StateFile {
         }
 
         let file = Self::read(dir).map_err(|error| {
+            let remedy = if error.kind() == io::ErrorKind::PermissionDenied {
+                "check its owner and its permissions"
+            } else {
+                "join again with an empty folder, or restore the backup again. Do not delete the \
+                 file, because the node would then serve outdated keys and files"
+            };
             refusal(&format!(
-                "has an unreadable file {FILE_NAME}: {error}; check its owner and its permissions"
+                "has an unreadable file {FILE_NAME}: {error}; {remedy}"
             ))
         })?;
         if matches!(file.state(), JoinState::Restoring(_)) {
