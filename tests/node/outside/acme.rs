@@ -431,21 +431,25 @@ fn an_expulsion_and_a_new_secret_each_give_the_sites_new_tls_keys() {
     let mut nodes = Vec::from([0, 1, 2].map(start));
     rotate(authority.checked)(&nodes);
     await_whole(&nodes);
+    let shown_keys = |nodes: &[Node]| -> Vec<_> {
+        nodes
+            .iter()
+            .filter_map(|node| authority.shown(&node.server))
+            .map(|shown| public_key(&shown, authority.folder.path()))
+            .collect()
+    };
     let mut known = Vec::new();
     let mut await_new_key = |nodes: &[Node]| {
         let mut keys = Vec::new();
         eventually("all nodes show one new key", || {
-            keys = nodes
-                .iter()
-                .filter_map(|node| authority.shown(&node.server))
-                .map(|shown| public_key(&shown, authority.folder.path()))
-                .collect();
+            keys = shown_keys(nodes);
             keys.len() == nodes.len()
                 && keys
                     .iter()
                     .all(|key| *key == keys[0] && !known.contains(key))
         });
-        known.extend(keys);
+        known.extend(keys.clone());
+        keys
     };
     await_new_key(&nodes);
 
@@ -458,8 +462,13 @@ fn an_expulsion_and_a_new_secret_each_give_the_sites_new_tls_keys() {
         ..old.clone()
     };
     roll(&mut nodes, &authority.trusted_beside(with_both(&old, &new)));
+    // This comes before the next restarts. If the only node with the new certificate were down when
+    // the others ask for it, they would order a second one.
+    let keys = await_new_key(&nodes);
     roll(&mut nodes, &authority.trusted_beside(new.variables()));
-    await_new_key(&nodes);
+    eventually("all nodes still show that key", || {
+        shown_keys(&nodes) == keys
+    });
 }
 
 #[test]
