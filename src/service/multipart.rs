@@ -230,9 +230,12 @@ impl MultipartUploads {
         };
         let record = id.record(self.buckets.owner);
         let write = Write::new(Some(record), Change::Begin(upload.into()));
-        self.write_record(author, demand, write, None).await?;
+        let _permit = self.permits.keep(id, permit);
+        if let Err(error) = self.write_record(author, demand, write, None).await {
+            self.permits.release(id);
+            return Err(error);
+        }
 
-        self.permits.keep(id, permit);
         // Other nodes find an ordered upload through the log. Any other upload must reach them
         // before the client sends its parts.
         if !id.is_ordered() {

@@ -19,12 +19,15 @@ use crate::Error;
 /// The maximum number of unfinished uploads that began at one node. A guess: a list reads them all.
 const MAX_UPLOADS: usize = 10_000;
 
+/// The permit of each upload. The request that begins an upload shares it until it has ended.
+type HeldPermits = BTreeMap<UploadId, Arc<Permit>>;
+
 /// The permits of the unfinished uploads. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Permits {
     pub(crate) pool: Pool,
-    /// The permit of each upload; `None` until the records have been read.
-    held: Arc<Mutex<Option<BTreeMap<UploadId, Permit>>>>,
+    /// `None` until the records have been read.
+    held: Arc<Mutex<Option<HeldPermits>>>,
 }
 
 impl Permits {
@@ -35,11 +38,15 @@ impl Permits {
         }
     }
 
-    /// Holds `permit` until the upload is released.
-    pub(super) fn keep(&self, id: UploadId, permit: Permit) {
+    /// Holds `permit` until the upload is released. Call this before the upload's record is
+    /// written, because a sweep would otherwise give that record a second permit. While the caller
+    /// has the result, a sweep leaves the permit alone even if it finds no record.
+    pub(super) fn keep(&self, id: UploadId, permit: Permit) -> Arc<Permit> {
+        let permit = Arc::new(permit);
         if let Some(held) = self.held.lock().as_mut() {
-            held.insert(id, permit);
+            held.insert(id, Arc::clone(&permit));
         }
+        permit
     }
 
     /// Returns the permit of an upload to the pool.
@@ -101,9 +108,12 @@ impl MultipartUploads {
         let mut held = self.permits.held.lock();
         let me = self.store.identity().id;
         let mut old_permits = held.take().unwrap_or_default();
-        let mut new_permits = BTreeMap::new();
+        // An upload whose request still shares the permit may not have its record yet.
+        let mut new_permits: HeldPermits = old_permits
+            .extract_if(.., |_, permit| Arc::strong_count(permit) > 1)
+            .collect();
         for id in self.store.unfinished_uploads(self.buckets.owner)? {
-            if id.node != me {
+            if id.node != me || new_permits.contains_key(&id) {
                 continue;
             }
             let Some((upload, _)) = self.live_upload(id)? else {
@@ -111,7 +121,7 @@ impl MultipartUploads {
             };
             let permit = match old_permits.remove(&id) {
                 Some(permit) => permit,
-                None => self.permits.pool.restore(client_of(upload.charged_to), 1),
+                None => Arc::new(self.permits.pool.restore(client_of(upload.charged_to), 1)),
             };
             new_permits.insert(id, permit);
         }
