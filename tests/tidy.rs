@@ -21,8 +21,8 @@ const CRATES: &[&[&str]] = &[
     &["blocks"],
     &["runtime"],
     &["server"],
-    &["platform", "schema"],
     &["store"],
+    &["platform", "schema"],
     &["protocol"],
     &["model"],
 ];

@@ -25,10 +25,11 @@ use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
 use clap::Args;
 use gossip_cdn_platform::clock::{self, Clock};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{self, Guards, Hosts, Origins};
 use gossip_cdn_server::{endpoints, problem, request, serve};
-use tokio::task::{JoinError, JoinHandle, spawn_blocking};
+use tokio::task::{JoinError, JoinHandle};
 use utoipa::openapi::{Info, OpenApi, OpenApiBuilder};
 use utoipa_actix_web::AppExt;
 

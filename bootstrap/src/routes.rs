@@ -12,6 +12,7 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::web::{Bytes, Data, Json, Payload, PayloadConfig};
 use actix_web::{FromRequest as _, HttpMessage, HttpRequest, HttpResponse, get, post};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::MemberState;
 use gossip_cdn_protocol::model::horizon::Horizon;
 use gossip_cdn_protocol::wire::{
@@ -21,7 +22,6 @@ use gossip_cdn_schema::map::Map;
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::{assets, endpoints, exposition};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use utoipa_actix_web::service_config::ServiceConfig;
 

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Payload, Sha256Digest, Store as _};
 use gossip_cdn_store::{Generation, Stored};
-use tokio::task::spawn_blocking;
 
 use crate::parts::Parts;
 use crate::{Blocks, Error, Target};

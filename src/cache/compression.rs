@@ -18,13 +18,13 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::stream;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{ContentHash, NodeId};
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 use gossip_cdn_server::request::sender_of;
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
 use crate::id::Id;
 use crate::rules::codings::{self, Coding};

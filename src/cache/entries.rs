@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::purge::{PurgeNumber, PurgeTarget};
 use gossip_cdn_store::Store;
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use crate::disk::{CHUNK, Disk};
 use crate::id::Id;

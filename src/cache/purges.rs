@@ -16,6 +16,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::Payload;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::model::purge::{PurgeList, PurgeMessage, PurgeTarget, Purges};
@@ -23,7 +24,6 @@ use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_schema::cache::PurgeResponse;
 use gossip_cdn_server::problem::Problem;
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::log::PurgeLog;

@@ -14,9 +14,10 @@ use awc::error::SendRequestError;
 use awc::http::{Method, header};
 use bytes::Bytes;
 use futures_util::stream;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_schema::keys::path_of;
 use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 
 pub use self::input::Content;
 use self::input::{Input, Sent};

@@ -33,6 +33,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use gossip_cdn_dns::{Dns, has_challenges_delegated};
 use gossip_cdn_platform::file::replace;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
 use instant_acme::{
@@ -41,7 +42,7 @@ use instant_acme::{
 };
 use rustls::pki_types::PrivateKeyDer;
 use tokio::sync::Mutex;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::certificates::Certificates;

@@ -17,10 +17,10 @@ use std::net::{
 use std::time::Duration;
 
 use awc::http::Uri;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::MemberState;
 use gossip_cdn_server::serve;
 use gossip_cdn_store::Store;
-use tokio::task::spawn_blocking;
 
 use crate::StartError;
 use crate::config::NodeConfig;

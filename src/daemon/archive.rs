@@ -14,11 +14,11 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_platform::file::publish;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_service::messages::describe;
 use gossip_cdn_store::Store;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 /// How many messages are read from one view of the store.
 const PAGE: usize = 1000;

@@ -25,12 +25,12 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use gossip_cdn_platform::clock;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Configured, Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Member, NetworkId};
 use gossip_cdn_service::readiness::joining::JoinState;
 use gossip_cdn_store::{Identity, OpenError, Options, Owner, Store, Writer, set_aside};
-use tokio::task::spawn_blocking;
 
 use self::state_file::StateFile;
 use crate::config::{NodeConfig, Secrets};

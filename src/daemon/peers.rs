@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::admission::Network;
 use gossip_cdn_protocol::{MemberState, NetworkId, NodeId};
@@ -17,7 +18,6 @@ use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_runtime::greeting::{Credential, Presence, Standing};
 use gossip_cdn_runtime::peers::Greeter;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::address::resolve;

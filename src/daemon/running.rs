@@ -18,6 +18,7 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use actix_web::dev::ServerHandle;
 use futures_util::future::join_all;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{NetworkId, NodeId, StoreError};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_server::events::Streams;
@@ -26,7 +27,6 @@ use gossip_cdn_service::Service;
 use gossip_cdn_store::Store;
 use gossip_cdn_traffic::Traffic;
 use tokio::sync::{oneshot, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 

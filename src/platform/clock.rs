@@ -1,14 +1,15 @@
-//! Reads the current time and random bytes from the operating system.
+//! Reads the current time and random bytes from the [host](crate::host).
 
 use std::time::SystemTime;
 
 use gossip_cdn_model::{Instant, Now, WallTime};
-use rand::TryRng;
+
+use crate::host;
 
 /// The monotonic clock and the wall clock of this process. Copies have the same starting point.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
-    start: std::time::Instant,
+    start: tokio::time::Instant,
 }
 
 impl Clock {
@@ -17,24 +18,17 @@ impl Clock {
         clippy::new_without_default,
         reason = "a clock that starts by default would hide that time is read here"
     )]
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is the place that reads OS time"
-    )]
     pub fn new() -> Self {
         Self {
-            start: std::time::Instant::now(),
+            start: tokio::time::Instant::now(),
         }
     }
 
     /// Returns the current monotonic time and wall-clock time.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is the place that reads OS time"
-    )]
     pub fn now(&self) -> Now {
         // A clock before 1970 counts as 1970. Stamps stay in order whatever the clock says.
-        let wall = SystemTime::now()
+        let wall = host::current()
+            .wall_time()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
         Now {
@@ -53,16 +47,14 @@ impl Clock {
     }
 }
 
-/// Returns 32 random bytes from the operating system, for a key or a seed.
+/// Returns 32 random bytes, for a key or a seed.
 pub fn entropy() -> std::io::Result<[u8; 32]> {
     random_bytes()
 }
 
-/// Returns `N` random bytes from the operating system.
+/// Returns `N` random bytes.
 pub fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    rand::rngs::SysRng
-        .try_fill_bytes(&mut bytes)
-        .map_err(|error| std::io::Error::other(format!("cannot get random bytes: {error}")))?;
+    host::current().fill_random(&mut bytes)?;
     Ok(bytes)
 }

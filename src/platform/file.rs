@@ -1,18 +1,54 @@
-//! Replaces a file atomically and durably: after a crash it has its old or its new bytes, and after
-//! success the new ones.
+//! Replaces files atomically and durably, and asks the [host](crate::host) about their disks.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use crate::host;
+
+/// What is about to be done to a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// It is opened or read.
+    Read,
+    /// It is created, written, resized or synced.
+    Write,
+}
+
+/// The size of a file system, and how much of it this user can still fill, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    /// Its size.
+    pub size: u64,
+    /// Its free space. That is 0 if no further file can be created.
+    pub free: u64,
+}
+
+/// Fails if a test has made the disk of `path` fail. Call this before each access to a file.
+pub fn before_access(path: &Path, access: Access) -> io::Result<()> {
+    host::current().before_access(path, access)
+}
+
+/// Measures the file system that contains `path`.
+pub fn space(path: &Path) -> io::Result<Space> {
+    host::current().space(path)
+}
+
+/// Fills `buffer` from `offset` on if all those bytes are in the page cache, and returns whether it
+/// did. Never waits for the disk.
+pub fn fill_if_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
+    host::current().fill_if_cached(file, offset, buffer)
+}
+
 /// Replaces or creates `path` as a file with these bytes that only this user can read. Returns the
-/// open file, positioned at its end.
+/// open file, positioned at its end. After a crash, `path` has its old or its new bytes.
 ///
 /// The bytes are first written to `draft`, which must be on the same file system, and which nobody
 /// else may be using. This function blocks. After an error, `path` has its old or its new bytes,
 /// and the draft is removed.
 pub fn replace(path: &Path, draft: &Path, bytes: &[u8]) -> io::Result<File> {
+    before_access(path, Access::Write)?;
     // A draft that a crash has left may have other permissions.
     remove_if_present(draft)?;
     let mut file = File::options()

@@ -1,14 +1,18 @@
-//! What nodes and their clients both take from the machine: time, random bytes, and connections
-//! with or without TLS.
+//! What nodes and their clients both take from the machine: time, random bytes, threads, files, and
+//! connections with or without TLS.
 //!
 //! This crate is apart from the server's, so that a client builds no web server.
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`clock`] | the operating system's time and random bytes |
+//! | [`host`] | the machine itself, which a test can replace |
+//! | [`clock`] | time and random bytes |
+//! | [`threads`] | blocking work, and other threads |
+//! | [`process`] | the environment and the standard streams |
+//! | [`net`] | sockets, and the lookup of names |
 //! | [`stream`], [`address`] | a plain or TLS connection; whether an address is private |
 //! | [`tls`] | mutual TLS with the keys of nodes, and the authorities that this machine trusts |
-//! | [`mod@file`] | replacing a file atomically and durably |
+//! | [`mod@file`] | replacing a file atomically and durably; free space |
 //! | [`admin_key`] | the credential in a node's data folder |
 //! | [`password`] | slow, salted hashes for the passwords of sites |
 
@@ -16,6 +20,10 @@ pub mod address;
 pub mod admin_key;
 pub mod clock;
 pub mod file;
+pub mod host;
+pub mod net;
 pub mod password;
+pub mod process;
 pub mod stream;
+pub mod threads;
 pub mod tls;

@@ -39,13 +39,13 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_platform::clock::{self, Clock};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::calls::{OwnCall, Target};
 use gossip_cdn_protocol::io::{Fetch, Inquirer};
 use gossip_cdn_protocol::wire::{Envelope, Join, Program, Request};
 use gossip_cdn_protocol::{ContentHash, Input, Node, StoreError};
 use gossip_cdn_store::{BlockReader, Degraded, Room, Store};
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 use self::core::{Core, Message, Task};

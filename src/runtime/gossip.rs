@@ -35,6 +35,7 @@ use actix_web::{HttpRequest, HttpResponse, Route};
 use bodies::{Bodies, Share};
 use futures_util::{Stream, stream};
 use gossip_cdn_platform::stream::Stream as Connection;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_platform::tls;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
@@ -54,7 +55,7 @@ use handshakes::Handshakes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 
 pub use self::greeting::on_greeting_while_waiting;

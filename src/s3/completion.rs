@@ -2,6 +2,7 @@
 //! checksums.
 
 use futures_util::TryStreamExt as _;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::blocks::upload::Upload;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, ChecksumType, Digest};
@@ -11,7 +12,6 @@ use gossip_cdn_service::{Error, Service};
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{S3Response, dto};
-use tokio::task::spawn_blocking;
 
 use super::checksums::{
     CHECKSUM_TYPE, Checksummer, checksum_header, combine_crcs, fields, md5_hex,

@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use gossip_cdn_platform::password::{hash, verify};
+use gossip_cdn_platform::threads::spawn_blocking;
 use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::limiter::Limiter;

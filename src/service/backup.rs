@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt as _, stream};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::io::Barrier;
 use gossip_cdn_protocol::{Block, ContentHash};
 use gossip_cdn_runtime::peers::{Combiner, RemoteBlock};
@@ -20,7 +21,6 @@ use gossip_cdn_schema::backup::{Frame, MAX_DATA, MAX_KEPT, Manifest};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_store::{BlockReader, Needed, Snapshot};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::task::spawn_blocking;
 
 use crate::{Error, Service};
 

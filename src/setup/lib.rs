@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_platform::password;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::object::check_place;
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, Webhook};
@@ -187,7 +188,7 @@ fn invalid(why: impl Into<String>) -> Error {
 /// passwords, on a thread that may block.
 async fn fingerprint_of(setup: &Setup) -> Result<u64, Error> {
     let text = serde_json::to_string(setup).map_err(Error::internal)?;
-    let fingerprint = tokio::task::spawn_blocking(move || password::fingerprint(&text))
+    let fingerprint = spawn_blocking(move || password::fingerprint(&text))
         .await
         .map_err(|_| Error::Stopped)?;
     fingerprint.ok_or_else(|| Error::internal("a setup cannot be hashed"))

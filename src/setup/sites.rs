@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_platform::password;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_service::auth::Principal;
@@ -79,7 +80,7 @@ async fn stored_form(
 
     restore_origin_secrets(&mut site, &old_site)?;
     // Verifying and hashing passwords is slow.
-    let hashing = tokio::task::spawn_blocking(move || -> Result<SiteSettings, Error> {
+    let hashing = spawn_blocking(move || -> Result<SiteSettings, Error> {
         restore_rule_secrets(&mut site.rules, old_site.rules)?;
         gossip_cdn_sites::hash_passwords(&mut site).map_err(wrong_site)?;
         Ok(site)

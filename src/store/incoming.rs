@@ -21,11 +21,11 @@ use bao_tree::BaoTree;
 use bao_tree::io::outboard::PostOrderOutboard;
 use bao_tree::io::sync::{DecodeResponseIter, OutboardMut, ReadAt as _};
 use bao_tree::io::{BaoContentItem, DecodeError};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
 use progress::GROUP;
 use sink::Sink;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 
 use super::blocks::PutError;
 use super::blocks::tree::{BAO_GROUP, TREE_NODE, TREELESS_MAX, chunks};

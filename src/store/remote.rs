@@ -30,11 +30,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{ContentHash, NodeId};
 pub use offloader::Offloader;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use crate::Store;
 use crate::writer::queue::Request;

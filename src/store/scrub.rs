@@ -17,12 +17,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{ContentHash, StoreError, WallTime};
 pub use inspection::ScrubState;
 use inspection::{Inspection, Steps};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Degraded, ReadError, Store};

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt;
 use bytes::Bytes;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Shard;
 use gossip_cdn_protocol::model::layout::retention::LocalShard;
 use gossip_cdn_protocol::wire::Inventory;
@@ -26,7 +27,6 @@ use gossip_cdn_protocol::{Block, ContentHash, Store as _, StoreError};
 use quick_cache::sync::Cache;
 use redb::Error;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 
 use self::striping::{LABEL, Stripe, Striping};
 use crate::view::View;

@@ -14,6 +14,7 @@ use std::{fs, io};
 
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_platform::file::replace;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::owner::access_log::{AccessLog, LineFormat};
 use gossip_cdn_schema::site::requests::RequestLine;
@@ -22,7 +23,6 @@ use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::Traffic;

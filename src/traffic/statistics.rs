@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_service::{Error, Service};
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::database::{Excerpt, Minutes, TrafficFile};

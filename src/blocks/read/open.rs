@@ -12,11 +12,11 @@
 
 use std::time::Duration;
 
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::StoreError;
 use gossip_cdn_protocol::placement::transfer::MAX_BATCH_BYTES;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_store::{Arriving, BlockReader, INLINE_MAX, ReadError, Store};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::stream::Source;

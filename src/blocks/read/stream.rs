@@ -17,10 +17,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, stream};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_runtime::peers::{Combiner, RemoteReader};
 use gossip_cdn_store::{Arriving, FileReader, ReadError};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::spawn_blocking;
 
 use super::open::WantedBlock;
 

@@ -7,9 +7,9 @@ use std::io;
 use std::mem::{replace, take};
 
 use bytes::Bytes;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::blocks::Segment;
 use gossip_cdn_store::{Observer, Stored, Upload};
-use tokio::task::spawn_blocking;
 
 use super::MayCompress;
 use crate::compression::{self, FRAME, SeekTable};

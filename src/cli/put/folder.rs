@@ -16,12 +16,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_client::get::partial::hash_of;
 use gossip_cdn_client::get::{describe, holds};
 use gossip_cdn_client::publish::is_hidden_name;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_schema::buckets::{BucketResponse, ObjectResponse};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::is_page;
 use indicatif::ProgressBar;
 use serde_json::json;
-use tokio::task::spawn_blocking;
 
 use super::{CONCURRENT_UPLOADS, UploadOptions, UploadSource, upload_one};
 use crate::Outcome;

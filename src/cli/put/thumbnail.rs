@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_model::object::{MAX_THUMBNAIL, MAX_THUMBNAIL_HEADER, THUMBNAIL_HEADERS};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_schema::headers::SMALL_PICTURE;
 use image::codecs::jpeg::JpegEncoder;
 use image::imageops::{overlay, thumbnail};
 use image::{
     DynamicImage, ImageDecoder as _, ImageFormat, ImageReader, ImageResult, Limits, Rgba, RgbaImage,
 };
-use tokio::task::spawn_blocking;
 
 /// The sides in pixels and the qualities that are tried in turn, until the thumbnail is small
 /// enough.

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use gossip_cdn_model::ContentHash;
 use gossip_cdn_platform::password::hash_login;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::site::headers::{HeaderRules, is_password_rule, take_passwords};
 use gossip_cdn_schema::site::redirects::Redirects;
 use gossip_cdn_schema::site::{Password, RULE_FILES, Remark, Rules};
-use tokio::task::spawn_blocking;
 use walkdir::WalkDir;
 
 use super::{cloudflare, host_features, netlify};

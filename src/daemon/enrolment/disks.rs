@@ -4,11 +4,11 @@
 //! founds a network, and its peers do not count it as empty. With the network secret, it joins only
 //! the network that the disks name.
 
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::NetworkId;
 use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Entrance, NetworkSecret};
 use gossip_cdn_store::{DiskError, Owner, Store, owner_of_disks};
-use tokio::task::spawn_blocking;
 
 use super::founding::{PAUSE, evaluate_answers, new_greeter};
 use super::{Opening, plan_without_voters};

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use gossip_cdn_platform::file::replace;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::backup::{LOCK, MANIFEST};
 use gossip_cdn_service::readiness::joining::{JoinGate, JoinState, Meeting};
 use gossip_cdn_store::{OpenError, checked_json, make_dir};
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
 
 use crate::StartError;
 use crate::jobs::Jobs;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use actix_rt::Arbiter;
 use gossip_cdn_platform::clock::{self, Clock};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::admission::{Credentials, NodeCredentials};
 use gossip_cdn_protocol::{NetworkId, Node, PublicKey, StoreError, node};
 use gossip_cdn_runtime::driver::{self, Driver, Handle, Inbox};
@@ -16,7 +17,6 @@ use gossip_cdn_service::jobs::expire_covered_blocks;
 use gossip_cdn_service::readiness::joining::JoinState;
 use gossip_cdn_store::{Identity, Scrub, Scrubber, Store, Trimmer, Writer};
 use tokio::sync::{oneshot, watch};
-use tokio::task::spawn_blocking;
 
 use crate::config::NodeConfig;
 use crate::enrolment::state_file::StateFile;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use gossip_cdn_cache::Cache;
 use gossip_cdn_dns::Dns;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_service::Service;
 use gossip_cdn_sites::Sites;
 use gossip_cdn_store::Store;
 use gossip_cdn_traffic::Traffic;
-use tokio::task::spawn_blocking;
 
 use crate::acme::Certificates;
 use crate::config::NodeConfig;

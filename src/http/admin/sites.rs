@@ -6,6 +6,7 @@
 use actix_web::web::{Data, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, post, put};
 use gossip_cdn_cache::Worker;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::headers::essence;
@@ -21,7 +22,6 @@ use gossip_cdn_sites::admission::{
 };
 use gossip_cdn_sites::{Rollout, Sites};
 use serde::Deserialize;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::auth::may::{May, MayAdmin, MayCreate, MayRead, PartOfBucket, WholeBucket};

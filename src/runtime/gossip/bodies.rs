@@ -18,11 +18,11 @@ use std::sync::Arc;
 use actix_web::error::PayloadError;
 use actix_web::web::Bytes;
 use futures_util::{Stream, StreamExt as _};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::wire::{BULK_CALL, MAX_BODY};
 use gossip_cdn_server::problem::Problem;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::errors;

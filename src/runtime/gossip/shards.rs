@@ -7,6 +7,7 @@ use std::time::Duration;
 use actix_web::http::header::ContentType;
 use actix_web::web::{Bytes, Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{HashesRequest, MAX_STRIPES, StripesRequest, UnverifiedRequest};
@@ -14,7 +15,6 @@ use gossip_cdn_protocol::{Block, ContentHash, Store as _};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{Store, Stripe, Striping};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{PeerContext, accept_request, authenticate, errors, is_trusted, refuse_malformed};

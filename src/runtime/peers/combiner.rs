@@ -13,12 +13,12 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt as _, stream};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::holdings::Holdings;
 use gossip_cdn_protocol::wire::UnverifiedRequest;
 use gossip_cdn_protocol::{Block, NodeId};
 use gossip_cdn_store::Stripe;
-use tokio::task::spawn_blocking;
 
 use super::shard_reader::{ShardReader, TIMEOUT};
 

@@ -18,6 +18,7 @@ use awc::http::Method;
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt as _};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::layout::code::Shard;
@@ -27,7 +28,6 @@ use gossip_cdn_protocol::{Block, NodeId};
 use gossip_cdn_store::{ReceiveError, Store, Stripe, Striping};
 use serde::Serialize;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Clients, json, post};

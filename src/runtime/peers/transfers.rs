@@ -28,6 +28,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::calls::{Target, TransferId};
 use gossip_cdn_protocol::io::{Fetch, FetchError, ShardFetch};
@@ -37,7 +38,6 @@ use gossip_cdn_protocol::wire::{BlockRequest, BlocksRequest, Enclosure, Envelope
 use gossip_cdn_store::{Next, PutError, RangeRequest, ReceiveError, Store, Stripe};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use super::shard_fetch::fetch_shard;

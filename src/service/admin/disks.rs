@@ -1,9 +1,9 @@
 //! Lists, adds and removes the disks of this node.
 
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::status::disks::{DiskArgument, DiskResponse, DiskState, DisksResponse};
 use gossip_cdn_store::{self as store, DiskError, DiskReport, DiskSetting, Store};
-use tokio::task::spawn_blocking;
 
 use crate::readiness::until;
 use crate::{Error, Service};

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::condition::{Cause, Change, Condition, Precondition};
@@ -210,7 +211,7 @@ impl Blobs {
             .and_then(Payload::only_block)
             .map(|block| block.hash);
         let store = self.store.clone();
-        let _guard = tokio::task::spawn_blocking(move || hash.map(|hash| store.guard(hash)))
+        let _guard = spawn_blocking(move || hash.map(|hash| store.guard(hash)))
             .await
             .map_err(|_| Error::Stopped)?;
         // `NoHolder` means that the block is not at this node, so fetch it and try again.

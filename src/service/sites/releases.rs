@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, StoreError};
 use gossip_cdn_schema::site::{Index, MAX_INDEX, RULE_FILES, Release, Rules, Series, SiteHead};
 use gossip_cdn_store::{BlockGuard, Store};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use tokio::task::spawn_blocking;
 
 use crate::auth::Resource;
 use crate::buckets::Bucket;

@@ -20,6 +20,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt as _;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
@@ -455,7 +456,7 @@ mod tests {
 
     async fn run_check(fixture: &Fixture) {
         let shared = Arc::clone(&fixture.store.shared);
-        tokio::task::spawn_blocking(move || check(&shared, &shared.folder.disk))
+        spawn_blocking(move || check(&shared, &shared.folder.disk))
             .await
             .unwrap()
             .unwrap();

@@ -22,10 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::StoreError;
 use parking_lot::Mutex;
 use redb::{Builder, Error, StorageBackend};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::overlay::Overlay;

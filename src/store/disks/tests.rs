@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{Content, ContentHash, Record, Store as _};
 use tempfile::TempDir;
@@ -325,7 +326,7 @@ async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
     );
     let hash = ContentHash::of(&bytes);
     assert_eq!(
-        tokio::task::spawn_blocking(move || crate::fixture::bytes(&store, hash))
+        spawn_blocking(move || crate::fixture::bytes(&store, hash))
             .await
             .unwrap(),
         None
@@ -510,11 +511,7 @@ async fn an_empty_data_folder_deletes_no_file_of_its_disks_until_it_has_taken_th
     machine.name(0, &all[0]).await;
     let store = machine.store().clone();
     let hash = ContentHash::of(&all[0]);
-    assert!(
-        tokio::task::spawn_blocking(move || store.adopt(hash))
-            .await
-            .unwrap()
-    );
+    assert!(spawn_blocking(move || store.adopt(hash)).await.unwrap());
     machine.name(1, &all[1]).await;
     machine.store().on_all_records();
     let twice = machine.put(7, LARGE).await;

@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join3;
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::ContentHash;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{ObjectName, RemoteChange, RemoteLink, RemoteTier};

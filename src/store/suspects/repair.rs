@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{Block, ContentHash, StoreError};
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 
 use super::unverified::rest_of_page;
 use crate::blocks::damage::{Evidence, SuspectRow};

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::{LocalBoxFuture, join_all};
 use gossip_cdn_platform::clock;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
@@ -20,7 +21,6 @@ use gossip_cdn_protocol::model::grant::{
 };
 use gossip_cdn_protocol::model::owner::system::SystemRecord;
 use gossip_cdn_schema::keys::path_of;
-use tokio::task::spawn_blocking;
 
 use super::{LinkVisit, folder_length};
 use crate::auth::{Denial, LinkAccess, Principal, Resource, Shared};

@@ -1,0 +1,52 @@
+//! The environment and the standard streams of a program.
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal as _, Read, Write};
+
+use crate::host;
+
+/// A stream to which a program prints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Output {
+    /// Standard output, for results.
+    Standard,
+    /// Standard error, for messages.
+    Error,
+}
+
+impl Output {
+    /// Returns a writer of this stream.
+    pub fn open(self) -> Box<dyn Write + Send> {
+        host::current().output(self)
+    }
+
+    /// Returns whether this stream leads to a terminal.
+    pub fn is_terminal(self) -> bool {
+        host::current().may_have_terminal()
+            && match self {
+                Self::Standard => io::stdout().is_terminal(),
+                Self::Error => io::stderr().is_terminal(),
+            }
+    }
+}
+
+/// Returns a reader of the standard input.
+pub fn input() -> Box<dyn Read + Send> {
+    host::current().input()
+}
+
+/// Returns whether the standard input comes from a terminal.
+pub fn is_input_terminal() -> bool {
+    host::current().may_have_terminal() && io::stdin().is_terminal()
+}
+
+/// Returns the names and the values of all environment variables.
+pub fn variables() -> Vec<(OsString, OsString)> {
+    host::current().variables()
+}
+
+/// Returns the value of an environment variable, if it is set.
+pub fn variable(name: &str) -> Option<OsString> {
+    let (_, value) = variables().into_iter().find(|(key, _)| key == name)?;
+    Some(value)
+}
