@@ -16,6 +16,7 @@ use awc::http::Uri;
 use gossip_cdn_model::NodeId;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_platform::admin_key;
+use gossip_cdn_platform::net::Socket;
 use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_platform::tls::{self, OwnKey};
 use rustls::pki_types::ServerName;
@@ -67,7 +68,7 @@ pub fn private()
             let ours = tcp.local_addr().map_err(ConnectError::Io)?.ip();
             let theirs = tcp.peer_addr().map_err(ConnectError::Io)?.ip();
             if is_near(ours, theirs) {
-                Ok(Connection::new(url, Stream::Plain(tcp)))
+                Ok(Connection::new(url, Stream::Plain(Socket::Tcp(tcp))))
             } else {
                 Err(ConnectError::from(Unsafe::Plain))
             }
@@ -109,7 +110,7 @@ pub fn verified(
             // The handshake needs a server name, but only the fingerprint is checked.
             let server_name = ServerName::from(tcp.peer_addr().map_err(ConnectError::Io)?.ip());
             let secured = tls_connector
-                .connect(server_name, tcp)
+                .connect(server_name, Socket::Tcp(tcp))
                 .await
                 .map_err(Unsafe::Unproven)?;
             let stream = Stream::Tls(Box::new(secured.into()));

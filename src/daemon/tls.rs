@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use actix_web::web::Data;
 use gossip_cdn_platform::admin_key;
+use gossip_cdn_platform::net::DetachedSocket;
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::PeerContext;
@@ -105,10 +106,7 @@ fn offers(hello: &ClientHello<'_>, protocol: &[u8]) -> bool {
 
 /// Returns the server's settings for relaying, and a sender through which the server gets the
 /// connections that arrive through this node's own relays.
-pub(super) fn tunnels(
-    store: &Store,
-    relay: Arc<Relay>,
-) -> (Tunnels, mpsc::Sender<std::net::TcpStream>) {
+pub(super) fn tunnels(store: &Store, relay: Arc<Relay>) -> (Tunnels, mpsc::Sender<DetachedSocket>) {
     let (sender, relayed) = mpsc::channel(MAX_RELAYED_WAITING);
     let tunnels = Tunnels {
         protocol: relays::PROTOCOL,

@@ -364,13 +364,8 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
     move |connection, data| {
         data.insert(RefusedBody::default());
         gossip_cdn_server::transport::on_connect(connection, data);
-        #[cfg(target_os = "linux")]
-        {
-            let millis = u32::try_from(idle.as_millis()).unwrap_or(u32::MAX);
-            if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(connection.tcp(), millis)
-            {
-                tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT on a client connection");
-            }
+        if let Err(error) = connection.socket().set_user_timeout(idle) {
+            tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT on a client connection");
         }
     }
 }

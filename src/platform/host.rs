@@ -94,6 +94,12 @@ pub fn current() -> Rc<dyn Host> {
         .unwrap_or_else(|_| Rc::new(system::System))
 }
 
+/// Returns whether the host of this thread is simulated. Code that only the operating system can
+/// serve must then leave the real machine alone.
+pub fn is_simulated() -> bool {
+    current().processors().is_none()
+}
+
 /// Makes `host` the host of this thread, until the result is dropped.
 pub fn enter(host: Rc<dyn Host>) -> Entered {
     Entered {

@@ -10,6 +10,7 @@
 //! | [`threads`] | blocking work, and other threads |
 //! | [`process`] | the environment and the standard streams |
 //! | [`net`] | sockets, and the lookup of names |
+//! | [`http`] | HTTP clients |
 //! | [`stream`], [`address`] | a plain or TLS connection; whether an address is private |
 //! | [`tls`] | mutual TLS with the keys of nodes, and the authorities that this machine trusts |
 //! | [`mod@file`] | replacing a file atomically and durably; free space |
@@ -21,6 +22,7 @@ pub mod admin_key;
 pub mod clock;
 pub mod file;
 pub mod host;
+pub mod http;
 pub mod net;
 pub mod password;
 pub mod process;

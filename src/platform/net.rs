@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use rustix::net::sockopt;
@@ -173,6 +173,48 @@ impl Socket {
             Self::Pipe(pipe) => pipe.set_keepalive(idle + PROBES * interval),
         }
         Ok(())
+    }
+
+    /// Takes the socket out of this thread's runtime, so that another thread can use it.
+    pub fn detach(self) -> io::Result<DetachedSocket> {
+        match self {
+            Self::Tcp(tcp) => Ok(DetachedSocket::Tcp(tcp.into_std()?)),
+            Self::Pipe(pipe) => Ok(DetachedSocket::Pipe(pipe)),
+        }
+    }
+}
+
+/// A [`Socket`] that belongs to no runtime, so that any thread may take it.
+#[derive(Debug)]
+pub enum DetachedSocket {
+    /// A socket of the operating system, in non-blocking mode.
+    Tcp(std::net::TcpStream),
+    /// A connection of a simulated network.
+    Pipe(Box<dyn Pipe>),
+}
+
+impl DetachedSocket {
+    /// Makes the socket usable on this thread's runtime.
+    pub fn attach(self) -> io::Result<Socket> {
+        match self {
+            Self::Tcp(tcp) => Ok(Socket::Tcp(TcpStream::from_std(tcp)?)),
+            Self::Pipe(pipe) => Ok(Socket::Pipe(pipe)),
+        }
+    }
+
+    /// Returns whether a read would wait: the connection is open, and no bytes have arrived.
+    pub fn is_idle(&self) -> bool {
+        let byte = &mut [0];
+        match self {
+            Self::Tcp(tcp) => tcp
+                .peek(byte)
+                .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock),
+            Self::Pipe(pipe) => {
+                let context = &mut Context::from_waker(Waker::noop());
+                pipe.poll_peek(context, &mut ReadBuf::new(byte))
+                    .is_pending()
+            }
+        }
     }
 }
 

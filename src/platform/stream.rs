@@ -1,36 +1,38 @@
-//! A connection type that wraps either a plain TCP stream or a TLS stream.
+//! A connection type that wraps either a plain socket or a TLS stream.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use actix_rt::net::{ActixStream, Ready, TcpStream};
+use actix_rt::net::{ActixStream, Ready};
 use rustls::CommonState;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
+
+use crate::net::Socket;
 
 /// A connection, of a server or a client.
 #[derive(Debug)]
 pub enum Stream {
     /// An unencrypted connection.
-    Plain(TcpStream),
+    Plain(Socket),
     /// An encrypted connection.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<Socket>>),
 }
 
 impl Stream {
     /// Returns the underlying socket.
-    pub fn tcp(&self) -> &TcpStream {
+    pub fn socket(&self) -> &Socket {
         match self {
-            Self::Plain(tcp) => tcp,
+            Self::Plain(socket) => socket,
             Self::Tls(tls) => tls.get_ref().0,
         }
     }
 
     /// Drops the TLS session without closing it, and returns the socket.
-    pub fn into_tcp(self) -> TcpStream {
+    pub fn into_socket(self) -> Socket {
         match self {
-            Self::Plain(tcp) => tcp,
+            Self::Plain(socket) => socket,
             Self::Tls(tls) => match *tls {
                 TlsStream::Client(tls) => tls.into_inner().0,
                 TlsStream::Server(tls) => tls.into_inner().0,
@@ -52,7 +54,7 @@ impl Stream {
     /// Returns the stream to read from and write to, whichever kind it is.
     fn inner(self: Pin<&mut Self>) -> Pin<&mut dyn ReadWrite> {
         match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp),
+            Self::Plain(socket) => Pin::new(socket),
             Self::Tls(tls) => Pin::new(&mut **tls),
         }
     }
@@ -91,7 +93,7 @@ impl AsyncWrite for Stream {
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Self::Plain(tcp) => tcp.is_write_vectored(),
+            Self::Plain(socket) => socket.is_write_vectored(),
             Self::Tls(tls) => tls.is_write_vectored(),
         }
     }
@@ -107,10 +109,18 @@ impl AsyncWrite for Stream {
 
 impl ActixStream for Stream {
     fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<Ready>> {
-        ActixStream::poll_read_ready(self.tcp(), context)
+        match self.socket() {
+            Socket::Tcp(tcp) => ActixStream::poll_read_ready(tcp, context),
+            Socket::Pipe(pipe) => pipe
+                .poll_peek(context, &mut ReadBuf::new(&mut [0]))
+                .map_ok(|()| Ready::READABLE),
+        }
     }
 
     fn poll_write_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<Ready>> {
-        ActixStream::poll_write_ready(self.tcp(), context)
+        match self.socket() {
+            Socket::Tcp(tcp) => ActixStream::poll_write_ready(tcp, context),
+            Socket::Pipe(_) => Poll::Ready(Ok(Ready::WRITABLE)),
+        }
     }
 }

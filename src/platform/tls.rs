@@ -28,6 +28,7 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 
+use crate::host;
 use crate::stream::Stream;
 
 /// The name of HTTP/1.1 in a TLS handshake.
@@ -265,9 +266,12 @@ pub fn provider() -> CryptoProvider {
 }
 
 /// Returns the certificate authorities that this machine trusts, or only those in the file that
-/// `SSL_CERT_FILE` names.
+/// `SSL_CERT_FILE` names. A simulated host trusts none.
 pub fn authorities_here() -> RootCertStore {
     let mut authorities = RootCertStore::empty();
+    if host::is_simulated() {
+        return authorities;
+    }
     // Errors are ignored. Without any authority, TLS connections fail with an error that says so,
     // and nodes without TLS can still be reached.
     authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

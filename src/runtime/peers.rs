@@ -31,20 +31,18 @@ mod shard_reader;
 mod throttle;
 mod transfers;
 
-use std::fmt::{Debug, Display};
+use std::fmt::Display;
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use actix_rt::net::ActixStream;
-use actix_service::Service;
-use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use awc::error::{PayloadError, SendRequestError};
 use awc::http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
-use awc::http::{Method, StatusCode, Uri};
-use awc::{Client, ClientRequest, ClientResponse, Connector};
+use awc::http::{Method, StatusCode};
+use awc::{Client, ClientRequest, ClientResponse};
 use bytes::Bytes;
 use futures_util::Stream;
+use gossip_cdn_platform::http::{ClientSettings, Connector};
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
@@ -119,7 +117,7 @@ impl Peers {
             owner_calls: Clients::new(own, routes, MAX_OWNER_CONNECTIONS),
             // A callback tests the direct path, so it must not know of any relay.
             callbacks: Clients::new(own, Routes::default(), MAX_CONNECTIONS),
-            bootstraps: build_client(Connector::new(), MAX_CONNECTIONS),
+            bootstraps: build_client(Connector::default(), MAX_CONNECTIONS),
         }
     }
 
@@ -349,24 +347,18 @@ pub fn host_of(url: &str) -> Option<String> {
 ///
 /// Its timeout covers the wait for a free connection, connecting, sending, and the head of the
 /// response. awc has no timeout for the body, so callers must limit that themselves.
-fn build_client<S, T>(connector: Connector<S>, max_connections: usize) -> Client
-where
-    S: Service<ConnectInfo<Uri>, Response = Connection<Uri, T>, Error = ConnectError>
-        + Clone
-        + 'static,
-    T: ActixStream + Debug + 'static,
-{
-    let connector = connector
-        .timeout(CONNECT_TIMEOUT)
-        .conn_keep_alive(IDLE_TIMEOUT)
-        .conn_lifetime(CONNECTION_LIFETIME)
-        .limit(max_connections);
-    Client::builder()
-        .connector(connector)
-        .disable_redirects()
-        .no_default_headers()
-        .timeout(SMALL_CALL)
-        .finish()
+fn build_client(connector: Connector, max_connections: usize) -> Client {
+    let settings = ClientSettings {
+        connector,
+        tls: None,
+        connect_timeout: CONNECT_TIMEOUT,
+        response_timeout: Some(SMALL_CALL),
+        idle_timeout: IDLE_TIMEOUT,
+        connection_lifetime: CONNECTION_LIFETIME,
+        max_connections,
+        user_agent: None,
+    };
+    settings.build()
 }
 
 /// An HTTP response whose body has been read.

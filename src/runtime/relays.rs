@@ -27,10 +27,9 @@ mod standby;
 use std::io;
 use std::time::Duration;
 
-use actix_rt::net::TcpStream;
+use gossip_cdn_platform::net::Socket;
 use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_protocol::NodeId;
-use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 pub use self::relay::Relay;
@@ -56,8 +55,7 @@ const STANDBY_KEEPALIVE: Duration = Duration::from_secs(2);
 const SPLICE_KEEPALIVE: Duration = Duration::from_secs(30);
 /// How long a request may stay unacknowledged: enough for three retransmissions over a long
 /// distance.
-#[cfg(target_os = "linux")]
-const UNACKNOWLEDGED_MILLIS: u32 = 4000;
+const MAX_UNACKNOWLEDGED: Duration = Duration::from_secs(4);
 
 /// What a member asks of a relay. It takes 17 bytes: the number of the variant, and an id or zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,12 +72,13 @@ impl RelayRequest {
     ///
     /// The socket will carry a second TLS session, between the two members. Dropping the first one
     /// loses none of its bytes, because neither side sends anything before the other waits for it.
-    pub(crate) async fn send(self, mut to_relay: Stream) -> io::Result<TcpStream> {
+    pub(crate) async fn send(self, mut to_relay: Stream) -> io::Result<Socket> {
         to_relay.write_all(&self.encode()).await?;
         to_relay.flush().await?;
 
         if self == Self::Standby {
-            return with_keepalive(to_relay.into_tcp(), STANDBY_KEEPALIVE);
+            to_relay.socket().set_keepalive(STANDBY_KEEPALIVE)?;
+            return Ok(to_relay.into_socket());
         }
         if to_relay.read_u8().await? != CONNECTED {
             return Err(io::Error::new(
@@ -87,7 +86,7 @@ impl RelayRequest {
                 "the node does not answer as a relay",
             ));
         }
-        prepare_for_requests(to_relay.into_tcp())
+        prepare_for_requests(to_relay.into_socket())
     }
 
     /// Returns the 17 bytes of the request.
@@ -120,18 +119,8 @@ impl RelayRequest {
 /// acknowledged. Otherwise some calls would wait half a minute for their answer.
 ///
 /// The other direction gets no such timeout. It carries blocks, whose reader may pause for longer.
-fn prepare_for_requests(tcp: TcpStream) -> io::Result<TcpStream> {
-    #[cfg(target_os = "linux")]
-    sockopt::set_tcp_user_timeout(&tcp, UNACKNOWLEDGED_MILLIS)?;
-    with_keepalive(tcp, SPLICE_KEEPALIVE)
-}
-
-/// Enables TCP keepalive. The system probes the connection after it has been `idle` for so long,
-/// and closes it after three unanswered probes.
-fn with_keepalive(tcp: TcpStream, idle: Duration) -> io::Result<TcpStream> {
-    sockopt::set_socket_keepalive(&tcp, true)?;
-    sockopt::set_tcp_keepidle(&tcp, idle)?;
-    sockopt::set_tcp_keepintvl(&tcp, Duration::from_secs(1))?;
-    sockopt::set_tcp_keepcnt(&tcp, 3)?;
-    Ok(tcp)
+fn prepare_for_requests(socket: Socket) -> io::Result<Socket> {
+    socket.set_user_timeout(MAX_UNACKNOWLEDGED)?;
+    socket.set_keepalive(SPLICE_KEEPALIVE)?;
+    Ok(socket)
 }

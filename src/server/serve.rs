@@ -32,7 +32,6 @@ use std::time::Duration;
 
 use actix_http::error::DispatchError;
 use actix_http::{Extensions, HttpService, Protocol, Request, Response};
-use actix_rt::net::TcpStream;
 use actix_server::{GracefulShutdownSignal, Server};
 use actix_service::boxed::{self, BoxServiceFactory};
 use actix_service::{
@@ -41,6 +40,7 @@ use actix_service::{
 };
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::AppConfig;
+use gossip_cdn_platform::net::Socket;
 use gossip_cdn_platform::stream::Stream;
 use rustls::ServerConfig;
 use rustls::server::{Acceptor, ClientHello};
@@ -230,7 +230,7 @@ fn serve_boxed(
             async move {
                 let worker = Worker::start(http.await?, settings, connections);
                 Ok::<_, ()>(fn_service(move |tcp| {
-                    Rc::clone(&worker).serve(tcp, Arrival::Direct)
+                    Rc::clone(&worker).serve(Socket::Tcp(tcp), Arrival::Direct)
                 }))
             }
         })
@@ -283,18 +283,18 @@ where
 
     /// Serves each relayed connection that this worker gets in a task of its own.
     async fn serve_relayed(self: Rc<Self>, tunnels: Tunnels) {
-        while let Some(tcp) = tunnels.next_relayed().await {
-            actix_rt::spawn(Rc::clone(&self).serve(tcp, Arrival::Relayed));
+        while let Some(socket) = tunnels.next_relayed().await {
+            actix_rt::spawn(Rc::clone(&self).serve(socket, Arrival::Relayed));
         }
     }
 
     /// Serves a connection until it ends, expires, or is taken over by the relay.
-    async fn serve(self: Rc<Self>, tcp: TcpStream, arrival: Arrival) -> Result<(), DispatchError> {
-        let peer = tcp.peer_addr().ok();
+    async fn serve(self: Rc<Self>, socket: Socket, arrival: Arrival) -> Result<(), DispatchError> {
+        let peer = socket.peer_addr().ok();
         let client = peer.map_or(Client::Everybody, |peer| Client::at(peer.ip()));
         let connection = Connection::new(self.connections.clone(), client);
 
-        let serving = Box::pin(self.dispatch(tcp, peer, arrival, &connection));
+        let serving = Box::pin(self.dispatch(socket, peer, arrival, &connection));
         let result = tokio::select! {
             biased;
             () = connection.expired() => Ok(()),
@@ -308,12 +308,12 @@ where
     /// by the protocol that the client has chosen.
     async fn dispatch(
         &self,
-        tcp: TcpStream,
+        socket: Socket,
         peer: Option<SocketAddr>,
         arrival: Arrival,
         connection: &Rc<Connection>,
     ) -> Result<(), DispatchError> {
-        let stream = self.accept(tcp, peer, arrival).await?;
+        let stream = self.accept(socket, peer, arrival).await?;
         if let Some(tunnels) = &self.tunnels
             && tunnels.is_for_relay(&stream)
         {
@@ -347,33 +347,33 @@ where
     /// connection must use the TLS between nodes.
     async fn accept(
         &self,
-        tcp: TcpStream,
+        socket: Socket,
         peer: Option<SocketAddr>,
         arrival: Arrival,
     ) -> io::Result<Stream> {
-        tcp.set_nodelay(true)?;
+        socket.set_nodelay()?;
         if arrival == Arrival::Relayed
             && let Some(tunnels) = &self.tunnels
         {
-            return handshake(tcp, |_| Some(Arc::clone(&tunnels.for_nodes))).await;
+            return handshake(socket, |_| Some(Arc::clone(&tunnels.for_nodes))).await;
         }
         if let Some(choose_tls) = &self.tls
-            && begins_with_tls(&tcp).await?
+            && begins_with_tls(&socket).await?
         {
-            return handshake(tcp, |hello| choose_tls(hello, peer)).await;
+            return handshake(socket, |hello| choose_tls(hello, peer)).await;
         }
-        Ok(Stream::Plain(tcp))
+        Ok(Stream::Plain(socket))
     }
 }
 
 /// Performs the server's side of a TLS handshake within [`HANDSHAKE_TIMEOUT`]. `choose_config` gets
 /// the client's hello, and refuses the connection by returning `None`.
 async fn handshake(
-    tcp: TcpStream,
+    socket: Socket,
     choose_config: impl FnOnce(&ClientHello<'_>) -> Option<Arc<ServerConfig>>,
 ) -> io::Result<Stream> {
     let steps = async {
-        let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
+        let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         let config =
             choose_config(&start.client_hello()).ok_or(io::ErrorKind::ConnectionRefused)?;
         start
@@ -386,9 +386,9 @@ async fn handshake(
 
 /// Waits for the client's first byte without consuming it, and returns whether it begins a TLS
 /// handshake.
-async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
+async fn begins_with_tls(socket: &Socket) -> io::Result<bool> {
     let mut first = [0];
-    timeout(HEAD_TIMEOUT, tcp.peek(&mut first)).await??;
+    timeout(HEAD_TIMEOUT, socket.peek(&mut first)).await??;
     Ok(first == [TLS_HANDSHAKE])
 }
 
@@ -543,7 +543,7 @@ mod tests {
             connections: None,
             max_stall: Duration::ZERO,
         };
-        let mut accepting = std::pin::pin!(worker.accept(tcp, None, Arrival::Direct));
+        let mut accepting = std::pin::pin!(worker.accept(Socket::Tcp(tcp), None, Arrival::Direct));
         assert!(
             timeout(Duration::from_secs(11), &mut accepting)
                 .await

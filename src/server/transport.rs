@@ -59,8 +59,8 @@ pub fn on_connect(connection: &Stream, data: &mut Extensions) {
     if connection.tls().is_some() {
         data.insert(Encrypted);
     }
-    if let Ok(local) = connection.tcp().local_addr()
-        && let Ok(peer) = connection.tcp().peer_addr()
+    if let Ok(local) = connection.socket().local_addr()
+        && let Ok(peer) = connection.socket().peer_addr()
         && (local.ip() == peer.ip() || peer.ip().is_loopback())
     {
         data.insert(FromHere);

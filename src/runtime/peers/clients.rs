@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use awc::http::Method;
-use awc::{Client, ClientRequest, Connector};
+use awc::{Client, ClientRequest};
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
@@ -101,6 +101,5 @@ impl Clients {
 
 /// Creates an HTTP client with an empty pool, whose connections `dialer` opens.
 fn new_client(dialer: &Dialer, max_connections: usize) -> Client {
-    let connector = Connector::new().connector(dialer.clone().connector());
-    build_client(connector, max_connections)
+    build_client(dialer.clone().connector(), max_connections)
 }

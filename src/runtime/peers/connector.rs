@@ -8,11 +8,10 @@
 use std::io;
 use std::sync::Arc;
 
-use actix_rt::net::TcpStream;
-use actix_service::{Service, fn_service};
-use actix_tls::connect::{self, ConnectError, ConnectInfo, Connection, ConnectorService};
 use awc::http::Uri;
 use futures_util::future::select_ok;
+use gossip_cdn_platform::http::{self, ConnectError, Connector};
+use gossip_cdn_platform::net::Socket;
 use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_platform::tls::{self, OwnKey};
 use gossip_cdn_protocol::NodeId;
@@ -22,9 +21,6 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use crate::relays::{self, Path, Plan, RelayRequest, Routes};
-
-/// A connection to a node, as the HTTP client takes it.
-type NodeConnection = Connection<Uri, Stream>;
 
 /// Another node than the expected one has answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +64,6 @@ fn expected(url: &Uri) -> Option<NodeId> {
 /// Opens connections with this node's key.
 #[derive(Clone)]
 pub(crate) struct Dialer {
-    tcp: ConnectorService,
     to_nodes: TlsConnector,
     to_relays: TlsConnector,
     routes: Routes,
@@ -80,7 +75,6 @@ impl Dialer {
         let mut relay_config = own.client();
         relay_config.alpn_protocols = vec![relays::PROTOCOL.to_vec()];
         Self {
-            tcp: connect::Connector::default().service(),
             to_nodes: TlsConnector::from(Arc::new(own.client())),
             to_relays: TlsConnector::from(Arc::new(relay_config)),
             routes,
@@ -88,18 +82,8 @@ impl Dialer {
     }
 
     /// Turns this dialer into the connector of an HTTP client, for URLs made by [`url`].
-    pub(super) fn connector(
-        self,
-    ) -> impl Service<ConnectInfo<Uri>, Response = NodeConnection, Error = ConnectError> + Clone
-    {
-        fn_service(move |to: ConnectInfo<Uri>| {
-            let dialer = self.clone();
-            let url = to.request().clone();
-            Box::pin(async move {
-                let stream = dialer.connect(&url).await.map_err(ConnectError::Io)?;
-                Ok(Connection::new(url, stream))
-            })
-        })
+    pub(super) fn connector(self) -> Connector {
+        Connector::new(async move |url| self.connect(url).await.map_err(ConnectError::Io))
     }
 
     /// Connects to the node at a URL made by [`url`]. If a different node answers in place of one
@@ -111,7 +95,7 @@ impl Dialer {
         {
             return self.race(url, key, plan).await;
         }
-        self.connect_directly(&self.to_nodes, url.clone(), expected_key)
+        self.connect_directly(&self.to_nodes, url, expected_key)
             .await
     }
 
@@ -121,12 +105,12 @@ impl Dialer {
         &self,
         relay: &Target,
         request: RelayRequest,
-    ) -> io::Result<TcpStream> {
+    ) -> io::Result<Socket> {
         let url = format!("http://{}", authority(&relay.address))
             .parse()
             .map_err(io::Error::other)?;
         let stream = self
-            .connect_directly(&self.to_relays, url, relay.key)
+            .connect_directly(&self.to_relays, &url, relay.key)
             .await?;
         request.send(stream).await
     }
@@ -136,23 +120,20 @@ impl Dialer {
     async fn connect_directly(
         &self,
         tls: &TlsConnector,
-        url: Uri,
+        url: &Uri,
         expected: Option<NodeId>,
     ) -> io::Result<Stream> {
         if self.routes.uplink.is_cut() {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
-        let connection = self
-            .tcp
-            .call(ConnectInfo::new(url))
+        let socket = http::connect(url)
             .await
             .map_err(|error| io::Error::other(error.to_string()))?;
-        let (tcp, _) = connection.into_parts();
 
         // Nagle's algorithm would hold a request back until the end of the handshake is
         // acknowledged.
-        tcp.set_nodelay(true)?;
-        handshake(tls, tcp, expected).await
+        socket.set_nodelay()?;
+        handshake(tls, socket, expected).await
     }
 
     /// Connects to the node with that `key`, which may be reachable only through a relay, over
@@ -192,17 +173,17 @@ impl Dialer {
         let begun = Instant::now();
         let stream = match &path {
             Path::Direct => {
-                self.connect_directly(&self.to_nodes, url.clone(), Some(key))
+                self.connect_directly(&self.to_nodes, url, Some(key))
                     .await?
             }
             Path::Relay(relay) => {
-                let tcp = self.ask_relay(relay, RelayRequest::Connect(key)).await?;
-                handshake(&self.to_nodes, tcp, Some(key)).await?
+                let socket = self.ask_relay(relay, RelayRequest::Connect(key)).await?;
+                handshake(&self.to_nodes, socket, Some(key)).await?
             }
             // This node is itself the relay, so it has a waiting connection from that node.
             Path::Standby => {
-                let tcp = self.routes.standbys.take(key).await?;
-                handshake(&self.to_nodes, tcp, Some(key)).await?
+                let socket = self.routes.standbys.take(key).await?;
+                handshake(&self.to_nodes, socket, Some(key)).await?
             }
         };
         self.routes.on_connected(key, path, begun.elapsed());
@@ -210,16 +191,16 @@ impl Dialer {
     }
 }
 
-/// Runs the TLS handshake on `tcp`. Fails with [`AnotherNode`] if a node other than the `expected`
-/// one answers.
+/// Runs the TLS handshake on `socket`. Fails with [`AnotherNode`] if a node other than the
+/// `expected` one answers.
 async fn handshake(
     tls: &TlsConnector,
-    tcp: TcpStream,
+    socket: Socket,
     expected: Option<NodeId>,
 ) -> io::Result<Stream> {
     // TLS needs a server name, but it is not checked: the key identifies the peer.
     let server_name = ServerName::try_from("node").map_err(io::Error::other)?;
-    let session = tls.connect(server_name, tcp).await?;
+    let session = tls.connect(server_name, socket).await?;
     let stream = Stream::Tls(Box::new(session.into()));
 
     if let Some(expected) = expected

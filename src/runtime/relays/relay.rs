@@ -1,26 +1,28 @@
 //! The relay's side: keeps the standby connections of hidden members, and joins callers to them.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io;
 use std::num::NonZeroU64;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use actix_rt::net::TcpStream;
+use gossip_cdn_platform::net::{DetachedSocket, Socket};
 use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_platform::tls;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt as _;
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf, split};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     CONNECTED, RelayRequest, SPLICE_KEEPALIVE, STANDBY_KEEPALIVE, STANDBY_LIFETIME,
-    prepare_for_requests, with_keepalive,
+    prepare_for_requests,
 };
 use crate::driver::Handle;
 use crate::peers::CONNECT_TIMEOUT;
@@ -47,20 +49,10 @@ pub(crate) struct Standbys {
 
 #[derive(Debug)]
 struct Standby {
-    /// The socket belongs to no runtime, because any thread may take it.
-    tcp: std::net::TcpStream,
+    socket: DetachedSocket,
     /// Dropping this ends the wait in [`Standbys::keep`]. It is closed once that wait has timed
     /// out.
     lease: oneshot::Sender<()>,
-}
-
-impl Standby {
-    /// Returns whether the connection is still open. A node sends nothing on a standby connection,
-    /// so a read would block unless it is closed.
-    fn is_open(&self) -> bool {
-        let result = self.tcp.peek(&mut [0]);
-        result.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-    }
 }
 
 impl Standbys {
@@ -69,9 +61,9 @@ impl Standbys {
     ///
     /// A standby is an idle connection that a node opens to its relay, so that callers can reach
     /// it.
-    async fn keep(&self, key: NodeId, tcp: std::net::TcpStream) {
+    async fn keep(&self, key: NodeId, socket: DetachedSocket) {
         let (lease, taken) = oneshot::channel();
-        let standby = Standby { tcp, lease };
+        let standby = Standby { socket, lease };
         self.waiting.lock().entry(key).or_default().push(standby);
         self.arrived.notify_waiters();
 
@@ -94,7 +86,7 @@ impl Standbys {
 
     /// Takes an open standby connection to the node with that `key`, and waits if there is none.
     /// The newest one goes first, because it is the most likely to be intact.
-    pub(crate) async fn take(&self, key: NodeId) -> io::Result<TcpStream> {
+    pub(crate) async fn take(&self, key: NodeId) -> io::Result<Socket> {
         loop {
             // Subscribe before looking, so that no arrival is missed.
             let arrival = self.arrived.notified();
@@ -103,8 +95,9 @@ impl Standbys {
                 arrival.await;
                 continue;
             };
-            if standby.is_open() {
-                return prepare_for_requests(TcpStream::from_std(standby.tcp)?);
+            // A node sends nothing on a standby connection, so it is idle unless it is closed.
+            if standby.socket.is_idle() {
+                return prepare_for_requests(standby.socket.attach()?);
             }
         }
     }
@@ -160,15 +153,17 @@ impl Relay {
 
         match timeout(CONNECT_TIMEOUT, RelayRequest::read(&mut stream)).await?? {
             RelayRequest::Standby => {
-                let tcp = with_keepalive(stream.into_tcp(), STANDBY_KEEPALIVE)?;
-                standbys.keep(key, tcp.into_std()?).await;
+                let socket = stream.into_socket();
+                socket.set_keepalive(STANDBY_KEEPALIVE)?;
+                standbys.keep(key, socket.detach()?).await;
                 Ok(())
             }
             RelayRequest::Connect(target_key) => {
                 let target = timeout(CONNECT_TIMEOUT, standbys.take(target_key)).await??;
                 stream.write_u8(CONNECTED).await?;
                 stream.flush().await?;
-                let caller = with_keepalive(stream.into_tcp(), SPLICE_KEEPALIVE)?;
+                let caller = stream.into_socket();
+                caller.set_keepalive(SPLICE_KEEPALIVE)?;
                 self.splice(account, caller, target).await
             }
         }
@@ -193,18 +188,13 @@ impl Relay {
     /// Copies bytes in both directions, at the expense of `account`, until either end closes. It
     /// does not wait for the other end, because an idle connection in a caller's pool would never
     /// close its half.
-    async fn splice(
-        &self,
-        account: NodeId,
-        mut caller: TcpStream,
-        mut target: TcpStream,
-    ) -> io::Result<()> {
+    async fn splice(&self, account: NodeId, caller: Socket, target: Socket) -> io::Result<()> {
         // Forget the buckets that have run empty.
         let now = Instant::now();
         self.buckets.lock().retain(|_, empty_at| *empty_at >= now);
 
-        let (from_caller, to_caller) = caller.split();
-        let (from_target, to_target) = target.split();
+        let (from_caller, to_caller) = split(caller);
+        let (from_target, to_target) = split(target);
         tokio::select! {
             ended = self.copy(account, from_caller, to_target) => ended,
             ended = self.copy(account, from_target, to_caller) => ended,
@@ -215,18 +205,13 @@ impl Relay {
     async fn copy(
         &self,
         account: NodeId,
-        from: ReadHalf<'_>,
-        mut to: WriteHalf<'_>,
+        mut from: ReadHalf<Socket>,
+        mut to: WriteHalf<Socket>,
     ) -> io::Result<()> {
         loop {
-            // Allocate the buffer only when there are bytes, so that an idle connection has none.
-            from.readable().await?;
-            let mut chunk = Vec::with_capacity(CHUNK);
-            match from.try_read_buf(&mut chunk) {
-                Ok(0) => return Ok(()),
-                Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
-                Err(error) => return Err(error),
+            let chunk = poll_fn(|context| poll_chunk(&mut from, context)).await?;
+            if chunk.is_empty() {
+                return Ok(());
             }
 
             let delay = self.charge(account, chunk.len());
@@ -258,6 +243,14 @@ impl Relay {
     }
 }
 
+/// Reads up to [`CHUNK`] bytes, or none at the end of the stream. The buffer is dropped if there is
+/// nothing to read, so that an idle connection has none.
+fn poll_chunk(from: &mut ReadHalf<Socket>, context: &mut Context<'_>) -> Poll<io::Result<Vec<u8>>> {
+    let mut chunk = Vec::with_capacity(CHUNK);
+    ready!(pin!(from.read_buf(&mut chunk)).poll(context))?;
+    Poll::Ready(Ok(chunk))
+}
+
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -270,12 +263,12 @@ mod tests {
     }
 
     /// The two ends of a connection; the first does not block.
-    fn connection() -> (std::net::TcpStream, std::net::TcpStream) {
+    fn connection() -> (DetachedSocket, std::net::TcpStream) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let far = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let near = listener.accept().unwrap().0;
         near.set_nonblocking(true).unwrap();
-        (near, far)
+        (DetachedSocket::Tcp(near), far)
     }
 
     #[tokio::test(start_paused = true)]
@@ -283,7 +276,7 @@ mod tests {
         let standbys = Standbys::default();
         let [(open, far), (closed, _), (other, _other_far)] = [(); 3].map(|()| connection());
         let mut kept = [(1, open), (1, closed), (2, other)]
-            .map(|(key, tcp)| Box::pin(standbys.keep(id(key), tcp)));
+            .map(|(key, socket)| Box::pin(standbys.keep(id(key), socket)));
         assert!(
             kept.iter_mut()
                 .all(|keeping| keeping.now_or_never().is_none())

@@ -10,12 +10,13 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use gossip_cdn_platform::net::DetachedSocket;
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::calls::Target;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{RelayRequest, Routes, SPLICE_KEEPALIVE, STANDBY_LIFETIME, with_keepalive};
+use super::{RelayRequest, Routes, SPLICE_KEEPALIVE, STANDBY_LIFETIME};
 use crate::peers::{CONNECT_TIMEOUT, Dialer};
 
 /// The fewest standby connections to one relay.
@@ -30,7 +31,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// which a caller has arrived to `server`.
 ///
 /// Runs until the server is gone. Must run on a thread with a local task set.
-pub async fn keep_standbys(own: OwnKey, routes: Routes, server: mpsc::Sender<std::net::TcpStream>) {
+pub async fn keep_standbys(own: OwnKey, routes: Routes, server: mpsc::Sender<DetachedSocket>) {
     let mut own_relays = routes.own.subscribe();
     let dialer = Dialer::new(&own, routes);
     loop {
@@ -50,7 +51,7 @@ pub async fn keep_standbys(own: OwnKey, routes: Routes, server: mpsc::Sender<std
 ///
 /// A standby is an idle connection that this node opens in advance, so that the relay can join a
 /// caller to it.
-async fn stand_by(dialer: &Dialer, relay: &Target, server: &mpsc::Sender<std::net::TcpStream>) {
+async fn stand_by(dialer: &Dialer, relay: &Target, server: &mpsc::Sender<DetachedSocket>) {
     let mut standbys = FuturesUnordered::new();
     let mut wanted_count = MIN_STANDBYS;
     let mut pause = Duration::ZERO;
@@ -88,17 +89,17 @@ async fn wait_for_caller(
     dialer: &Dialer,
     relay: &Target,
     pause: Duration,
-) -> io::Result<Option<std::net::TcpStream>> {
+) -> io::Result<Option<DetachedSocket>> {
     sleep(pause).await;
     let connecting = dialer.ask_relay(relay, RelayRequest::Standby);
-    let tcp = timeout(CONNECT_TIMEOUT, connecting).await??;
+    let socket = timeout(CONNECT_TIMEOUT, connecting).await??;
     let opened_at = Instant::now();
 
-    let peeked = timeout(STANDBY_LIFETIME + CONNECT_TIMEOUT, tcp.peek(&mut [0])).await;
+    let peeked = timeout(STANDBY_LIFETIME + CONNECT_TIMEOUT, socket.peek(&mut [0])).await;
     let has_caller = matches!(peeked, Ok(Ok(length)) if length > 0);
     if has_caller {
-        let tcp = with_keepalive(tcp, SPLICE_KEEPALIVE)?;
-        return Ok(Some(tcp.into_std()?));
+        socket.set_keepalive(SPLICE_KEEPALIVE)?;
+        return Ok(Some(socket.detach()?));
     }
 
     // A relay closes a connection both to refuse it and when it expires. Only the time tells which.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use actix_rt::net::TcpStream;
+use gossip_cdn_platform::net::{DetachedSocket, Socket};
 use gossip_cdn_platform::stream::Stream;
 use rustls::ServerConfig;
 use tokio::sync::{Mutex, mpsc};
@@ -21,7 +21,7 @@ pub struct Tunnels {
     pub relay: Arc<dyn Fn(Stream) + Send + Sync>,
     /// Connections that this node has opened to its relays, and on which a caller has arrived. The
     /// workers take turns.
-    pub relayed: Arc<Mutex<mpsc::Receiver<std::net::TcpStream>>>,
+    pub relayed: Arc<Mutex<mpsc::Receiver<DetachedSocket>>>,
     /// The TLS configuration between nodes. Relayed connections can use no other.
     pub for_nodes: Arc<ServerConfig>,
 }
@@ -36,11 +36,11 @@ impl Tunnels {
 
     /// Waits for the next relayed connection that falls to this worker. Returns `None` when no more
     /// can arrive.
-    pub(super) async fn next_relayed(&self) -> Option<TcpStream> {
+    pub(super) async fn next_relayed(&self) -> Option<Socket> {
         loop {
-            let tcp = self.relayed.lock().await.recv().await?;
-            match TcpStream::from_std(tcp) {
-                Ok(tcp) => return Some(tcp),
+            let detached = self.relayed.lock().await.recv().await?;
+            match detached.attach() {
+                Ok(socket) => return Some(socket),
                 Err(error) => tracing::debug!("cannot serve a relayed connection: {error}"),
             }
         }
