@@ -11,6 +11,7 @@ use std::{fs, io};
 
 /// The crates in `src/`, from top to bottom. A crate may use only crates of lower layers.
 const CRATES: &[&[&str]] = &[
+    &["program"],
     &["daemon"],
     &["cli", "http", "s3"],
     &["setup"],

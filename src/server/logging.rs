@@ -6,10 +6,12 @@
 mod fields;
 mod queue;
 
-use std::io::{self, BufWriter, IsTerminal};
+use std::io::BufWriter;
 
 use clap::ValueEnum;
+use gossip_cdn_platform::process::Output;
 use serde::Deserialize;
+use tracing::subscriber::NoSubscriber;
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
 use tracing_subscriber::fmt::format::DefaultFields;
@@ -38,19 +40,25 @@ pub enum LogFormat {
 #[error("--log: invalid filter: {0}; valid examples are `info` and `info,gossip_cdn=debug`")]
 pub struct FilterError(#[from] ParseError);
 
-/// Starts the log of this process. Call it once. `filter` is a level, optionally followed by levels
+/// Starts the log of this process. `filter` is a level, optionally followed by levels
 /// for targets: `info`, or `info,gossip_cdn=debug`.
 ///
-/// Drop the returned guard before the process ends: that writes the last lines.
-pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, FilterError> {
+/// Drop the returned guard before the process ends: that writes the last lines. If the thread
+/// already has a subscriber, as in a test that runs several nodes, this only checks the filter, and
+/// returns no guard.
+pub fn init(format: LogFormat, filter: &str) -> Result<Option<WorkerGuard>, FilterError> {
     let subscriber = tracing_subscriber::registry().with(parse_filter(filter)?);
-    let (writer, guard) = Queue::start(BufWriter::new(io::stderr()), format);
+    if !tracing::dispatcher::get_default(|current| current.is::<NoSubscriber>()) {
+        return Ok(None);
+    }
+
+    let (writer, guard) = Queue::start(BufWriter::new(Output::Error.open()), format);
     let layer = tracing_subscriber::fmt::layer().with_writer(writer);
     match format {
         LogFormat::Pretty => {
             let text = layer
                 .fmt_fields(Shortening(DefaultFields::new()))
-                .with_ansi(io::stderr().is_terminal());
+                .with_ansi(Output::Error.is_terminal());
             subscriber.with(text).init();
         }
         LogFormat::Json => {
@@ -62,7 +70,7 @@ pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, FilterError>
             subscriber.with(json).init();
         }
     }
-    Ok(guard)
+    Ok(Some(guard))
 }
 
 /// Parses the filter of the log, and silences the libraries that log too much.
@@ -88,6 +96,13 @@ mod tests {
 
     #[test]
     fn a_filter_that_cannot_be_read_is_refused() {
+        assert!(init(LogFormat::Pretty, "gossip=loud").is_err());
+    }
+
+    #[test]
+    fn a_subscriber_of_the_thread_is_left_alone() {
+        let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry());
+        assert!(init(LogFormat::Pretty, "info").unwrap().is_none());
         assert!(init(LogFormat::Pretty, "gossip=loud").is_err());
     }
 }
