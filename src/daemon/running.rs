@@ -18,7 +18,6 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use actix_web::dev::ServerHandle;
 use futures_util::future::join_all;
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{NetworkId, NodeId, StoreError};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_server::events::Streams;
@@ -67,7 +66,7 @@ impl RunningNode {
     pub async fn failed(&mut self) -> StoreError {
         tokio::select! {
             _ = &mut self.driver_ended => {}
-            ended = &mut self.writer.ended => {
+            ended = &mut self.writer => {
                 if let Ok(Err(error)) = ended {
                     return error;
                 }
@@ -123,8 +122,8 @@ impl RunningNode {
 
         drop(timeout(COMMIT_TIMEOUT, self.traffic.close()).await);
         self.store.close();
-        let joined = spawn_blocking(move || self.writer.thread.join()).await;
-        if !matches!(joined, Ok(Ok(()))) {
+        // `failed` may have received the writer's result already.
+        if !self.writer.is_terminated() && self.writer.await.is_err() {
             tracing::error!("the store's writer thread did not stop cleanly");
         }
 

@@ -4,9 +4,9 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 
 use actix_rt::ArbiterHandle;
+use gossip_cdn_platform::threads::spawn_dedicated;
 use gossip_cdn_protocol::StoreError;
 use gossip_cdn_runtime::driver::Driver;
 use gossip_cdn_store::Degraded;
@@ -57,39 +57,24 @@ impl Drop for HealthGuard {
     }
 }
 
-/// The store's writer on its thread.
-#[derive(Debug)]
-pub(crate) struct RunningWriter {
-    pub(crate) thread: JoinHandle<()>,
-    /// Receives the writer's result. After a panic, the channel closes without one.
-    pub(crate) ended: oneshot::Receiver<Result<(), StoreError>>,
-}
+/// Receives the result of the store's writer. After a panic, the channel closes without one.
+pub(crate) type RunningWriter = oneshot::Receiver<Result<(), StoreError>>;
 
-/// Starts the thread of the store's writer, which calls `run`.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this is the place that makes threads"
-)]
+/// Starts `run`, the task of the store's writer, on a thread of its own.
 pub(crate) fn spawn_writer(
-    run: impl FnOnce() -> Result<(), StoreError> + Send + 'static,
+    run: impl Future<Output = Result<(), StoreError>> + Send + 'static,
     guard: HealthGuard,
 ) -> io::Result<RunningWriter> {
-    let (send_result, ended) = oneshot::channel();
-    let thread = std::thread::Builder::new()
-        .name("store-writer".into())
-        .spawn(move || {
-            // Dropping the guard marks the node as failed. As a local variable, it is dropped
-            // before the result's channel closes, even in a panic.
-            let guard = guard;
-            let result = run();
-            if let Err(error) = &result {
-                tracing::error!("the store's writer thread has stopped: {error}");
-            }
-            drop(guard);
-            // The receiver may be gone, because the node is stopping.
-            drop(send_result.send(result));
-        })?;
-    Ok(RunningWriter { thread, ended })
+    spawn_dedicated("store-writer", async move {
+        // Dropping the guard marks the node as failed. As a local variable, it is dropped before
+        // the result's channel closes, even in a panic.
+        let _guard = guard;
+        let result = run.await;
+        if let Err(error) = &result {
+            tracing::error!("the store's writer thread has stopped: {error}");
+        }
+        result
+    })
 }
 
 /// Builds a driver on the thread of `arbiter`, and runs it there. Returns as soon as the driver is
@@ -134,19 +119,18 @@ mod tests {
     async fn a_fault_of_the_writer_is_told_and_a_panic_is_noticed() {
         let health = Health::default();
         let writer = spawn_writer(
-            || Err(StoreError("the disk is on fire".into())),
+            async { Err(StoreError("the disk is on fire".into())) },
             health.guard(),
         )
         .unwrap();
         assert_eq!(
-            writer.ended.await.unwrap(),
+            writer.await.unwrap(),
             Err(StoreError("the disk is on fire".into()))
         );
         assert!(health.check(None).is_err());
         let health = Health::default();
-        let writer = spawn_writer(|| panic!("as a test of panics"), health.guard()).unwrap();
-        assert!(writer.ended.await.is_err());
-        assert!(writer.thread.join().is_err());
+        let writer = spawn_writer(async { panic!("as a test of panics") }, health.guard()).unwrap();
+        assert!(writer.await.is_err());
         assert!(health.check(None).is_err());
     }
 }

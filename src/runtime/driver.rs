@@ -415,6 +415,7 @@ async fn wait_for_store_error(degradation: &mut watch::Receiver<Option<Degraded>
 mod tests {
     use std::task::{Context, Wake, Waker};
 
+    use gossip_cdn_platform::threads::spawn_dedicated;
     use gossip_cdn_platform::tls::OwnKey;
     use gossip_cdn_protocol::io::{Barrier, Say, SayError};
     use gossip_cdn_protocol::log::message::{Body, Channel};
@@ -609,7 +610,7 @@ mod tests {
             handle.barrier(Barrier::Read).now_or_never().is_none(),
             "the log is not durable yet"
         );
-        let writer = spawn_blocking(move || writer.run());
+        let writer = spawn_dedicated("store-writer", writer.run()).unwrap();
         while !driver.core.node.needs_no_barrier() {
             driver.core.persists.hurry();
             driver.core.persists.submit();

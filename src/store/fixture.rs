@@ -2,9 +2,9 @@
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use gossip_cdn_platform::threads::Thread;
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
@@ -39,7 +39,7 @@ pub(super) fn cases(cases: u32) -> Config {
 /// A store whose writer runs until the fixture is dropped.
 pub(super) struct Fixture {
     pub(super) store: Store,
-    writer: Option<JoinHandle<Result<(), StoreError>>>,
+    writer: Option<Thread<Result<(), StoreError>>>,
     dir: Option<TempDir>,
 }
 
@@ -170,14 +170,13 @@ impl Drop for Fixture {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a test has no app to make its threads"
-)]
-pub(super) fn start(writer: Writer) -> JoinHandle<Result<(), StoreError>> {
-    std::thread::Builder::new()
-        .spawn(move || writer.run())
-        .unwrap()
+/// Runs the writer on a thread that a destructor can join.
+pub(super) fn start(writer: Writer) -> Thread<Result<(), StoreError>> {
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        runtime.unwrap().block_on(writer.run())
+    };
+    Thread::start("store-writer", run).unwrap()
 }
 
 /// The files below a folder, in order.

@@ -15,6 +15,7 @@ pub(super) mod queue;
 use std::sync::Arc;
 
 use committer::{Committer, unlink};
+use gossip_cdn_platform::threads;
 use gossip_cdn_protocol::StoreError;
 use queue::{Request, answer};
 use tokio::sync::mpsc;
@@ -51,9 +52,11 @@ impl Writer {
     }
 
     /// Handles requests until [`super::Store::close`] is called and the queue is empty, and then
-    /// checkpoints the journal. This blocks, so give it a thread of its own.
-    pub fn run(mut self) -> Result<(), StoreError> {
-        while let Some(request) = self.held.take().or_else(|| self.requests.blocking_recv()) {
+    /// checkpoints the journal. This blocks on the disk, so start it with
+    /// [`threads::spawn_dedicated`].
+    pub async fn run(mut self) -> Result<(), StoreError> {
+        while let Some(request) = self.next_request().await {
+            threads::before_work().await;
             self.handle(request);
         }
         if self.committer.error.is_some() {
@@ -61,6 +64,14 @@ impl Writer {
             return Ok(());
         }
         catch_corruption(|| self.committer.checkpoint()).map_err(store_error)
+    }
+
+    /// Waits for the next request. Returns `None` once the queue is closed and empty.
+    async fn next_request(&mut self) -> Option<Request> {
+        match self.held.take() {
+            Some(request) => Some(request),
+            None => self.requests.recv().await,
+        }
     }
 
     /// Handles and answers one request. An ordinary change is committed in a batch with those

@@ -302,7 +302,7 @@ pub(super) mod tests {
             reply,
         );
         blocks.store.close();
-        spawn_blocking(|| writer.run()).await.unwrap().unwrap();
+        writer.run().await.unwrap();
         assert_eq!(durable.await.unwrap(), Ok(()));
         stored.guard
     }

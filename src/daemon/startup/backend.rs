@@ -51,7 +51,7 @@ impl Backend {
         lan: Option<Lan>,
     ) -> Result<Self, StartError> {
         let health = Health::default();
-        let writer = spawn_writer(move || writer.run(), health.guard())?;
+        let writer = spawn_writer(writer.run(), health.guard())?;
 
         // Import from a damaged database that was set aside, if there is one. This needs the
         // writer, and must precede the start of the protocol core.

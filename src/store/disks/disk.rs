@@ -10,9 +10,8 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -30,8 +29,6 @@ pub(super) const WORKERS: usize = 8;
 /// A disk on which a job takes longer than this is probed, and gets new files only if no other one
 /// has room.
 const SLOW: Duration = Duration::from_secs(1);
-/// How often a caller that waits looks whether the disk has gone offline.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A place for block files.
 pub(crate) struct Disk {
@@ -294,29 +291,20 @@ impl Disk {
     ) -> io::Result<T> {
         let outages_before = self.outages()?;
         let disk = Arc::clone(self);
-        let (sender, receiver) = mpsc::sync_channel(1);
-        threads.queue(move || {
-            // After an outage the caller gives up, so the work must not begin any more.
-            if disk
-                .outages()
-                .is_ok_and(|outages| outages == outages_before)
-            {
-                drop(sender.send(work()));
-            }
-        });
-
-        loop {
-            match receiver.recv_timeout(POLL_INTERVAL) {
-                Ok(result) => return Ok(result),
-                Err(RecvTimeoutError::Timeout) => {
-                    if self.outages()? != outages_before {
-                        break;
-                    }
-                }
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
+        // After an outage the caller gives up, so the work must not begin any more.
+        let job = move || disk.has_stayed_online(outages_before).then(work);
+        let result = threads.run_and_wait(job, |_| self.has_stayed_online(outages_before));
+        if let Some(result) = result.flatten() {
+            return Ok(result);
         }
+        self.outages()?;
         Err(self.unavailable("it was offline"))
+    }
+
+    /// Returns whether the disk is online, and has had no more than `outages_before` outages.
+    fn has_stayed_online(&self, outages_before: u64) -> bool {
+        self.outages()
+            .is_ok_and(|outages| outages == outages_before)
     }
 
     /// Returns how often the disk has gone offline. Fails while it is offline.

@@ -114,20 +114,17 @@ impl Disk {
     /// Runs the first probe, and waits for it. Fails with [`io::ErrorKind::WouldBlock`] if another
     /// node uses the disk.
     pub(super) fn probe_first(self: &Arc<Self>, node: ProbeContext) -> io::Result<()> {
+        let Some(queues) = &self.queues else {
+            return Ok(());
+        };
         let disk = Arc::clone(self);
-        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-        if let Some(queues) = &self.queues {
-            queues.probes.queue(move || {
-                let result = disk.probe(&node);
-                if let Err(error) = &result {
-                    disk.on_probe_error(error);
-                }
-                drop(sender.send(result));
-            });
-        }
-        receiver
-            .recv_timeout(HANG_TIMEOUT)
-            .unwrap_or_else(|_| Err(timeout_error()))
+        queues.probes.run_with_timeout(move || {
+            let result = disk.probe(&node);
+            if let Err(error) = &result {
+                disk.on_probe_error(error);
+            }
+            result
+        })
     }
 
     /// Takes the disk offline because of `error`, and logs that unless it was offline already.

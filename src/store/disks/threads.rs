@@ -2,20 +2,24 @@
 //! these make such calls, and whoever waits for them can give up.
 //!
 //! The jobs in a queue are bounded by the threads that wait for them, by the open files, and by the
-//! limit on deletions.
+//! limit on deletions. On a host without threads, each job runs in place as soon as it is queued.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use gossip_cdn_platform::threads::{Thread, processors};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A disk that needs longer than this for a small read or write hangs. A guess: a sleeping disk
 /// spins up sooner.
 pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 10 });
+/// How often a caller that waits for a job decides whether to give up.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -25,7 +29,8 @@ thread_local! {
 
 /// Threads that take jobs from one queue. They end when this is dropped and the queue is empty.
 pub(super) struct Threads {
-    queue: mpsc::Sender<Job>,
+    /// `None` on a host without threads.
+    queue: Option<mpsc::Sender<Job>>,
     unfinished: Arc<Mutex<Unfinished>>,
 }
 
@@ -45,11 +50,7 @@ pub(super) fn is_on_disk_thread() -> bool {
 pub(super) fn run_with_timeout<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (sender, receiver) = mpsc::sync_channel(1);
-    Threads::start(1)?.queue(move || drop(sender.send(work())));
-    receiver
-        .recv_timeout(HANG_TIMEOUT)
-        .unwrap_or_else(|_| Err(timeout_error()))
+    Threads::start(1)?.run_with_timeout(work)
 }
 
 pub(super) fn timeout_error() -> io::Error {
@@ -64,6 +65,13 @@ fn next_job(jobs: &Mutex<mpsc::Receiver<Job>>) -> Option<Job> {
     jobs.lock().recv().ok()
 }
 
+/// Runs a job, which may make system calls on a disk.
+fn run_job(job: impl FnOnce()) {
+    let was_of_disk = IS_OF_DISK.replace(true);
+    job();
+    IS_OF_DISK.set(was_of_disk);
+}
+
 impl Unfinished {
     /// Notes that a job is being queued, and returns its number.
     fn add(&mut self) -> u64 {
@@ -75,28 +83,30 @@ impl Unfinished {
 
 impl Threads {
     /// Starts `count` threads. With one thread, the jobs run in the order in which they were
-    /// queued.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a shared pool would let one disk take all its threads"
-    )]
+    /// queued. They are not from a shared pool, because one disk could take all its threads.
     pub(super) fn start(count: usize) -> io::Result<Self> {
+        let unfinished = Arc::default();
+        if processors().is_none() {
+            return Ok(Self {
+                queue: None,
+                unfinished,
+            });
+        }
+
         let (queue, jobs) = mpsc::channel::<Job>();
         let jobs = Arc::new(Mutex::new(jobs));
         for _ in 0..count {
             let jobs = Arc::clone(&jobs);
-            std::thread::Builder::new()
-                .name("disk".into())
-                .spawn(move || {
-                    IS_OF_DISK.set(true);
-                    while let Some(job) = next_job(&jobs) {
-                        job();
-                    }
-                })?;
+            // Nobody joins the thread, because it may hang.
+            Thread::start("disk", move || {
+                while let Some(job) = next_job(&jobs) {
+                    run_job(job);
+                }
+            })?;
         }
         Ok(Self {
-            queue,
-            unfinished: Arc::default(),
+            queue: Some(queue),
+            unfinished,
         })
     }
 
@@ -108,8 +118,46 @@ impl Threads {
             job();
             unfinished.lock().since.remove(&number);
         };
-        // The threads keep receiving for as long as this sender exists.
-        drop(self.queue.send(Box::new(tracked_job)));
+        match &self.queue {
+            // The threads keep receiving for as long as this sender exists.
+            Some(queue) => drop(queue.send(Box::new(tracked_job))),
+            None => run_job(tracked_job),
+        }
+    }
+
+    /// Queues `work`, and blocks until it has ended. Gives up, and returns `None`, as soon as
+    /// `keeps_waiting` returns false for the time that has passed.
+    ///
+    /// This is the only place where blocking work waits for another thread of a disk. On a host
+    /// without threads, the result is there at once.
+    pub(super) fn run_and_wait<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+        keeps_waiting: impl Fn(Duration) -> bool,
+    ) -> Option<T> {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.queue(move || drop(sender.send(work())));
+
+        let mut waited = Duration::ZERO;
+        loop {
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(result) => return Some(result),
+                Err(RecvTimeoutError::Timeout) => waited += POLL_INTERVAL,
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+            if !keeps_waiting(waited) {
+                return None;
+            }
+        }
+    }
+
+    /// Queues `work`, and stops waiting for it after [`HANG_TIMEOUT`].
+    pub(super) fn run_with_timeout<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.run_and_wait(work, |waited| waited < HANG_TIMEOUT)
+            .unwrap_or_else(|| Err(timeout_error()))
     }
 
     /// Returns how many jobs have not ended.

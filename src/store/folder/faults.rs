@@ -128,9 +128,9 @@ mod planned {
 
 #[cfg(test)]
 mod tests {
-    use std::thread::JoinHandle;
     use std::time::Duration;
 
+    use gossip_cdn_platform::threads::Thread;
     use gossip_cdn_protocol::log::disk::{Founding, LogChange};
     use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};
     use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreError, WallTime};
@@ -147,7 +147,7 @@ mod tests {
         dir: tempfile::TempDir,
         faults: Faults,
         store: Store,
-        writer: JoinHandle<Result<(), StoreError>>,
+        writer: Thread<Result<(), StoreError>>,
         blobs: Vec<(u128, Vec<u8>)>,
         messages: u64,
         refused: usize,

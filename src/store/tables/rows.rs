@@ -17,11 +17,11 @@
 //!    combined summary equals the summary of a single pass.
 
 use std::collections::BTreeSet;
-use std::num::NonZero;
 use std::ops::RangeInclusive;
 use std::panic::resume_unwind;
 use std::thread;
 
+use gossip_cdn_platform::threads::processors;
 use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, next_key};
 use gossip_cdn_protocol::model::summary::Summary;
@@ -35,8 +35,7 @@ use crate::view::{Memtables, View};
 use crate::writer::commit::Batch;
 use crate::{Usage, catch_corruption, opening};
 
-/// Most threads that check rows. A guess: more would wait for the same disk. Only these threads and
-/// that of [`crate::writer::checkpoint`] are not created by the node's `app` module. They end
+/// Most threads that check rows. A guess: more would wait for the same disk. They end
 /// before the check returns.
 const MOST_THREADS: u8 = 8;
 /// How many records are processed before the rows that follow from them are written.
@@ -104,7 +103,9 @@ pub(crate) fn check(
     view: impl Fn() -> Result<View, Error> + Sync,
     hasher: &ItemHasher,
 ) -> Result<Checked, Error> {
-    let processors = thread::available_parallelism().map_or(1, NonZero::get);
+    let Some(processors) = processors() else {
+        return check_partitions(&view()?, hasher, 0..=u8::MAX);
+    };
     let thread_count = u8::try_from(processors)
         .unwrap_or(u8::MAX)
         .min(MOST_THREADS);

@@ -17,8 +17,8 @@
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread::{Builder, JoinHandle};
 
+use gossip_cdn_platform::threads::Thread;
 use redb::{Durability, Error};
 
 use crate::database::checked::PAGE;
@@ -42,16 +42,15 @@ pub(crate) struct Checkpointed {
 pub(crate) struct Checkpoint {
     progress: Checkpointed,
     /// `None` once the thread was joined.
-    thread: Option<JoinHandle<Result<(), Error>>>,
+    thread: Option<Thread<Result<(), Error>>>,
 }
 
 impl Checkpoint {
     /// Freezes the active memtable, and starts a thread that writes it to the tables. Those then
     /// have all journal records before `until`.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the writer thread joins this thread before it exits"
-    )]
+    ///
+    /// On a host without threads, the checkpoint has ended when this returns. So the caller must
+    /// hold no lock of the store.
     pub(crate) fn begin(shared: &Arc<Shared>, until: u64) -> Result<Self, Error> {
         // Freeze on the writer's thread, between two batches, so that no batch writes into the
         // frozen memtable.
@@ -76,7 +75,7 @@ impl Checkpoint {
         };
         Ok(Self {
             progress,
-            thread: Some(Builder::new().name("checkpoint".into()).spawn(checkpoint)?),
+            thread: Some(Thread::start("checkpoint", checkpoint)?),
         })
     }
 
@@ -99,8 +98,8 @@ impl Drop for Checkpoint {
 }
 
 /// Waits for a checkpoint's thread, and turns a panic into an error.
-fn join(thread: JoinHandle<Result<(), Error>>) -> Result<(), Error> {
-    thread.join().unwrap_or_else(|_| {
+fn join(thread: Thread<Result<(), Error>>) -> Result<(), Error> {
+    thread.join().unwrap_or_else(|| {
         Err(Error::Corrupted(
             "the checkpoint thread panicked".to_owned(),
         ))
