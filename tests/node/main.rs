@@ -25,3 +25,17 @@ mod outside;
 mod replication;
 mod sites;
 mod storage;
+mod world;
+
+use gossip_cdn_world::{Program, World};
+
+/// Moves the test into virtual time, until the result is dropped. The variable `WORLD_SEED` gives
+/// it other delays and random bytes.
+fn virtual_time() -> World {
+    let seed = std::env::var("WORLD_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let program = Program {
+        definition: gossip_cdn_program::definition,
+        run: gossip_cdn_program::run,
+    };
+    World::enter(seed, program)
+}

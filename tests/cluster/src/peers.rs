@@ -1,10 +1,11 @@
 //! Starts equal nodes: all have the same network secret, the same list of peers and the root key
 //! [`ROOT`].
 
-use std::net::TcpListener;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use gossip_cdn_model::admission::NetworkSecret;
+use gossip_cdn_world::is_virtual;
+use gossip_cdn_world::net::TcpListener;
 
 use crate::{Node, ROOT, Start, eventually, owned, root_key_variables, try_send};
 
@@ -87,6 +88,11 @@ pub fn new_secret() -> String {
 /// A free port on a loopback address that no other test uses, so that the port stays free.
 pub fn free_address() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
+    if is_virtual() {
+        // A world gives out no port twice.
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        return listener.local_addr().unwrap().to_string();
+    }
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let host = format!(
         "127.{}.{}.{}",

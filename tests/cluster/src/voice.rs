@@ -3,13 +3,14 @@
 //! Nodes authenticate each other with mutual TLS. A [`Voice`] holds a node key, either a new one or
 //! that of a real node, and adds TLS to connections in both directions.
 
-use std::future::Future;
 use std::io::{self, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
 use gossip_cdn_model::{NodeId, PublicKey};
+use gossip_cdn_platform::net::Socket;
 use gossip_cdn_platform::tls::OwnKey;
+use gossip_cdn_world::net::{TcpListener, TcpStream};
+use gossip_cdn_world::{block_on, thread};
 use rustls::pki_types::ServerName;
 use tokio::io::copy_bidirectional;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -45,19 +46,18 @@ impl Voice {
     }
 
     /// A base URL of plain HTTP for speaking with this key to the node to which `connect` leads.
-    pub fn towards(
+    pub fn towards<S: Into<TcpStream>>(
         &self,
-        connect: impl Fn() -> io::Result<TcpStream> + Clone + Send + 'static,
+        connect: impl Fn() -> io::Result<S> + Clone + Send + 'static,
     ) -> String {
         let secure = TlsConnector::from(Arc::new(self.key.client()));
-        bridge(move |mut inner| {
-            let secure = secure.clone();
-            let outer = connect();
-            async move {
+        bridge(move |inner| {
+            let outer = connect()?.into();
+            block_on(async {
                 let name = ServerName::try_from("node").map_err(io::Error::other)?;
-                let mut outer = secure.connect(name, ready(outer?)?).await?;
-                copy_bidirectional(&mut inner, &mut outer).await
-            }
+                let mut outer = secure.connect(name, ready(outer)?).await?;
+                copy_bidirectional(&mut ready(inner)?, &mut outer).await
+            })
         })
     }
 
@@ -81,45 +81,33 @@ impl Voice {
         let secure = TlsAcceptor::from(Arc::new(self.key.server()));
         let authority = authority.to_owned();
         bridge(move |outer| {
-            let secure = secure.clone();
-            let authority = authority.clone();
-            async move {
-                let mut outer = secure.accept(outer).await?;
-                let mut inner = tokio::net::TcpStream::connect(authority).await?;
-                copy_bidirectional(&mut outer, &mut inner).await
-            }
+            let inner = TcpStream::connect(&authority)?;
+            block_on(async {
+                let mut outer = secure.accept(ready(outer)?).await?;
+                copy_bidirectional(&mut outer, &mut ready(inner)?).await
+            })
         })
     }
 }
 
-fn ready(stream: TcpStream) -> io::Result<tokio::net::TcpStream> {
-    stream.set_nonblocking(true)?;
+fn ready(stream: TcpStream) -> io::Result<Socket> {
     stream.set_nodelay(true)?;
-    tokio::net::TcpStream::from_std(stream)
+    stream.into_socket()
 }
 
-/// Listens on a free port, and passes on each connection until the process ends. Returns the base
-/// URL.
-fn bridge<F>(pass_on: impl Fn(tokio::net::TcpStream) -> F + Send + 'static) -> String
-where
-    F: Future<Output = io::Result<(u64, u64)>> + Send + 'static,
-{
+/// Listens on a free port, and passes on each connection in a thread of its own, until the test
+/// ends. Returns the base URL.
+fn bridge(
+    pass_on: impl Fn(TcpStream) -> io::Result<(u64, u64)> + Clone + Send + 'static,
+) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build()
-        .unwrap();
-    std::thread::spawn(move || {
-        runtime.block_on(async {
-            listener.set_nonblocking(true).unwrap();
-            let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            while let Ok((stream, _)) = listener.accept().await {
-                drop(stream.set_nodelay(true));
-                // An end that breaks off is the test's intention, or its next request fails.
-                tokio::spawn(pass_on(stream));
-            }
-        });
+    thread::spawn(move || {
+        while let Ok((stream, _)) = listener.accept() {
+            let pass_on = pass_on.clone();
+            // An end that breaks off is the test's intention, or its next request fails.
+            thread::spawn(move || pass_on(stream));
+        }
     });
     url
 }

@@ -1,11 +1,11 @@
 //! Tests stalled and slow downloads, and that memory use does not grow with the size of a blob.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use gossip_cdn_cluster::{Node, eventually, is_open_at_the_server, noise};
+use gossip_cdn_cluster::{Node, eventually, noise};
+use gossip_cdn_world::net::TcpStream;
 
 /// Size of a blob that does not fit into the buffers between a node and a reader.
 const LARGE: usize = 64 << 20;
@@ -41,7 +41,7 @@ fn readers_that_take_nothing_are_cut_at_the_deadline_and_leave_nothing_behind() 
         stream.read_exact(&mut first).unwrap();
         assert_eq!(&first, b"HTTP/1.1 200");
     }
-    while streams.iter().any(is_open_at_the_server) {
+    while streams.iter().any(TcpStream::is_open_at_peer) {
         assert!(
             start.elapsed() < Duration::from_secs(60),
             "a connection is still open"
