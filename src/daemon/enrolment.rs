@@ -120,6 +120,7 @@ impl Opening<'_> {
             entry,
             refuses_open_folder: has_key_or_secret && !may_leave_open_network,
         };
+        self.state_file.create_if_missing()?;
         let (store, writer) = open_store(config, self.dir, options).await?;
         self.end_waiting(&store.identity())?;
         Ok((store, writer))

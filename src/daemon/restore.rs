@@ -18,6 +18,7 @@ use clap::Args;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::log::disk::LogStore as _;
+use gossip_cdn_protocol::model::admission::NodeCredentials;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
 use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PREVIOUS, piece_path};
 use gossip_cdn_schema::plural::counted;
@@ -28,7 +29,7 @@ use gossip_cdn_service::readiness::joining::{JoinState, Restore};
 use gossip_cdn_store::{DiskSetting, Imported, OpenError, Restoration, Snapshot, Store, make_dir};
 
 use crate::archive;
-use crate::enrolment::state_file::{DRAFT_NAME, StateFile, is_backup};
+use crate::enrolment::state_file::{DRAFT_NAME, StateFile, is_backup, is_state_lost};
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
@@ -314,7 +315,11 @@ fn give_new_identity(
     // Record the restore before changing the store. Add to the stored state, because a copied
     // folder may be that of a node which was itself still joining or being restored.
     let before = state_file.state();
-    let mut restore = before.restore().cloned().unwrap_or_default();
+    let mut restore = if is_state_lost(data) {
+        most_careful_restore(store)?
+    } else {
+        before.restore().cloned().unwrap_or_default()
+    };
     restore.old_ids = [before.old_ids(), &[old_id]].concat();
     restore.founds |= history_to_leave.is_some();
     restore.lacks_records |= matches!(before, JoinState::Waiting(_) | JoinState::Copying);
@@ -336,6 +341,20 @@ fn give_new_identity(
     }
     state_file.set_state(JoinState::Restored(restore))?;
     Ok(store)
+}
+
+/// Returns the restore for a folder that has lost its state file. The node then waits for
+/// everything that it may have been waiting for before.
+fn most_careful_restore(store: &Store) -> Result<Restore, StoreError> {
+    let credentials = store.identity().node_credentials;
+    Ok(Restore {
+        old_ids: Vec::new(),
+        // An earlier restore may have left the history behind already.
+        founds: is_alone(store)?,
+        lacks_records: credentials
+            .as_ref()
+            .is_some_and(NodeCredentials::has_joined_with_secret),
+    })
 }
 
 /// Returns whether the store knows no member, apart from forgotten ones.

@@ -21,7 +21,7 @@
 //! acme/            TLS certificates obtained by ACME, with their keys
 //! cache/           the HTTP cache in front of origins, and its purges
 //! messages-*       the messages of logs that the node has left
-//! join-state.json  how far the node has joined, until it is a member
+//! join-state.json  how far the node has joined its network
 //! ```
 //!
 //! 1. A folder of another cluster or of an unsupported format is refused before anything is written
@@ -213,7 +213,7 @@ impl Folder {
 
     /// Returns the path of the database.
     pub(super) fn database(&self) -> PathBuf {
-        self.dir.join("store.redb")
+        database_path(&self.dir)
     }
 
     /// Returns the path of the journal.
@@ -346,6 +346,10 @@ pub(super) fn cluster_of(dir: &Path) -> Result<String, OpenError> {
         serde_json::from_slice(&json).map_err(io::Error::from),
     )?;
     Ok(format_file.cluster)
+}
+
+pub(super) fn database_path(dir: &Path) -> PathBuf {
+    dir.join("store.redb")
 }
 
 pub(super) fn format_file_path(dir: &Path) -> PathBuf {

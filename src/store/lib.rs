@@ -408,7 +408,9 @@ impl std::fmt::Debug for Store {
 impl Store {
     /// Returns whether no store was ever opened in `dir`. A folder that cannot be read is not new.
     pub fn is_new(dir: &Path) -> bool {
-        matches!(folder::format_file_path(dir).try_exists(), Ok(false))
+        [folder::format_file_path(dir), folder::database_path(dir)]
+            .iter()
+            .all(|path| matches!(path.try_exists(), Ok(false)))
     }
 
     /// Opens the store in `dir`, and creates it if necessary. Locks and checks the folder, durably

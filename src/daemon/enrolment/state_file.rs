@@ -1,11 +1,11 @@
 //! Stores a node's [`JoinState`] in its data folder, and moves a running node from state to state.
 //!
 //! 1. Each change is atomic and durable, so after a crash the folder has the old or the new state.
-//! 2. A folder without the file is in the state `Member`, which a node can therefore reach even if
-//!    its disk is full. A file that cannot be read keeps the node from starting.
+//! 2. The file is written before the store is created, and is never removed. If it is missing
+//!    beside a store, or cannot be read, the node does not start.
 //! 3. `SecondNetwork` is never left. Under another secret, only the state within it changes.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::backup::{LOCK, MANIFEST};
 use gossip_cdn_service::readiness::joining::{JoinGate, JoinState, Meeting};
-use gossip_cdn_store::{OpenError, checked_json, make_dir};
+use gossip_cdn_store::{OpenError, Store, checked_json, make_dir};
 use parking_lot::Mutex;
 
 use crate::StartError;
@@ -37,6 +37,11 @@ pub(crate) fn is_backup(dir: &Path) -> bool {
     dir.join(LOCK).exists() || dir.join(MANIFEST).exists()
 }
 
+/// Returns whether the folder `dir` has a store, but no state file. It may have been in any state.
+pub(crate) fn is_state_lost(dir: &Path) -> bool {
+    !Store::is_new(dir) && !dir.join(FILE_NAME).exists()
+}
+
 /// The state file of one data folder. Clones share its content. Changing it blocks.
 #[derive(Debug, Clone)]
 pub(crate) struct StateFile {
@@ -46,7 +51,8 @@ pub(crate) struct StateFile {
 }
 
 impl StateFile {
-    /// Reads the file in `dir`. A missing file or folder means the state `Member`.
+    /// Reads the file in `dir`. Without a file, the state is `Member`, with which a new folder
+    /// begins. Check [`is_state_lost`] before relying on that.
     pub(crate) fn read(dir: &Path) -> io::Result<Self> {
         let stored = match fs::read(dir.join(FILE_NAME)) {
             Ok(bytes) => checked_json::from_slice(&bytes)?,
@@ -79,19 +85,32 @@ impl StateFile {
             let remedy = if error.kind() == io::ErrorKind::PermissionDenied {
                 "check its owner and its permissions"
             } else {
-                "join again with an empty folder, or restore the backup again. Do not delete the \
-                 file, because the node would then serve outdated keys and files"
+                "delete the file, and run `gossip-cdn restore --in-place` on the folder"
             };
             refusal(&format!(
                 "has an unreadable file {FILE_NAME}: {error}; {remedy}"
             ))
         })?;
+        if is_state_lost(dir) {
+            return Err(refusal(&format!(
+                "has lost its file {FILE_NAME}, so its keys and files may be outdated; run \
+                 `gossip-cdn restore --in-place` on the folder, or join again with an empty one"
+            )));
+        }
         if matches!(file.state(), JoinState::Restoring(_)) {
             return Err(refusal(
                 "has an unfinished restore; run `gossip-cdn restore` again",
             ));
         }
         Ok(file)
+    }
+
+    /// Writes the file, unless it exists. Call this before a store is created in the folder.
+    pub(crate) fn create_if_missing(&self) -> Result<(), OpenError> {
+        if self.dir.join(FILE_NAME).exists() {
+            return Ok(());
+        }
+        self.set_state(self.state())
     }
 
     /// Returns how far the node has come in joining its network.
@@ -156,13 +175,9 @@ impl StateFile {
         Ok(())
     }
 
-    /// Writes the file durably, or removes it for the state `Member`.
+    /// Writes the file durably.
     fn write(&self, state: &JoinState) -> io::Result<()> {
         let path = self.dir.join(FILE_NAME);
-        if *state == JoinState::Member {
-            fs::remove_file(path)?;
-            return File::open(&self.dir)?.sync_all();
-        }
         make_dir(&self.dir)?;
         let bytes = checked_json::to_vec(state)?;
         replace(&path, &self.dir.join(DRAFT_NAME), &bytes).map(drop)
@@ -191,7 +206,7 @@ impl StateFile {
             state = next.clone();
             let file = self.clone();
             // An error is harmless: after a restart, the earlier state only makes the node serve
-            // less.
+            // less, or look for its predecessors again.
             if let Ok(Err(error)) = spawn_blocking(move || file.set_state(next)).await {
                 tracing::warn!("the next start will repeat a step of joining the network: {error}");
             }

@@ -5,7 +5,6 @@
 //! `Restoring`, so `storage/backup.rs` tests that one.
 
 use std::fs;
-use std::io::ErrorKind;
 
 use gossip_cdn_cluster::peers::{Peers, await_whole, free_address, new_secret};
 use gossip_cdn_cluster::{
@@ -21,13 +20,17 @@ const STATE_FILE: &str = "join-state.json";
 
 /// The name of the state in the node's data folder.
 fn state(node: &Node) -> String {
-    match fs::read_to_string(node.data.join(STATE_FILE)) {
-        Ok(json) => json.split('"').nth(1).unwrap().to_owned(),
-        Err(error) => {
-            assert_eq!(error.kind(), ErrorKind::NotFound);
-            "member".to_owned()
-        }
-    }
+    let json = fs::read_to_string(node.data.join(STATE_FILE)).unwrap();
+    json.split('"').nth(1).unwrap().to_owned()
+}
+
+/// Returns the error with which a node refuses to start in the data folder of `node`.
+fn refusal_to_start(node: &Node) -> String {
+    refusal(
+        node_command()
+            .args(["node", "--listen", "127.0.0.1:0", "--data"])
+            .arg(&node.data),
+    )
 }
 
 fn await_state(node: &Node, expected: &str) {
@@ -283,10 +286,66 @@ fn a_node_whose_state_cannot_be_read_does_not_start() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[30] ^= 1;
     fs::write(&path, bytes).unwrap();
-    let error = refusal(
-        node_command()
-            .args(["node", "--listen", "127.0.0.1:0", "--data"])
-            .arg(&node.data),
-    );
+    let error = refusal_to_start(&node);
+    assert!(error.contains(STATE_FILE), "{error}");
+}
+
+#[test]
+fn a_restored_node_whose_state_is_deleted_accepts_no_revoked_key() {
+    let peers = Peers::of(3);
+    let backup = TempDir::new().unwrap();
+    let mut nodes = peers.start_all();
+    let key = issue_everywhere(&nodes);
+    let status = |node: &Node| node.ask(&key, "GET", "/blobs").status;
+    back_up(&nodes[0], backup.path(), &[]).expect(0);
+    nodes[0].revoke(&key);
+    eventually("all nodes know the revocation", || {
+        nodes.iter().all(|node| status(node) == 401)
+    });
+    nodes[1].server.kill();
+    nodes[2].server.kill();
+    nodes[0].lose_disk();
+    restore(backup.path(), &nodes[0].data).expect(0);
+
+    fs::remove_file(nodes[0].data.join(STATE_FILE)).unwrap();
+    let error = refusal_to_start(&nodes[0]);
+    assert!(error.contains("restore --in-place"), "{error}");
+    nodes[0].restore_in_place();
+    nodes[0].restart();
+    assert_eq!(status(&nodes[0]), 503);
+
+    nodes[1].restart();
+    nodes[2].restart();
+    eventually("it has caught up", || {
+        let status = status(&nodes[0]);
+        assert_ne!(status, 200, "a revoked key works");
+        status == 401
+    });
+}
+
+#[test]
+fn a_single_node_whose_state_is_deleted_serves_again_after_a_restore_in_place() {
+    let mut node = Node::locked();
+    let key = node.issue(&["read"]);
+    let blob = node.upload("a.txt", b"a");
+    node.server.kill();
+
+    fs::remove_file(node.data.join(STATE_FILE)).unwrap();
+    let error = refusal_to_start(&node);
+    assert!(error.contains(STATE_FILE), "{error}");
+    node.restore_in_place();
+    node.restart();
+    assert_finishes_joining(&node, &key);
+    assert_eq!(node.read(&blob).text(), "a");
+}
+
+#[test]
+fn a_database_without_its_state_and_its_format_file_does_not_count_as_new() {
+    let mut node = Node::locked();
+    node.server.kill();
+    for name in [STATE_FILE, "store.json"] {
+        fs::remove_file(node.data.join(name)).unwrap();
+    }
+    let error = refusal_to_start(&node);
     assert!(error.contains(STATE_FILE), "{error}");
 }

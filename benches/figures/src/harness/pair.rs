@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gossip_cdn_cluster::Node;
-use gossip_cdn_store::{Options, Store};
+use gossip_cdn_store::{Options, Store, checked_json};
 use tempfile::TempDir;
 
 use crate::harness::agreement::{acquainted, introduce, same_records};
@@ -37,6 +37,8 @@ impl Pair {
         let flags = |number: usize| if number == 0 { &["--found"][..] } else { &[] };
         // The first node has a known key, so that others can speak as that node.
         drop(Store::open(&data(0), Options::small("gossip-cdn", KEY))?);
+        let state = checked_json::to_vec(&"member")?;
+        std::fs::write(data(0).join("join-state.json"), state)?;
         let nodes = places
             .all()
             .iter()
