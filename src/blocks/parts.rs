@@ -136,12 +136,12 @@ impl Blocks {
         }
     }
 
-    /// Returns the [`Heir`] to attach to a write that removes or replaces a part of an upload to
+    /// Returns the [`Heir`] to attach to a write that removes a part of an upload to
     /// `blob`, without going through the log. Returns `None` if this node has no record of `blob`.
     ///
     /// The record of `blob` may reference the part's blocks by now. The heir names that record and
     /// its clock, so that other nodes do not delete the blocks before they have it.
-    pub fn heir_at(&self, blob: BlobId) -> Result<Option<Box<Heir>>, Error> {
+    fn heir_at(&self, blob: BlobId) -> Result<Option<Box<Heir>>, Error> {
         let Some(record) = self.store.blob(blob)? else {
             return Ok(None);
         };

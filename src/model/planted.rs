@@ -225,6 +225,8 @@ bugs! {
     AbortedCompleted = "aborted-completed",
     /// The slot of a completion does not close its upload.
     UploadLeftOpen = "upload-left-open",
+    /// The persist of a plain completion does not close its upload.
+    PlainUploadLeftOpen = "plain-upload-left-open",
     /// A node merges the tombstone of a plain part before the record that has taken over its
     /// blocks.
     HeirNotAwaited = "heir-not-awaited",

@@ -6,9 +6,8 @@
 //! 2. A part is acknowledged when it is on two disks, like an object.
 //! 3. An upload is open while its record is live, and its bucket is the one in which it began. Its
 //!    parts are removed only after it was closed.
-//! 4. The log closes an ordered upload in the slot of its completion. A plain upload is closed by a
-//!    second write, and already counts as closed before that, because the new object stores the
-//!    upload's id.
+//! 4. The write that completes an upload also closes it. Only a plain upload that the log
+//!    completes needs a second write, because the log does not write the records of plain uploads.
 //! 5. An unfinished upload and its parts count towards the quotas of the bucket and the key.
 //!
 //! | file | contents |
@@ -343,21 +342,9 @@ impl MultipartUploads {
             }),
         };
 
-        // Replacing an earlier part with this number releases its blocks. But if the log does not
-        // order the upload, that part may have become the object just before a crash. So the write
-        // names the object as the blocks' heir (their possible new user), which keeps them from
-        // being deleted.
-        let replaces_plain_part = !upload.id.is_ordered() && self.store.blob(blob)?.is_some();
-        let heir = if replaces_plain_part {
-            self.blobs.blocks.heir_at(part.target)?
-        } else {
-            None
-        };
-
         let payload = content.describe(String::new(), PayloadKind::Part(part.into()));
         let write = Write {
             sources: content.sources(),
-            heir,
             ..Write::new(Some(blob), Change::Put(payload))
         };
         Ok((write, Demand::of_part(bucket, blob, content.extent.size)))
@@ -442,14 +429,19 @@ impl MultipartUploads {
         let record = id.record(self.buckets.owner);
         let delete = Write::new(Some(record), Change::Delete);
         match self.blobs.write(&Principal::Admin, delete, None).await {
-            Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => self.permits.release(id),
+            Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => self.on_closed(id).await,
             Err(error) => return Err(error),
         }
-        // Without the log, wait until the other nodes have heard of the deletion.
-        if !id.is_ordered() {
-            self.blobs.make_visible(record).await;
-        }
         Ok(())
+    }
+
+    /// Releases the permit of an upload whose record was deleted. If the upload is plain, also
+    /// waits until the other nodes have heard of the deletion.
+    async fn on_closed(&self, id: UploadId) {
+        self.permits.release(id);
+        if !id.is_ordered() {
+            self.blobs.make_visible(id.record(self.buckets.owner)).await;
+        }
     }
 
     /// Removes the parts of a closed upload. If that fails, the background sweep removes them
@@ -525,8 +517,8 @@ impl MultipartUploads {
             .bucket(bucket)?
             .is_some_and(|bucket| bucket.incarnation == Some(upload.incarnation));
 
-        // Unless the log orders an upload, its record is deleted only after the object is written.
-        // A crash in between leaves the record live.
+        // Gossip may bring the object before the tombstone of its upload. And if the log has
+        // completed a plain upload, that tombstone is written only after the object.
         let object_record = self
             .store
             .blob(self.buckets.id(bucket, key))?

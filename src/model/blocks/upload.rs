@@ -7,7 +7,7 @@
 //!
 //! 1. The parts of an **ordered** upload are written and removed through the log, by any node.
 //! 2. Those of a **plain** upload are written and removed only by the node where it began, unless
-//!    that node is forgotten. Whatever covers such a part names an [`Heir`].
+//!    that node is forgotten. The tombstone of such a part names an [`Heir`].
 //! 3. The GUID of a hidden record tells that it is one, and whether it is ordered. So its tombstone
 //!    is hidden too.
 
@@ -22,6 +22,7 @@ use crate::object::upload_id::UploadId;
 use crate::object::{Object, ObjectError, is_bucket_name};
 use crate::owner::OwnerId;
 use crate::vector_clock::VectorClock;
+use crate::version::Payload;
 
 /// The bits of a GUID's ninth byte that mark a hidden record. No GUID of RFC 9562 has both.
 const HIDDEN: u8 = 0b1100_0000;
@@ -111,6 +112,16 @@ impl UploadId {
     /// GUID of a key ([`BlobId::is_of_key`]), because the same rules release its blocks.
     pub fn part(self, owner: OwnerId, number: u16) -> BlobId {
         BlobId::hidden(owner, &format!("{self} {number}"), self.is_ordered())
+    }
+}
+
+impl Payload {
+    /// Returns the GUID of the multipart upload that is completed by writing this payload to `blob`
+    /// with these `sources`, if any. A restored or annotated object names its upload too, but does
+    /// not have it among its sources.
+    pub fn completed_upload(&self, blob: BlobId, sources: &[BlobId]) -> Option<BlobId> {
+        let record = self.upload()?.record(blob.owner()?);
+        sources.contains(&record).then_some(record)
     }
 }
 

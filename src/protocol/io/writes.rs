@@ -25,10 +25,9 @@ pub struct Write {
     /// If these are plain parts, the write must be plain too. Otherwise the log orders it.
     ///
     /// If the record of the new object's multipart upload is among them, the write also deletes
-    /// that record.
+    /// that record, in the same slot or the same persist. It fails if that record is not live.
     pub sources: Vec<BlobId>,
-    /// For the removal or replacement of a plain part, the record that may have taken over its
-    /// blocks.
+    /// For the removal of a plain part, the record that may have taken over its blocks.
     pub heir: Option<Box<Heir>>,
     /// What has caused the write; `None` for a client's ordinary request.
     pub cause: Option<Cause>,

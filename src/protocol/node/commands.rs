@@ -23,6 +23,7 @@ use crate::model::version::{Content, Version};
 use crate::node::persists::{PendingWrite, WantedCopies};
 use crate::node::writes::WritePath;
 use crate::node::{AfterPersist, END_OF_TIME, Node, RecordUpdate, StopReason};
+use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::write::{new_content, new_version};
 
@@ -152,7 +153,8 @@ impl<S: Store> Node<S> {
     }
 
     /// Performs a plain write, which is one that the log does not order: checks it against this
-    /// node's records alone, and persists its new version. The inner error is for the client.
+    /// node's records alone, and persists its new version. If the write completes a multipart
+    /// upload, the same persist closes that upload. The inner error is for the client.
     fn perform_plain_write(
         &mut self,
         now: Now,
@@ -196,12 +198,19 @@ impl<S: Store> Node<S> {
             is_repeat: false,
             copies: 1,
         };
-        let mut new = old.clone();
-        let changed = new.insert(version);
-        debug_assert!(
-            changed && new.versions().len() == 1,
-            "a write must supersede every version in the record"
-        );
+        let mut updates = vec![RecordUpdate::superseding(key, old, version)];
+        if let Some(payload) = &written.payload
+            && let Some(upload) = payload.completed_upload(blob, &write.sources)
+            && !is_planted(Bug::PlainUploadLeftOpen)
+        {
+            match self.close_plain_upload(now, upload)? {
+                Ok(update) => updates.push(update),
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        if self.records.room() < updates.len() {
+            return Ok(Err(WriteError::Busy));
+        }
         self.counters.writes += 1;
 
         let copies = WantedCopies {
@@ -212,14 +221,30 @@ impl<S: Store> Node<S> {
             write: Some(PendingWrite {
                 call,
                 written,
-                key,
                 copies,
             }),
             ..AfterPersist::default()
         };
-        let persist = self.change_records(vec![RecordUpdate { key, old, new }], after);
+        let persist = self.change_records(updates, after);
         out.push(Output::Persist(persist));
         Ok(Ok(()))
+    }
+
+    /// Returns the update that closes a plain multipart upload, with a tombstone for its record
+    /// `blob`. The inner error is for the client, whose upload may already be closed.
+    fn close_plain_upload(
+        &mut self,
+        now: Now,
+        blob: BlobId,
+    ) -> Result<Result<RecordUpdate, WriteError>, StoreError> {
+        let key = self.records.key(blob);
+        let old = self.records.record(key)?;
+        if !old.is_live() {
+            return Ok(Err(Rejection::SourceGone.into()));
+        }
+        let delete = Write::new(Some(blob), Change::Delete);
+        let tombstone = self.make_plain_version(now, blob, &delete, &old, Content::Tombstone);
+        Ok(tombstone.map(|tombstone| RecordUpdate::superseding(key, old, tombstone)))
     }
 
     /// Checks the preconditions of a plain write (one that the log does not order) against the

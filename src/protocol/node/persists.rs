@@ -13,6 +13,7 @@ use crate::model::item::RecordKey;
 use crate::model::member::Member;
 use crate::model::record::Record;
 use crate::model::time::Now;
+use crate::model::version::Version;
 use crate::node::Node;
 use crate::store::Store;
 
@@ -21,7 +22,7 @@ use crate::store::Store;
 pub(super) struct AfterPersist {
     /// The records that the persist changes.
     pub(super) keys: Vec<RecordKey>,
-    /// The plain write whose new version the persist contains.
+    /// The plain write that has changed all those records.
     pub(super) write: Option<PendingWrite>,
     /// The incarnation number that this node may announce from then on.
     pub(super) incarnation: Option<u64>,
@@ -61,7 +62,6 @@ impl AfterPersist {
 pub(super) struct PendingWrite {
     pub(super) call: ClientCall,
     pub(super) written: Written,
-    pub(super) key: RecordKey,
     pub(super) copies: WantedCopies,
 }
 
@@ -79,6 +79,19 @@ pub(super) struct RecordUpdate {
     pub(super) key: RecordKey,
     pub(super) old: Record,
     pub(super) new: Record,
+}
+
+impl RecordUpdate {
+    /// Returns the update that replaces all versions in `old` with the `version` of a plain write.
+    pub(super) fn superseding(key: RecordKey, old: Record, version: Version) -> Self {
+        let mut new = old.clone();
+        let changed = new.insert(version);
+        debug_assert!(
+            changed && new.versions().len() == 1,
+            "a write must supersede every version in the record"
+        );
+        Self { key, old, new }
+    }
 }
 
 impl<S: Store> Node<S> {
@@ -211,7 +224,7 @@ impl<S: Store> Node<S> {
         self.with_placement(now, out, |placement, cx| {
             placement.on_persisted(cx, persist_id, &after.keys)
         })?;
-        self.owed.reconsider(after.keys);
+        self.owed.reconsider(after.keys.iter().copied());
 
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
@@ -225,7 +238,11 @@ impl<S: Store> Node<S> {
                 .spread_member(self.membership.me().id, None);
         }
         if let Some(write) = after.write {
-            self.with_sync(now, out, |sync, cx| sync.push_fresh(cx, write.key, &[]));
+            self.with_sync(now, out, |sync, cx| {
+                for key in &after.keys {
+                    sync.push_fresh(cx, *key, &[]);
+                }
+            });
             self.acknowledge(now, write.call, write.written, write.copies, out);
         }
         Ok(())

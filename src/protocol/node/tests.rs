@@ -3,3 +3,4 @@
 mod compatibility;
 mod duplicates;
 mod heartbeats;
+mod uploads;

@@ -78,12 +78,10 @@ fn is_unconditional(condition: &Condition) -> bool {
 }
 
 impl WriteRequest {
-    /// Returns the GUID of the ordered multipart upload that this request completes, if any. A
-    /// restored or annotated object names its upload too, but does not have it among its sources.
+    /// Returns the GUID of the ordered multipart upload that this request completes, if any.
     pub fn completed_upload(&self) -> Option<BlobId> {
-        let upload = self.content.payload()?.upload()?;
-        let record = upload.record(self.id.blob.owner()?);
-        self.sources.contains(&record).then_some(record)
+        let payload = self.content.payload()?;
+        payload.completed_upload(self.id.blob, &self.sources)
     }
 
     /// Returns an upper estimate of the request's size, in bytes of JSON.

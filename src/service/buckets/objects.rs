@@ -31,7 +31,7 @@ pub enum RequiredBucket {
     /// Any bucket. If it is missing, it is created with the rights and the quota of this principal.
     CreatedBy(Principal),
     /// The incarnation of the bucket in which an upload began, and not a later bucket of the same
-    /// name. An ordered multipart upload also gives the GUID of its record. That record must still
+    /// name. A multipart upload may also give the GUID of its record. That record must still
     /// be live, and the write deletes it.
     Incarnation(Incarnation, Option<BlobId>),
 }

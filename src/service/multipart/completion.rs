@@ -2,13 +2,13 @@
 //!
 //! 1. The leader makes the object only while the upload's record and all its parts are live,
 //!    and deletes that record in the same slot. For a plain upload, the lock of its node keeps the
-//!    parts from changing, and a second write deletes the record.
+//!    parts from changing, and the persist of the object deletes the record.
 //! 2. A completion continues if the client disconnects.
 //! 3. Completion is idempotent. The object records the id of its upload, so a retry succeeds at any
 //!    node as long as that object is the current version of its key.
 //! 4. Some parts cannot be taken over where they are: an earlier log has written them, or they are
 //!    plain and the write has a condition. Their blocks are then stored under new parts, as for a
-//!    copy.
+//!    copy. If the log then completes a plain upload, a second write deletes its record.
 
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
@@ -108,9 +108,9 @@ impl MultipartUploads {
         }
 
         // The first request may have ended before the object had its second copy, or before it
-        // deleted the upload's record. That is a separate step unless the log orders the upload.
+        // cleaned up after a plain upload.
         let copies = self.buckets.confirm(bucket, key).await?;
-        if !id.is_ordered() && self.may_change(id) && self.live_upload(id)?.is_some() {
+        if !id.is_ordered() && self.may_change(id) {
             self.clean_up(id, bucket).await;
         }
 
@@ -275,8 +275,9 @@ impl MultipartUploads {
             .await
     }
 
-    /// Writes `object` into the bucket in which `upload` began. The write of an ordered upload also
-    /// deletes the upload's record, and fails if that is already gone.
+    /// Writes `object` into the bucket in which `upload` began. The write also deletes the
+    /// upload's record, and fails if that is already gone, unless it takes ordered parts over for a
+    /// plain upload.
     async fn put_object(
         &self,
         author: &Principal,
@@ -285,10 +286,13 @@ impl MultipartUploads {
         content: Kept,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        let record_to_delete = upload
-            .id
-            .is_ordered()
-            .then(|| upload.id.record(self.buckets.owner));
+        // The log refuses a write that has a record of a plain upload among its sources.
+        let has_plain_parts = content
+            .sources()
+            .iter()
+            .any(|part| part.is_of_plain_upload());
+        let can_close = upload.id.is_ordered() || has_plain_parts;
+        let record_to_delete = can_close.then(|| upload.id.record(self.buckets.owner));
         let bucket = RequiredBucket::Incarnation(upload.incarnation, record_to_delete);
         let arrived = Arrived::of_object(
             content,
@@ -316,13 +320,20 @@ impl MultipartUploads {
         Ok(())
     }
 
-    /// Closes an upload that has become an object, and removes its parts in the background. If that
-    /// fails, the sweep does it later.
+    /// Makes sure that an upload that has become an object is closed. The write of the object has
+    /// already deleted its record, unless the log has completed a plain upload.
+    async fn ensure_closed(&self, id: UploadId) -> Result<(), Error> {
+        if !id.is_ordered() && self.live_upload(id)?.is_some() {
+            return self.close(id).await;
+        }
+        self.on_closed(id).await;
+        Ok(())
+    }
+
+    /// Cleans up after an upload that has become an object, and removes its parts in the
+    /// background. If that fails, the sweep does it later.
     async fn clean_up(&self, id: UploadId, bucket: &str) {
-        if id.is_ordered() {
-            // The write of the object has already deleted the upload's record.
-            self.permits.release(id);
-        } else if let Err(error) = self.close(id).await {
+        if let Err(error) = self.ensure_closed(id).await {
             tracing::debug!(upload = %id, ?error, "cannot close a completed multipart upload yet");
             return;
         }

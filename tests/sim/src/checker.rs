@@ -103,6 +103,18 @@ pub(crate) struct Writing {
     pub(crate) allowed: bool,
     /// The content that the version must have; `None` while it is unknown.
     pub(crate) content: Option<Content>,
+    /// If the write completes a plain upload: the GUID of that upload's record, and its deletion.
+    pub(crate) closing: Option<(BlobId, Box<Writing>)>,
+}
+
+impl Writing {
+    /// Returns the part of this write that may change the record of `blob`.
+    fn of(&self, blob: BlobId) -> &Self {
+        match &self.closing {
+            Some((upload, closing)) if *upload == blob => closing,
+            Some(_) | None => self,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -200,7 +212,7 @@ impl Checker {
         if self.has_derived_versions {
             return;
         }
-        let writing = cause.write;
+        let writing = cause.write.map(|writing| writing.of(blob));
         for version in record.versions() {
             let held = before.versions().contains(version);
             // A version that was lost in a power cut may be made again, exactly alike, by a writer
@@ -251,6 +263,28 @@ impl Checker {
                 format!("n{host} orders the versions of {blob} in another way")
             });
         }
+    }
+
+    /// Checks that a persist that completes a plain upload also deletes the upload's record.
+    pub(crate) fn check_closing(
+        &mut self,
+        host: usize,
+        writing: &Writing,
+        changes: &[RecordChange],
+    ) {
+        let Some((upload, _)) = &writing.closing else {
+            return;
+        };
+        let is_completed = changes
+            .iter()
+            .filter_map(|change| change.record.winner())
+            .any(|winner| writing.content.as_ref() == Some(&winner.content));
+        let is_closed = changes
+            .iter()
+            .any(|change| change.key.blob == *upload && !change.record.is_live());
+        self.require(is_closed || !is_completed, || {
+            format!("n{host} completes the upload {upload}, and leaves it open")
+        });
     }
 
     fn on_made(&mut self, host: usize, blob: BlobId, version: &Version, writing: Option<&Writing>) {

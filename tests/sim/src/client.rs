@@ -22,7 +22,7 @@ use crate::disk::Bytes;
 /// The eventual bucket.
 const BUCKET: &str = "bucket";
 /// The keys that random writes go to, in every bucket.
-pub(crate) const KEYS: [&str; 3] = ["a", "a/b", "c"];
+pub const KEYS: [&str; 3] = ["a", "a/b", "c"];
 /// The strong buckets.
 pub static STRONG: LazyLock<[Bucket; 2]> = LazyLock::new(|| ["strong", "brief"].map(Bucket::new));
 

@@ -42,7 +42,7 @@ pub mod transcript;
 pub mod traps;
 pub mod world;
 
-pub use client::{Bucket, ClientRequest, STRONG, key};
+pub use client::{Bucket, ClientRequest, KEYS, STRONG, key};
 pub use faults::Cpu;
 pub use meter::Report;
 pub use network::Latency;

@@ -108,15 +108,13 @@ pub enum Plant {
     PinLetGo,
     /// The store removes a damaged record, and does not mark its records as incomplete.
     DamageIgnored,
-    /// The service replaces a part of a plain upload without naming its heir.
-    PartWithoutHeir,
     /// A mutation of the core.
     Core(Bug),
 }
 
 impl Plant {
     /// The bugs around the core.
-    const AROUND: [Self; 18] = [
+    const AROUND: [Self; 17] = [
         Self::AckBeforePersist,
         Self::OneSibling,
         Self::SiblingsStayHome,
@@ -134,7 +132,6 @@ impl Plant {
         Self::RotIgnored,
         Self::PinLetGo,
         Self::DamageIgnored,
-        Self::PartWithoutHeir,
     ];
 
     /// All bugs that this build can plant.
@@ -220,7 +217,6 @@ impl Plant {
             Self::RotIgnored => "rot-ignored",
             Self::PinLetGo => "pin-let-go",
             Self::DamageIgnored => "damage-ignored",
-            Self::PartWithoutHeir => "part-without-heir",
             Self::Core(bug) => bug.name(),
         }
     }

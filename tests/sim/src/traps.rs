@@ -185,16 +185,16 @@ pub const TRAPS: [Trap; 52] = [
         script: uploads::an_upload_is_completed,
     },
     Trap {
+        plant: Plant::Core(Bug::PlainUploadLeftOpen),
+        script: uploads::a_plain_upload_is_completed,
+    },
+    Trap {
         plant: Plant::Core(Bug::HeirNotAwaited),
         script: uploads::gossip_brings_the_end_of_a_part_first,
     },
     Trap {
         plant: Plant::Core(Bug::HeirOfHeirNotAwaited),
         script: uploads::gossip_brings_the_ends_of_two_parts_first,
-    },
-    Trap {
-        plant: Plant::PartWithoutHeir,
-        script: uploads::a_part_is_replaced_after_its_completion,
     },
     Trap {
         plant: Plant::Core(Bug::EventOverwritten),

@@ -5,13 +5,14 @@ use std::time::Duration;
 use gossip_cdn_protocol::io::WriteError;
 use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::error::Rejection;
+use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::report::{Coverage, summary, swarm};
 use gossip_cdn_sim::traps::three_voters;
-use gossip_cdn_sim::traps::uploads::ready_to_complete;
+use gossip_cdn_sim::traps::uploads::{ready_to_complete, ready_to_complete_plain};
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{ClientRequest, STRONG, Settings, World};
+use gossip_cdn_sim::{ClientRequest, KEYS, STRONG, Settings, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -51,12 +52,64 @@ fn seeds_pass_and_take_blocks_over_in_every_way() {
     );
 }
 
-/// Host 1 completes an upload, and host 0 leads. The victim crashes after so many events, or
-/// when the client has its answer. Returns whether the client had it.
-fn crash_during_completion(victim: usize, events: usize, unsynced: Unsynced) -> bool {
+/// The consistency of the bucket in which an upload is completed.
+#[derive(Debug, Clone, Copy)]
+enum Consistency {
+    Strong,
+    Eventual,
+}
+
+impl Consistency {
+    /// Returns the host that completes the upload. Host 0 leads, and has begun the upload.
+    fn completing_host(self) -> usize {
+        match self {
+            Self::Strong => 1,
+            Self::Eventual => 0,
+        }
+    }
+
+    /// Returns the host that is asked to complete the upload again.
+    fn repeating_host(self) -> usize {
+        match self {
+            Self::Strong => 2,
+            Self::Eventual => 0,
+        }
+    }
+
+    /// Begins an upload, and returns it with the write that completes it.
+    fn begin(self, world: &mut World) -> (UploadId, ClientRequest) {
+        match self {
+            Self::Strong => ready_to_complete(world),
+            Self::Eventual => {
+                // The answer waits for all hosts, so that crashes also interrupt the gossip.
+                let (upload, completion) = ready_to_complete_plain(world);
+                (upload, completion.copies(3, SECOND))
+            }
+        }
+    }
+
+    /// Returns another write of the upload's key.
+    fn overwrite(self) -> ClientRequest {
+        match self {
+            Self::Strong => STRONG[0].put(0, 30),
+            Self::Eventual => ClientRequest::put_key(KEYS[0], 30, 1000),
+        }
+    }
+}
+
+/// Completes an upload. The victim crashes after so many events, or when the client has its answer.
+/// Returns whether the client had it.
+fn crash_during_completion(
+    bucket: Consistency,
+    victim: usize,
+    events: usize,
+    unsynced: Unsynced,
+) -> bool {
     let mut world = World::calm(1, false);
-    let (upload, completion) = ready_to_complete(&mut world);
-    let call = world.write(1, completion.clone()).expect("the host runs");
+    let (upload, completion) = bucket.begin(&mut world);
+    let call = world
+        .write(bucket.completing_host(), completion.clone())
+        .expect("the host runs");
     let is_acknowledged = (0..events).any(|_| {
         world.step();
         matches!(world.reply(call), Some(Reply::Write(Ok(_))))
@@ -65,10 +118,10 @@ fn crash_during_completion(victim: usize, events: usize, unsynced: Unsynced) -> 
     world.run_for(SECOND);
     world.start(victim);
     world.run_for(15 * SECOND);
-    let case = format!("n{victim} crashed after {events} events, {unsynced:?}");
+    let case = format!("{bucket:?}: n{victim} crashed after {events} events, {unsynced:?}");
 
     // This write replaces the object, if there is one. It also decides a slot that was left open.
-    let Some(Ok(overwrite)) = world.write_and_wait(2, STRONG[0].put(0, 30)) else {
+    let Some(Ok(overwrite)) = world.write_and_wait(2, bucket.overwrite()) else {
         panic!("{case}: the key cannot be written");
     };
     let was_completed = overwrite.replaced;
@@ -78,7 +131,7 @@ fn crash_during_completion(victim: usize, events: usize, unsynced: Unsynced) -> 
         let record = world.record(host, upload.record(OwnerId::FOUNDER));
         assert_eq!(record.is_live(), !was_completed, "{case}: n{host}");
     }
-    let again = world.write_and_wait(2, completion);
+    let again = world.write_and_wait(bucket.repeating_host(), completion);
     let refusal = was_completed.then_some(WriteError::Rejected(Rejection::SourceGone));
     assert_eq!(again.map(Result::err), Some(refusal), "{case}");
     assert_eq!(world.failure(), None, "{case}");
@@ -87,16 +140,26 @@ fn crash_during_completion(victim: usize, events: usize, unsynced: Unsynced) -> 
 
 #[test]
 fn a_completed_upload_stays_closed_after_a_crash_and_an_overwrite() {
-    assert!(crash_during_completion(1, 10_000, Unsynced::Keep(0)));
+    for bucket in [Consistency::Strong, Consistency::Eventual] {
+        let victim = bucket.completing_host();
+        assert!(crash_during_completion(
+            bucket,
+            victim,
+            10_000,
+            Unsynced::Keep(0)
+        ));
+    }
 }
 
 #[cfg_attr(feature = "long", test)]
 fn a_crash_at_any_event_of_a_completion_leaves_either_the_object_or_the_upload() {
-    for victim in 0..3 {
-        for unsynced in [Unsynced::Keep(0), Unsynced::KeepAll] {
-            let events =
-                (0..10_000).find(|events| crash_during_completion(victim, *events, unsynced));
-            assert!(events > Some(3), "the answer came after {events:?} events");
+    for bucket in [Consistency::Strong, Consistency::Eventual] {
+        for victim in 0..3 {
+            for unsynced in [Unsynced::Keep(0), Unsynced::KeepAll] {
+                let events = (0..10_000)
+                    .find(|events| crash_during_completion(bucket, victim, *events, unsynced));
+                assert!(events > Some(3), "the answer came after {events:?} events");
+            }
         }
     }
 }

@@ -71,7 +71,7 @@ impl ClientRequest {
         )
     }
 
-    /// Makes the write of an object the completion of an ordered multipart upload.
+    /// Makes the write of an object the completion of a multipart upload.
     pub fn completing(mut self, upload: UploadId) -> Self {
         if let Change::Put(payload) = &mut self.write.change
             && let Some(object) = payload.object_mut()

@@ -6,7 +6,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command};
 
 use super::{SECOND, three_voters};
-use crate::client::{ClientRequest, STRONG};
+use crate::client::{ClientRequest, KEYS, STRONG, key};
 use crate::world::World;
 
 /// Writes two parts at host 0, and gives all hosts time to fetch them. They differ for every
@@ -54,6 +54,23 @@ pub fn ready_to_complete(world: &mut World) -> (UploadId, ClientRequest) {
 pub(super) fn an_upload_is_completed(world: &mut World) {
     let (_, completion) = ready_to_complete(world);
     world.write_and_wait(1, completion);
+}
+
+/// Begins a plain multipart upload with two parts at host 0, for the first key of the eventual
+/// bucket. Returns it with the write that would complete it.
+pub fn ready_to_complete_plain(world: &mut World) -> (UploadId, ClientRequest) {
+    three_voters(world, Retention::default());
+    write(world, ClientRequest::make_bucket());
+    let upload = world.new_upload(0, false);
+    write(world, ClientRequest::begin(upload));
+    let parts = two_parts(world, upload, key(KEYS[0]), 10);
+    let file = ClientRequest::put_key(KEYS[0], 0, 0);
+    (upload, file.joining(&parts).completing(upload))
+}
+
+pub(super) fn a_plain_upload_is_completed(world: &mut World) {
+    let (_, completion) = ready_to_complete_plain(world);
+    write(world, completion);
 }
 
 pub(super) fn the_second_part_is_replaced_during_a_completion(world: &mut World) {
@@ -105,21 +122,4 @@ pub(super) fn gossip_brings_the_ends_of_two_parts_first(world: &mut World) {
     world.remove_parts(0, upload);
     show(world, &part);
     show(world, &staged[0]);
-}
-
-/// A plain upload is completed but not closed, as after a crash. Host 2 hears only that a part was
-/// uploaded again.
-pub(super) fn a_part_is_replaced_after_its_completion(world: &mut World) {
-    three_voters(world, Retention::default());
-    let upload = world.new_upload(0, false);
-    let (target, file) = loose_file();
-    let parts = two_parts(world, upload, target, 10);
-    world.deafen(2);
-    write(world, file.joining(&parts));
-    world.add_plain_part(
-        0,
-        ClientRequest::put(None, 20, 1000).into_part(upload, 1, target),
-        target,
-    );
-    show(world, &parts[0]);
 }

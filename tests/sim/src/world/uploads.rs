@@ -164,10 +164,14 @@ impl World {
         file: ClientRequest,
     ) -> Vec<Request> {
         // Only an object can name the upload that its write closes.
-        let file = if is_ordered && file.write.bucket().is_none() {
-            STRONG[0].put(0, 0)
-        } else {
+        let file = if file.write.bucket().is_some() {
             file
+        } else if is_ordered {
+            STRONG[0].put(0, 0)
+        } else if self.has_bucket(host) {
+            ClientRequest::put_key(KEYS[0], 0, 0)
+        } else {
+            return vec![Request::Long(file, false)];
         };
         let upload = Multipart {
             id: self.new_upload(host, is_ordered),

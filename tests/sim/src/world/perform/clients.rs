@@ -6,6 +6,7 @@ use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{RecoverError, Reply, Written};
 use gossip_cdn_protocol::log::outcome::RequestId;
 use gossip_cdn_protocol::model::condition::Change;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Content, Input};
 
 use crate::checker::{self, Writing};
@@ -113,7 +114,32 @@ impl World {
             allowed: is_local && checker::holds(&wish.write.condition, live),
             before,
             content,
+            closing: self.expected_closing(number, wish),
         })
+    }
+
+    /// If a request completes a plain upload, returns the GUID of the upload's record, and the
+    /// deletion that the host must add to the write. The upload must still be open.
+    fn expected_closing(
+        &self,
+        number: usize,
+        wish: &ClientRequest,
+    ) -> Option<(BlobId, Box<Writing>)> {
+        let Change::Put(payload) = &wish.write.change else {
+            return None;
+        };
+        let upload = payload.upload()?.record(OwnerId::FOUNDER);
+        if !upload.is_of_plain_upload() || !wish.write.sources.contains(&upload) {
+            return None;
+        }
+        let before = self.pending(number, upload);
+        let deletion = Writing {
+            allowed: before.is_live(),
+            before,
+            content: Some(Content::Tombstone),
+            closing: None,
+        };
+        Some((upload, Box::new(deletion)))
     }
 
     /// Writes a client's request into the transcript.

@@ -29,6 +29,10 @@ impl World {
             is_recovering,
             applied: is_recovering.then(|| self.applied(number)).flatten(),
         };
+        if let Some(writing) = writing {
+            self.checker
+                .check_closing(number, writing, &persist.records);
+        }
         for change in &persist.records {
             let host = &self.hosts[number];
             let before = host

@@ -3,8 +3,9 @@
 //! 1. A request ends with its first failed step, or with its process. Its client then sends the
 //!    next one.
 //! 2. A request of several blocks stages them as parts, and removes these when it ends.
-//! 3. Only the node where a plain upload began changes its records, one write at a time. Whatever
-//!    replaces a plain part names its heir.
+//! 3. Only the node where a plain upload began changes its records, one write at a time. The
+//!    tombstone of a plain part names its heir.
+//! 4. The write that completes a multipart upload also closes it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,7 +20,6 @@ use gossip_cdn_protocol::{BlobId, Command, Payload, Reply};
 use rand::RngExt;
 
 use crate::client::{ClientRequest, KEYS, STRONG};
-use crate::plant::Plant;
 use crate::world::{Event, Generation, SECOND, World};
 
 /// The greatest number of a part.
@@ -58,7 +58,6 @@ enum Step {
     /// been closed.
     AddPart {
         upload: UploadId,
-        target: BlobId,
         part: ClientRequest,
     },
     Complete(Multipart),
@@ -158,18 +157,16 @@ impl World {
                 };
                 client.steps.push_back(Step::AddPart {
                     upload: upload.id,
-                    target: upload.target(),
                     part,
                 });
             }
             Request::Complete(upload) => {
                 let id = upload.id;
-                let complete = Step::Complete(upload);
-                client.steps.extend(if id.is_ordered() {
-                    [Step::Barrier, complete, Step::RemoveParts(id)]
-                } else {
-                    [complete, Step::Close(id), Step::RemoveParts(id)]
-                });
+                if id.is_ordered() {
+                    client.steps.push_back(Step::Barrier);
+                }
+                client.steps.push_back(Step::Complete(upload));
+                client.steps.push_back(Step::RemoveParts(id));
             }
             Request::Abort(id) => client
                 .steps
@@ -261,14 +258,10 @@ impl World {
                 client.replicating = Some(ack);
                 self.ask(host, Command::Replicate(ack))
             }
-            Step::AddPart { upload, part, .. } if upload.is_ordered() => self.write(host, part),
-            Step::AddPart {
-                upload,
-                target,
-                part,
-            } => {
+            Step::AddPart { upload, part } if upload.is_ordered() => self.write(host, part),
+            Step::AddPart { upload, part } => {
                 let is_open = self.record(host, upload.record(OwnerId::FOUNDER)).is_live();
-                is_open.then(|| self.add_plain_part(host, part, target))?
+                is_open.then(|| self.write_in_upload(host, part))?
             }
             Step::Complete(upload) => self.complete(host, upload),
             Step::Close(id) => self.write(host, ClientRequest::delete(id.record(OwnerId::FOUNDER))),
@@ -277,24 +270,6 @@ impl World {
                 None
             }
         }
-    }
-
-    /// Writes a part of a plain multipart upload. A completion may have taken over the part that it
-    /// replaces.
-    pub(crate) fn add_plain_part(
-        &mut self,
-        host: usize,
-        part: ClientRequest,
-        target: BlobId,
-    ) -> Option<ClientCall> {
-        let is_again = self.record(host, part.write.blob?).is_live()
-            && self.settings.plant != Some(Plant::PartWithoutHeir);
-        let part = if is_again {
-            part.with_heir(target, &self.record(host, target))
-        } else {
-            part
-        };
-        self.write_in_upload(host, part)
     }
 
     /// Joins the parts that the host has. The same write may arrive at other hosts too, now or much
@@ -307,12 +282,10 @@ impl World {
         }
         let sources = Vec::from_iter(parts.iter().map(|(blob, _)| *blob));
         let name = format!("{sources:?}");
-        let mut file = file.taking_over(
-            parts.iter().flat_map(|(_, payload)| payload.blocks()),
-            sources,
-        );
+        let blocks = parts.iter().flat_map(|(_, payload)| payload.blocks());
+        let mut file = file.taking_over(blocks, sources).completing(id);
         if id.is_ordered() {
-            file = file.completing(id).named(&name);
+            file = file.named(&name);
             for _ in 0..self.rng.random_range(0..3) {
                 let at = self.now + ((4 * SECOND) >> self.rng.random_range(0..10));
                 self.at(at, Event::Repeat(Box::new(file.clone())));
