@@ -1,12 +1,15 @@
-//! Runs the client commands of the real binary, for the tests of all subjects.
+//! Runs the client commands, for the tests of all subjects: as child processes, or in virtual time
+//! as simulated ones.
 
-use std::io::{BufRead, BufReader, Lines, Write};
+use std::cell::Cell;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
 use gossip_cdn_cluster::overtime::Running;
-use gossip_cdn_cluster::{Node, PATIENCE, node_command};
+use gossip_cdn_cluster::{Node, PATIENCE, eventually, node_command, output_of, simulate};
+use gossip_cdn_world::{Machine, Process, is_virtual};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -22,6 +25,14 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
+    fn of(output: Output) -> Self {
+        Self {
+            code: output.status.code().expect("it was not killed"),
+            out: output.stdout,
+            said: String::from_utf8(output.stderr).unwrap(),
+        }
+    }
+
     /// Asserts the exit code, and that a failure is explained.
     pub(crate) fn expect(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{}", self.said);
@@ -57,28 +68,20 @@ pub(crate) fn command(url: &str, arguments: &[&str]) -> Command {
 }
 
 pub(crate) fn run(url: &str, arguments: &[&str]) -> Ended {
-    ended(command(url, arguments).spawn().unwrap())
+    run_with(url, &[], arguments)
 }
 
 /// Runs a command with these environment variables.
 pub(crate) fn run_with(url: &str, variables: &[(&str, &str)], arguments: &[&str]) -> Ended {
-    ended(
-        command(url, arguments)
-            .envs(variables.iter().copied())
-            .spawn()
-            .unwrap(),
-    )
+    let mut command = command(url, arguments);
+    command.envs(variables.iter().copied());
+    feed_command(command, &[])
 }
 
+/// Waits for a real child process.
 pub(crate) fn ended(child: Child) -> Ended {
     let _running = Running::new(&child);
-    let output = child.wait_with_output().unwrap();
-    let code = output.status.code().expect("it was not killed");
-    Ended {
-        code,
-        out: output.stdout,
-        said: String::from_utf8(output.stderr).unwrap(),
-    }
+    Ended::of(child.wait_with_output().unwrap())
 }
 
 /// Runs a command that reads `input`.
@@ -87,46 +90,72 @@ pub(crate) fn feed(url: &str, arguments: &[&str], input: &[u8]) -> Ended {
 }
 
 pub(crate) fn feed_command(mut command: Command, input: &[u8]) -> Ended {
-    let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
-    let mut stdin = child.stdin.take().unwrap();
-    let input = input.to_vec();
-    let feeder = std::thread::spawn(move || stdin.write_all(&input));
-    let done = ended(child);
-    feeder.join().unwrap().unwrap();
-    done
+    Ended::of(output_of(&mut command, input))
 }
 
-/// A command that keeps running, and the lines it prints.
-pub(crate) struct Going {
-    child: Child,
-    lines: Receiver<String>,
+/// A command that keeps running, and the lines it prints. It is killed when this is dropped.
+pub(crate) enum Going {
+    Real {
+        child: Child,
+        lines: Receiver<String>,
+    },
+    Simulated {
+        process: Process,
+        lines_taken: Cell<usize>,
+    },
 }
 
 impl Going {
     pub(crate) fn start(mut command: Command) -> Self {
+        if is_virtual() {
+            return Self::Simulated {
+                process: simulate(&command, &Machine::of_test(), &[], None),
+                lines_taken: Cell::new(0),
+            };
+        }
         let mut child = command.spawn().unwrap();
         let out = child.stdout.take().unwrap();
         let (sender, lines) = channel();
         std::thread::spawn(move || {
-            let lines: Lines<BufReader<ChildStdout>> = BufReader::new(out).lines();
-            for line in lines.map_while(Result::ok) {
+            for line in BufReader::new(out).lines().map_while(Result::ok) {
                 if sender.send(line).is_err() {
                     break;
                 }
             }
         });
-        Self { child, lines }
+        Self::Real { child, lines }
     }
 
+    /// Waits for the next line of its standard output.
     pub(crate) fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("a line comes")
+        match self {
+            Self::Real { lines, .. } => lines.recv_timeout(PATIENCE).expect("a line comes"),
+            Self::Simulated {
+                process,
+                lines_taken,
+            } => {
+                let index = lines_taken.replace(lines_taken.get() + 1);
+                eventually("a line comes", || complete_line(process, index).is_some());
+                complete_line(process, index).unwrap()
+            }
+        }
     }
+}
+
+/// Returns the line at `index` of the standard output, if the process has printed all of it.
+fn complete_line(process: &Process, index: usize) -> Option<String> {
+    let output = process.stdout();
+    let text = String::from_utf8_lossy(&output);
+    let line = text.split_inclusive('\n').nth(index)?;
+    line.strip_suffix('\n').map(str::to_owned)
 }
 
 impl Drop for Going {
     fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
+        if let Self::Real { child, .. } = self {
+            drop(child.kill());
+            drop(child.wait());
+        }
     }
 }
 

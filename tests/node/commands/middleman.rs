@@ -2,10 +2,13 @@
 //! chosen byte.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex};
+use std::net::Shutdown;
+use std::sync::{Arc, Mutex};
 
 use gossip_cdn_cluster::Node;
+use gossip_cdn_world::net::{TcpListener, TcpStream};
+use gossip_cdn_world::{block_on, thread};
+use tokio::sync::Semaphore;
 
 /// What the relay does to the answers on a connection.
 #[derive(Debug, Clone, Copy)]
@@ -21,16 +24,22 @@ pub(crate) enum Hold {
 #[derive(Debug, Default)]
 struct State {
     holding: bool,
-    released: bool,
     cut: bool,
     requested: String,
+}
+
+/// What the test and the threads of the relay share.
+struct Shared {
+    state: Mutex<State>,
+    /// Has no permits. Closing it releases the answers that wait for one.
+    gate: Semaphore,
 }
 
 /// A relay in the test's own process, between a client and a node.
 pub(crate) struct Middleman {
     /// The base URL that leads through it.
     pub(crate) url: String,
-    shared: Arc<(Mutex<State>, Condvar)>,
+    shared: Arc<Shared>,
 }
 
 impl Middleman {
@@ -38,10 +47,13 @@ impl Middleman {
     pub(crate) fn start(node: &Node, hold: Hold) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let shared = Arc::new((Mutex::new(State::default()), Condvar::new()));
+        let shared = Arc::new(Shared {
+            state: Mutex::default(),
+            gate: Semaphore::new(0),
+        });
         let state = Arc::clone(&shared);
         let upstream = node.server.authority().to_owned();
-        std::thread::spawn(move || {
+        thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 // If the node is gone, its clients get no answer.
                 let Ok(node) = TcpStream::connect(&upstream) else {
@@ -51,8 +63,8 @@ impl Middleman {
                 let to_node = node.try_clone().unwrap();
                 let asking = Arc::clone(&state);
                 let answering = Arc::clone(&state);
-                std::thread::spawn(move || record(from_client, to_node, &asking));
-                std::thread::spawn(move || pass(node, client, hold, &answering));
+                thread::spawn(move || record(from_client, to_node, &asking));
+                thread::spawn(move || pass(node, client, hold, &answering));
             }
         });
         Self { url, shared }
@@ -60,32 +72,31 @@ impl Middleman {
 
     /// Whether an answer is being held.
     pub(crate) fn is_holding(&self) -> bool {
-        self.shared.0.lock().unwrap().holding
+        self.shared.state.lock().unwrap().holding
     }
 
     /// Lets everything pass from now on.
     pub(crate) fn release(&self) {
-        self.shared.0.lock().unwrap().released = true;
-        self.shared.1.notify_all();
+        self.shared.gate.close();
     }
 
     /// Closes the connections that are held, and lets everything pass on later ones.
     pub(crate) fn cut(&self) {
-        self.shared.0.lock().unwrap().cut = true;
+        self.shared.state.lock().unwrap().cut = true;
         self.release();
     }
 
     /// Everything that the clients have sent, in lower case.
     pub(crate) fn requested(&self) -> String {
-        self.shared.0.lock().unwrap().requested.clone()
+        self.shared.state.lock().unwrap().requested.clone()
     }
 }
 
-fn record(mut client: TcpStream, mut node: TcpStream, shared: &(Mutex<State>, Condvar)) {
+fn record(mut client: TcpStream, mut node: TcpStream, shared: &Shared) {
     let mut piece = vec![0; 64 << 10];
     while let Ok(length @ 1..) = client.read(&mut piece) {
         shared
-            .0
+            .state
             .lock()
             .unwrap()
             .requested
@@ -98,7 +109,7 @@ fn record(mut client: TcpStream, mut node: TcpStream, shared: &(Mutex<State>, Co
     drop(node.shutdown(Shutdown::Write));
 }
 
-fn pass(mut node: TcpStream, mut client: TcpStream, hold: Hold, shared: &(Mutex<State>, Condvar)) {
+fn pass(mut node: TcpStream, mut client: TcpStream, hold: Hold, shared: &Shared) {
     let mut piece = vec![0; 64 << 10];
     let mut passed = 0;
     while let Ok(length @ 1..) = node.read(&mut piece) {
@@ -106,16 +117,11 @@ fn pass(mut node: TcpStream, mut client: TcpStream, hold: Hold, shared: &(Mutex<
             Hold::SpoilAt(place) if (passed..passed + length).contains(&place) => {
                 piece[place - passed] ^= 1
             }
-            Hold::After(most) if passed + length > most => {
-                let mut state = shared.0.lock().unwrap();
-                // A cut closes only the connections that are held at that moment. Later answers
-                // pass.
-                let held = !state.released;
-                state.holding |= held;
-                while !state.released {
-                    state = shared.1.wait(state).unwrap();
-                }
-                if held && state.cut {
+            // A cut closes only the connections that are held at that moment. Later answers pass.
+            Hold::After(most) if passed + length > most && !shared.gate.is_closed() => {
+                shared.state.lock().unwrap().holding = true;
+                drop(block_on(shared.gate.acquire()));
+                if shared.state.lock().unwrap().cut {
                     break;
                 }
             }
