@@ -1,4 +1,4 @@
-//! Tests the command-line interface against real nodes.
+//! Tests the command-line interface against whole nodes.
 
 pub(crate) mod cli;
 mod cli_access;

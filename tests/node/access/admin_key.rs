@@ -2,21 +2,24 @@
 //! wrote it.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Node, ROOT, eventually, send};
+use gossip_cdn_world::net::{TcpListener, TcpStream};
+use gossip_cdn_world::thread;
 use serde_json::json;
 
 use crate::api::expected::GUID;
 use crate::commands::cli::{at, run, run_with};
 use crate::commands::middleman::{Hold, Middleman};
+use crate::virtual_time;
 
 #[test]
 fn a_local_client_needs_a_key_and_only_the_admin_key_gets_the_network_secret() {
+    let _world = virtual_time();
     let node = Node::locked_with(&["--public-url", "https://files.example.org"]);
     let expel = format!("/-/members/{GUID}/expel");
     for path in [
@@ -64,6 +67,7 @@ fn a_local_client_needs_a_key_and_only_the_admin_key_gets_the_network_secret() {
 
 #[test]
 fn the_key_outlasts_a_restart_unless_others_could_read_it_or_the_tls_key_is_new() {
+    let _world = virtual_time();
     let mut node = Node::start(&["--closed"]);
     let file = node.data.join("admin-key");
     let first = node.admin_key();
@@ -84,6 +88,7 @@ fn the_key_outlasts_a_restart_unless_others_could_read_it_or_the_tls_key_is_new(
 
 #[test]
 fn the_key_still_works_after_the_node_has_replaced_its_tls_key_while_running() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let mut member = founder.add_member(&[]);
     let folder = tempfile::tempdir().unwrap();
@@ -110,6 +115,7 @@ fn the_key_still_works_after_the_node_has_replaced_its_tls_key_while_running() {
 
 #[test]
 fn the_key_travels_encrypted_and_links_stay_plain_http() {
+    let _world = virtual_time();
     let node = Node::start(&["--closed"]);
     let folder = tempfile::tempdir().unwrap();
     let relay = Middleman::start(&node, Hold::Never);
@@ -141,6 +147,7 @@ fn the_key_travels_encrypted_and_links_stay_plain_http() {
 
 #[test]
 fn an_impostor_that_names_the_file_of_a_real_node_gets_nothing() {
+    let _world = virtual_time();
     let node = Node::start(&["--closed"]);
     let heard = Arc::new(Mutex::new(String::new()));
     let url = impostor(
@@ -196,7 +203,7 @@ fn impostor(located: String, heard: Arc<Mutex<String>>) -> String {
         })?;
         let mut from = client.try_clone()?;
         let mut to = server.try_clone()?;
-        std::thread::spawn(move || io::copy(&mut from, &mut to));
+        thread::spawn(move || io::copy(&mut from, &mut to));
         io::copy(&mut server, &mut client).map(drop)
     });
     format!("http://{both}")
@@ -206,10 +213,10 @@ fn impostor(located: String, heard: Arc<Mutex<String>>) -> String {
 fn serve(handle: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
+    thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let handle = handle.clone();
-            std::thread::spawn(move || handle(client));
+            thread::spawn(move || handle(client));
         }
     });
     address

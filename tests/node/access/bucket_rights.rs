@@ -7,6 +7,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 
 use crate::access::closed::{ELSEWHERE, join, run};
 use crate::access::shared_links::share;
+use crate::virtual_time;
 
 const ANY_ORIGIN: &str = "access-control-allow-origin";
 
@@ -23,6 +24,7 @@ fn paths_of(id: impl std::fmt::Display) -> Vec<String> {
 
 #[test]
 fn a_stranger_learns_nothing_of_a_bucket_until_it_is_public() {
+    let _world = virtual_time();
     let node = Node::start(&["--closed"]).serving("www.example.org", "files");
     node.write("/files/live", b"secret");
     node.write("/files/deleted", b"x");
@@ -82,6 +84,7 @@ fn a_stranger_learns_nothing_of_a_bucket_until_it_is_public() {
 
 #[test]
 fn a_guid_that_does_not_parse_is_refused_at_every_route() {
+    let _world = virtual_time();
     let node = Node::start(&["--closed"]);
     node.write("/files/a", b"secret");
     let id = BlobId::of_key(OwnerId::FOUNDER, "files", "a").to_string();
@@ -104,6 +107,7 @@ fn a_guid_that_does_not_parse_is_refused_at_every_route() {
 
 #[test]
 fn shared_caches_and_other_origins_get_nothing_private() {
+    let _world = virtual_time();
     let node = Node::start(&["--closed"]);
     node.ask_with(
         &node.admin_key(),
@@ -139,6 +143,7 @@ fn shared_caches_and_other_origins_get_nothing_private() {
 
 #[test]
 fn in_an_open_network_everybody_reads_a_bucket_except_scripts_of_other_origins() {
+    let _world = virtual_time();
     let node = Node::alone();
     node.put("/files/a", b"x");
     let by_guid = format!("/blobs/{}", node.get("/files/a").header("blob"));
@@ -169,6 +174,7 @@ fn in_an_open_network_everybody_reads_a_bucket_except_scripts_of_other_origins()
 
 #[test]
 fn a_node_shows_only_the_public_buckets_of_another_owner() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
     eventually("the guest is in", || alive(&ada) == 2);
@@ -207,6 +213,7 @@ fn a_node_shows_only_the_public_buckets_of_another_owner() {
 
 #[test]
 fn a_key_gains_nothing_by_a_blind_write_or_a_loose_prefix() {
+    let _world = virtual_time();
     let node = Node::locked();
     let blob = node.upload("secret-name.txt", b"a");
     let writer = node.issue(&["write"]);
@@ -230,6 +237,7 @@ fn a_key_gains_nothing_by_a_blind_write_or_a_loose_prefix() {
 
 #[test]
 fn a_key_for_purges_cannot_make_a_bucket_of_that_name_at_any_node() {
+    let _world = virtual_time();
     let node = Node::locked();
     let key = node.issue(&["write:www.example.org"]);
     for path in [
@@ -260,6 +268,7 @@ fn a_key_for_purges_cannot_make_a_bucket_of_that_name_at_any_node() {
 
 #[test]
 fn only_the_read_right_includes_sharing() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.write("/box/in/a", b"a");
     let guid = node.guid_of("/box/in/a");
@@ -299,6 +308,7 @@ fn only_the_read_right_includes_sharing() {
 
 #[test]
 fn a_key_that_may_only_upload_lists_only_its_own_unfinished_uploads() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.write("/bob/a", b"a");
     let s3 = |key: &str, method: &str, path: &str| {

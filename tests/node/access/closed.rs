@@ -1,32 +1,32 @@
 //! Tests that a closed network admits nodes with an invitation and refuses all others.
 
-use std::process::Command;
+use std::process::{Command, Output};
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{
-    Node, Server, alive, eventually, isolate, key_id, node_binary, node_command, send,
+    Node, Server, alive, eventually, isolate, key_id, node_binary, node_command, output_of, send,
 };
 use gossip_cdn_protocol::wire::VERSION;
 use serde_json::json;
 
+use crate::virtual_time;
+
+fn output_at(node: &Node, arguments: &[&str]) -> Output {
+    let mut command = node_command();
+    command.args(arguments).args(["--node", &node.server.url]);
+    output_of(&mut command, &[])
+}
+
 /// Runs a command of the command line at a node. Returns what it prints.
 pub(crate) fn run(node: &Node, command: &[&str]) -> String {
-    let output = node_command()
-        .args(command)
-        .args(["--node", &node.server.url])
-        .output()
-        .unwrap();
+    let output = output_at(node, command);
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// Runs a command that must fail. Returns its error message.
 pub(crate) fn failure(node: &Node, command: &[&str]) -> String {
-    let output = node_command()
-        .args(command)
-        .args(["--node", &node.server.url])
-        .output()
-        .unwrap();
+    let output = output_at(node, command);
     assert!(!output.status.success(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
@@ -83,6 +83,7 @@ fn the_printed_command_keeps_the_invitation_out_of_the_process_list() {
 
 #[test]
 fn one_copied_text_makes_a_node_a_member_and_the_next_one_joins_without_the_founder() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let printed = run(&founder, &["invite", "--nodes", "2"]);
     let second = join(&printed);
@@ -101,6 +102,7 @@ fn one_copied_text_makes_a_node_a_member_and_the_next_one_joins_without_the_foun
 
 #[test]
 fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let printed = run(&founder, &["invite"]);
     let member = join(&printed);
@@ -150,6 +152,7 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
 
 #[test]
 fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_or_interrupted() {
+    let _world = virtual_time();
     let mut founder = Node::start(&["--closed"]);
     let invitation = |founder: &Node| invitation_in(&run(founder, &["invite"])).to_owned();
     // It was in an open network.
@@ -188,6 +191,7 @@ fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_
 
 #[test]
 fn an_expelled_node_is_out_for_good() {
+    let _world = virtual_time();
     let mut founder = Node::start(&["--closed"]);
     let printed = run(&founder, &["invite", "--nodes", "3"]);
     let kept = join(&printed);
@@ -247,6 +251,7 @@ fn an_expelled_node_is_out_for_good() {
 
 #[test]
 fn only_a_closed_network_has_invitations_and_they_are_for_at_least_one_node() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let open = Node::alone();
     assert_eq!(founder.as_admin("POST", "/-/invitations").status, 201);
@@ -268,6 +273,7 @@ pub(crate) const ELSEWHERE: (&str, &str) = ("x-forwarded-for", "203.0.113.7");
 
 #[test]
 fn a_client_without_a_key_gets_only_what_is_public_wherever_it_seems_to_be() {
+    let _world = virtual_time();
     let node = Node::start(&["--closed"]);
     let private = node.upload("a.txt", b"private");
     let public = node.upload("b.txt?public", b"public");
@@ -326,6 +332,7 @@ fn a_client_without_a_key_gets_only_what_is_public_wherever_it_seems_to_be() {
 
 #[test]
 fn a_member_that_was_away_until_an_invitation_ended_takes_its_node_from_an_operator() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let mut away = join(&run(&founder, &["invite"]));
     eventually("it is in", || alive(&away) == 2);

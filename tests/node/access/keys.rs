@@ -7,10 +7,12 @@ use gossip_cdn_cluster::{Events, Node, eventually, key_id, node_command, send};
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment};
 use gossip_cdn_protocol::wire::VERSION;
 use gossip_cdn_protocol::{Member, MemberState, NodeId};
+use gossip_cdn_world::thread;
 use serde_json::{Value, json};
 
 use crate::access::closed::{failure, join, run};
 use crate::access::shared_links::share_blob;
+use crate::virtual_time;
 
 const WRONG_KEY: &str = "key id or the secret is wrong";
 
@@ -79,6 +81,7 @@ fn curl_a_program_and_the_command_line_use_a_fresh_key_at_once_at_another_node()
 
 #[test]
 fn an_expired_a_revoked_and_a_wrong_key_each_get_their_own_sentence() {
+    let _world = virtual_time();
     let [node] = network();
     let [other] = network();
     let short = node.issue_with(&json!({"may": ["read", "write"], "seconds": 1}));
@@ -105,6 +108,7 @@ fn an_expired_a_revoked_and_a_wrong_key_each_get_their_own_sentence() {
 
 #[test]
 fn a_revocation_reaches_a_node_that_was_away_and_stays_there() {
+    let _world = virtual_time();
     let [mut first, mut away] = network();
     let key = first.issue(&["read"]);
     assert_eq!(away.ask(&key, "GET", "/blobs").status, 200);
@@ -128,6 +132,7 @@ fn a_revocation_reaches_a_node_that_was_away_and_stays_there() {
 
 #[test]
 fn a_newcomer_that_has_not_had_the_ledger_yet_calls_no_key_wrong() {
+    let _world = virtual_time();
     let founder = Node::locked();
     let key = founder.issue(&["read"]);
     let invitation = founder.invitation();
@@ -149,6 +154,7 @@ fn a_newcomer_that_has_not_had_the_ledger_yet_calls_no_key_wrong() {
 
 #[test]
 fn a_stream_ends_with_its_key() {
+    let _world = virtual_time();
     let [node] = network();
     let key = node.issue(&["read"]);
     let [mut events, mut messages] =
@@ -189,7 +195,7 @@ fn a_key_uploads_as_many_bytes_as_it_says_in_any_form_and_at_all_nodes_together(
     };
     assert!(form(&first).starts_with("http"));
     assert_eq!(first.ask(&key, "POST", "/-/messages").status, 202);
-    let statuses = std::thread::scope(|scope| {
+    let statuses = thread::scope(|scope| {
         [(); 8]
             .map(|()| scope.spawn(|| first.ask(&key, "PUT", "/a.txt").status))
             .map(|upload| upload.join().unwrap())
@@ -283,6 +289,7 @@ fn a_key_by_plain_http_from_a_public_address_needs_a_flag() {
 
 #[test]
 fn an_open_node_says_that_it_has_neither_keys_nor_shared_links() {
+    let _world = virtual_time();
     let node = Node::alone();
     let link = node.url(&node.upload("a.txt", b"a"));
     for command in [
@@ -300,6 +307,7 @@ fn an_open_node_says_that_it_has_neither_keys_nor_shared_links() {
 
 #[test]
 fn nothing_of_one_owner_holds_at_the_node_of_another() {
+    let _world = virtual_time();
     let [founder] = network();
     let guest = join(&run(&founder, &["invite", "--owner", "ada"]));
     eventually("they have met", || {
@@ -378,6 +386,7 @@ fn call(base: &str, kind: &str, body: &Value) -> Value {
 
 #[test]
 fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_ledger() {
+    let _world = virtual_time();
     let [node] = network();
     let own = enter(&node, &invited(&node, &[], 1));
     let guest = enter(&node, &invited(&node, &["--owner", "ada"], 2));
@@ -414,6 +423,7 @@ fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_
 
 #[test]
 fn a_node_that_replaces_its_tls_key_keeps_its_issued_keys_and_links() {
+    let _world = virtual_time();
     let [mut node] = network();
     let before = node.issue(&["read"]);
     let blob = node.upload("a.txt", b"a");
@@ -430,6 +440,7 @@ fn a_node_that_replaces_its_tls_key_keeps_its_issued_keys_and_links() {
 
 #[test]
 fn a_key_for_one_bucket_sees_no_other_in_lists_and_events() {
+    let _world = virtual_time();
     let [node] = network();
     for bucket in ["app", "app-2", "other"] {
         node.write(&format!("/{bucket}/old"), b"x");
@@ -468,6 +479,7 @@ fn a_key_for_one_bucket_sees_no_other_in_lists_and_events() {
 
 #[test]
 fn a_failed_precondition_does_not_tell_a_write_only_key_the_hash() {
+    let _world = virtual_time();
     let [node] = network();
     let stored = node.write("/app/a", b"secret");
     let hash = stored.header("etag").trim_matches('"');
@@ -502,6 +514,7 @@ fn a_failed_precondition_does_not_tell_a_write_only_key_the_hash() {
 
 #[test]
 fn restoring_a_version_by_its_guid_needs_the_read_and_write_rights_on_the_object() {
+    let _world = virtual_time();
     let [node] = network();
     let version = node.write("/app/in/a", b"a").header("version").to_owned();
     let path = format!(
@@ -579,6 +592,7 @@ fn a_key_that_a_browser_adds_by_itself_changes_nothing_from_another_origin() {
 
 #[test]
 fn a_given_secret_that_was_revoked_or_replaced_never_works_again() {
+    let _world = virtual_time();
     let node = Node::locked();
     let send = |method: &str, path: &str, body: Value| {
         node.ask_with(

@@ -11,6 +11,8 @@ use gossip_cdn_cluster::{
     root_key_variables, send,
 };
 
+use crate::virtual_time;
+
 pub(crate) const AWS: [(&str, &str); 2] = [
     ("AWS_ACCESS_KEY_ID", "admin"),
     ("AWS_SECRET_ACCESS_KEY", "password123"),
@@ -108,6 +110,7 @@ fn two_variables_lock_a_node_on_all_interfaces_and_it_stays_locked_without_them(
 
 #[test]
 fn an_open_node_beyond_loopback_says_so_and_creates_each_of_its_buckets() {
+    let _world = virtual_time();
     let log = tempfile::NamedTempFile::new().unwrap();
     let variables = [
         ("AWS_ACCESS_KEY_ID", "gossip"),
@@ -141,6 +144,7 @@ fn an_open_node_beyond_loopback_says_so_and_creates_each_of_its_buckets() {
 
 #[test]
 fn a_root_key_is_refused_with_the_folder_of_an_open_network_until_the_operator_closes_it() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let blob = node.upload("a.txt", b"from the open network");
     node.server.terminate();
@@ -173,6 +177,7 @@ fn a_root_key_is_refused_with_the_folder_of_an_open_network_until_the_operator_c
 
 #[test]
 fn a_root_key_is_refused_with_a_bootstrap_node() {
+    let _world = virtual_time();
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let flags = ["--bootstrap", "http://127.0.0.1:9"];

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::access::shared_links::{share, share_blob};
 use crate::api::expected::GUID;
+use crate::virtual_time;
 
 /// The clients that a route admits. Lists of clients are separated by spaces.
 #[derive(Debug, Clone, Copy)]
@@ -596,6 +597,7 @@ fn request_of<'a>(route: &'a str, path: &'a str) -> (&'a str, &'a str) {
 
 #[test]
 fn every_route_has_a_row() {
+    let _world = virtual_time();
     let document = Node::alone().get("/openapi.json").json();
     let mut routes = BTreeSet::from(["GET /{bucket}".to_owned()]);
     for (path, item) in document["paths"].as_object().unwrap() {

@@ -7,6 +7,7 @@ use gossip_cdn_protocol::wire::VERSION;
 use serde_json::json;
 
 use crate::access::keys::{enter, invited};
+use crate::virtual_time;
 
 const CALLS: [&str; 6] = [
     "cache",
@@ -38,6 +39,7 @@ fn statuses(base: &str, query: &str) -> [u16; 6] {
 
 #[test]
 fn a_stranger_and_a_guest_are_refused_whatever_their_version() {
+    let _world = virtual_time();
     let node = Node::locked();
     let stranger = Voice::new([1; 32]).to(&node);
     let guest = enter(&node, &invited(&node, &["--owner", "ada"], 2));
@@ -49,6 +51,7 @@ fn a_stranger_and_a_guest_are_refused_whatever_their_version() {
 
 #[test]
 fn a_node_of_the_same_owner_needs_a_compatible_version() {
+    let _world = virtual_time();
     let node = Node::locked();
     let own = enter(&node, &invited(&node, &[], 1));
     assert_eq!(statuses(&own, &format!("v={VERSION}")), ADMITTED);
@@ -62,6 +65,7 @@ fn a_node_of_the_same_owner_needs_a_compatible_version() {
 
 #[test]
 fn the_members_of_an_open_network_share_their_caches_but_no_certificates() {
+    let _world = virtual_time();
     let node = Node::alone();
     let voice = Voice::new([1; 32]);
     let base = voice.to(&node);

@@ -4,6 +4,7 @@
 use gossip_cdn_cluster::{Node, Start, alive, eventually};
 
 use crate::access::closed::{failure, join, run, states};
+use crate::virtual_time;
 
 fn voters(node: &Node) -> usize {
     node.status()["epoch"]["voters"].as_array().unwrap().len()
@@ -11,6 +12,7 @@ fn voters(node: &Node) -> usize {
 
 #[test]
 fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_all_of_them() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
     eventually("the guest is in", || alive(&ada) == 2);
@@ -73,6 +75,7 @@ fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_a
 
 #[test]
 fn a_vote_for_a_guest_is_refused_with_what_to_do_instead() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let by_command = failure(&founder, &["invite", "--owner", "ada", "--vote"]);
     assert!(by_command.contains("gossip-cdn secret"), "{by_command}");
@@ -82,6 +85,7 @@ fn a_vote_for_a_guest_is_refused_with_what_to_do_instead() {
 
 #[test]
 fn nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
+    let _world = virtual_time();
     let mut founder = Node::start(&["--closed"]);
     let mut second = founder.add_member(&[]);
     let mut ada = join(&run(&founder, &["invite", "--owner", "ada"]));
@@ -117,6 +121,7 @@ fn nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
 
 #[test]
 fn a_founder_that_lost_its_only_machine_gets_its_blobs_back_from_a_guest_with_the_secret() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
     let blob = founder.upload("a.txt", b"precious");

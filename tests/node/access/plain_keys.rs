@@ -3,8 +3,11 @@
 
 use gossip_cdn_cluster::Node;
 
+use crate::virtual_time;
+
 #[test]
 fn a_plain_key_has_its_own_rights_in_the_s3_api_and_no_more() {
+    let _world = virtual_time();
     let node = Node::locked();
     ["/app/a.txt", "/other/b.txt"]
         .iter()

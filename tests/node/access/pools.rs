@@ -1,9 +1,11 @@
 //! Tests that no client can take all of a node's upload slots, zips, requests or connections.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 
 use gossip_cdn_cluster::{Node, PATIENCE, eventually, noise};
+use gossip_cdn_world::net::TcpStream;
+
+use crate::virtual_time;
 
 /// Sends the headers of a request on a new connection. `more` has further header lines.
 pub(super) fn begin(node: &Node, key: &str, request: &str, more: &str) -> TcpStream {
@@ -69,6 +71,7 @@ fn hog(node: &Node, key: &str, request: &str) -> Vec<TcpStream> {
 
 #[test]
 fn a_client_that_takes_all_it_can_leaves_room_for_another_key() {
+    let _world = virtual_time();
     let node = Node::locked_with(&[
         "--max-uploads",
         "8",
@@ -156,6 +159,7 @@ fn a_client_that_takes_all_it_can_leaves_room_for_another_key() {
 
 #[test]
 fn a_json_body_has_a_time_limit() {
+    let _world = virtual_time();
     let node = Node::start(&["--no-bootstrap", "--client-idle", "1"]);
     assert_eq!(
         status(&begin(

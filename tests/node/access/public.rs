@@ -3,6 +3,8 @@
 use gossip_cdn_cluster::{Answer, Node};
 use serde_json::json;
 
+use crate::virtual_time;
+
 /// The path and query of the link in the answer to an upload.
 fn link_in(node: &Node, answer: &Answer) -> String {
     answer
@@ -20,6 +22,7 @@ fn configure(node: &Node, bucket_and_query: &str) {
 
 #[test]
 fn a_loose_blob_is_private_unless_its_upload_or_the_node_says_otherwise() {
+    let _world = virtual_time();
     for (flags, by_default) in [(&[][..], 401), (&["--public-blobs"], 200)] {
         let node = Node::locked_with(flags);
         for (query, status) in [("", by_default), ("?public", 200), ("?public=false", 401)] {
@@ -49,6 +52,7 @@ fn a_loose_blob_is_private_unless_its_upload_or_the_node_says_otherwise() {
 
 #[test]
 fn the_link_of_an_upload_ends_with_its_key_and_never_opens_what_others_write() {
+    let _world = virtual_time();
     let node = Node::locked();
     let key = node.issue(&["write"]);
     let link = link_in(&node, &node.ask(&key, "PUT", "/a.txt"));
@@ -62,6 +66,7 @@ fn the_link_of_an_upload_ends_with_its_key_and_never_opens_what_others_write() {
 
 #[test]
 fn a_public_bucket_can_be_listed_only_if_it_is_also_listable() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.write("/site/docs/draft.txt", b"a");
     let lists = [
@@ -91,6 +96,7 @@ fn a_public_bucket_can_be_listed_only_if_it_is_also_listable() {
 
 #[test]
 fn a_public_prefix_shows_nothing_outside_itself() {
+    let _world = virtual_time();
     let node = Node::locked().serving("www.example.org", "app");
     node.write("/app/www/index.html", b"welcome");
     node.write("/app/www/docs/a.txt", b"a");
@@ -146,6 +152,7 @@ fn a_public_prefix_shows_nothing_outside_itself() {
 
 #[test]
 fn public_buckets_with_the_names_of_routes_serve_their_files_and_lists() {
+    let _world = virtual_time();
     let node = Node::locked();
     let below_the_dash = [
         "events",
@@ -197,6 +204,7 @@ fn public_buckets_with_the_names_of_routes_serve_their_files_and_lists() {
 
 #[test]
 fn every_route_is_below_the_dash_or_one_of_the_few_that_stay() {
+    let _world = virtual_time();
     let api = Node::alone().get("/openapi.json").json();
     let others = [
         "/",
@@ -220,6 +228,7 @@ fn every_route_is_below_the_dash_or_one_of_the_few_that_stay() {
 
 #[test]
 fn a_bucket_whose_urls_lead_to_routes_cannot_be_made_public() {
+    let _world = virtual_time();
     let node = Node::locked();
     for bucket in ["blobs", "gossip", "minio"] {
         let path = format!("/-/buckets/{bucket}");

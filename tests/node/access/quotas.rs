@@ -1,10 +1,12 @@
 //! Tests the quotas of buckets and keys, and that the create right can neither replace nor delete.
 
 use gossip_cdn_cluster::{Answer, Node, eventually, send_raw};
+use gossip_cdn_world::thread;
 use serde_json::{Value, json};
 
 use crate::access::closed::run;
 use crate::access::keys::network;
+use crate::virtual_time;
 
 /// The cost of an empty object that [`put`] writes under a key of two letters.
 const EMPTY: usize = 512 + 2 + "image/jpeg".len();
@@ -35,7 +37,7 @@ fn usage(node: &Node, bucket: &str) -> Value {
 /// Sends requests at the same time, and returns how many of them created something.
 fn created(count: usize, request: impl Fn(usize) -> Answer + Sync) -> usize {
     let request = &request;
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let running: Vec<_> = (0..count)
             .map(|n| scope.spawn(move || request(n).status))
             .collect();
@@ -183,6 +185,7 @@ fn a_bucket_holds_exactly_its_quota_at_one_node() {
 
 #[test]
 fn three_nodes_all_refuse_writes_into_a_full_bucket() {
+    let _world = virtual_time();
     let nodes: [Node; 3] = network();
     limit(&nodes[0], "app", "max_objects=12");
     eventually("all nodes know the quota", || {
@@ -202,6 +205,7 @@ fn three_nodes_all_refuse_writes_into_a_full_bucket() {
 
 #[test]
 fn a_node_that_has_not_heard_of_a_quota_cannot_reset_it() {
+    let _world = virtual_time();
     let [old, creator, remover] = [(); 3].map(|()| Node::alone());
     limit(&old, "app", "max_objects=1");
     assert_eq!(
@@ -223,6 +227,7 @@ fn a_node_that_has_not_heard_of_a_quota_cannot_reset_it() {
 
 #[test]
 fn a_key_pays_for_the_record_of_every_write() {
+    let _world = virtual_time();
     let node = Node::locked();
     let key = node.issue_with(&json!({"may": ["write"], "bytes": 6000}));
     let used = || {

@@ -6,6 +6,7 @@ use gossip_cdn_cluster::{Node, Start, alive, eventually};
 use super::closed;
 use super::locking::logs;
 use crate::commands::cli::{at, run};
+use crate::virtual_time;
 
 /// Waits until `doctor` says something, checks that it fails, and returns its report.
 fn diagnosis(node: &Node, expected: &str) -> String {
@@ -21,6 +22,7 @@ fn diagnosis(node: &Node, expected: &str) -> String {
 
 #[test]
 fn a_node_is_not_drained_while_only_its_folder_has_the_secret() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let mut member = founder.add_member(&[]);
     closed::run(&founder, &["settings", "copies=1"]);

@@ -8,12 +8,14 @@ use gossip_cdn_cluster::{Node, eventually, noise, send};
 use gossip_cdn_protocol::NodeId;
 
 use crate::access::keys::{enter, invited};
+use crate::virtual_time;
 
 /// No node listens there, so a node that advertises it is hidden.
 const NOWHERE: &str = "http://127.0.0.1:9";
 
 #[test]
 fn a_relay_joins_only_members_and_opens_none_of_the_clients_apis() {
+    let _world = virtual_time();
     let relay = Node::locked();
     let [hidden, other] = [(); 2].map(|()| relay.add_member(&["--advertise", NOWHERE]));
     eventually("both have a relay", || {
@@ -83,6 +85,7 @@ fn a_relay_joins_only_members_and_opens_none_of_the_clients_apis() {
 
 #[test]
 fn a_hidden_node_finds_its_relay_again_if_that_took_a_new_key_while_it_was_away() {
+    let _world = virtual_time();
     let mut relay = Node::locked();
     let mut hidden = relay.add_member(&["--advertise", NOWHERE]);
     eventually("it has a relay", || {

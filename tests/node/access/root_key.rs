@@ -2,11 +2,14 @@
 
 use gossip_cdn_cluster::{Node, ROOT, Start, eventually, key_id, root_key_variables, send};
 
+use crate::virtual_time;
+
 /// The key `admin:long-secret` as user and password.
 const BASIC: (&str, &str) = ("authorization", "Basic YWRtaW46bG9uZy1zZWNyZXQ=");
 
 #[test]
 fn with_a_root_key_strangers_neither_read_nor_overwrite_nor_delete() {
+    let _world = virtual_time();
     for flags in [&["--no-bootstrap"], &["--closed"]] {
         let node = Node::with_root_key("admin:long-secret", flags);
         assert_eq!(node.put_with("/backups/k", &[BASIC], b"kept").status, 201);
@@ -34,6 +37,7 @@ fn with_a_root_key_strangers_neither_read_nor_overwrite_nor_delete() {
 
 #[test]
 fn a_secret_may_contain_colons() {
+    let _world = virtual_time();
     let node = Node::with_root_key("team:long:secret:a:b", &["--closed"]);
     assert_eq!(
         ["team:long:secret:a:b", "team:long:secret:a"]
@@ -44,6 +48,7 @@ fn a_secret_may_contain_colons() {
 
 #[test]
 fn an_issued_key_in_the_environment_of_a_node_keeps_its_limits_and_its_revocation() {
+    let _world = virtual_time();
     let mut founder = Node::start(&["--closed"]);
     let key = founder.issue(&["read"]);
     let invitation = founder.invitation();
@@ -76,6 +81,7 @@ fn an_issued_key_in_the_environment_of_a_node_keeps_its_limits_and_its_revocatio
 
 #[test]
 fn nothing_that_another_node_knows_gets_the_network_secret() {
+    let _world = virtual_time();
     let founder = Node::locked();
     let mut stolen = founder.add_member(&[]);
     stolen.server.kill();

@@ -4,6 +4,7 @@ use gossip_cdn_cluster::{Answer, Events, Node, ROOT, eventually, root_key_variab
 
 use crate::access::shared_links::share;
 use crate::sites::folder::admin;
+use crate::virtual_time;
 
 fn key_in(answer: &Answer) -> String {
     assert_eq!(answer.status, 201, "{}", answer.text());
@@ -25,6 +26,7 @@ fn works(node: &Node, key: &str) -> bool {
 
 #[test]
 fn a_session_has_the_rights_of_its_key_but_cannot_renew_itself_or_take_the_network_secret() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.write("/app/a", b"a");
     for key in [ROOT.to_owned(), node.admin_key(), node.issue(&["read:app"])] {
@@ -64,6 +66,7 @@ fn a_session_has_the_rights_of_its_key_but_cannot_renew_itself_or_take_the_netwo
 
 #[test]
 fn a_session_ends_on_all_nodes_by_time_by_signing_out_or_with_its_key() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let member = node.add_member(&[]);
     node.write("/app/a", b"a");
@@ -93,6 +96,7 @@ fn a_session_ends_on_all_nodes_by_time_by_signing_out_or_with_its_key() {
 
 #[test]
 fn a_stream_ends_with_its_session() {
+    let _world = virtual_time();
     let node = Node::locked();
     for key in [ROOT.to_owned(), node.admin_key(), node.issue(&["read"])] {
         let session = begin(&node, &key);
@@ -112,6 +116,7 @@ fn a_stream_ends_with_its_session() {
 
 #[test]
 fn a_stream_without_events_ends_with_its_session_too() {
+    let _world = virtual_time();
     let node = Node::locked();
     let session = begin(&node, ROOT);
     let messages = Events::open_as(&node.server, &session, "/-/messages/stream");
@@ -121,6 +126,7 @@ fn a_stream_without_events_ends_with_its_session_too() {
 
 #[test]
 fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let exposed = key_in(&node.ask_with(
         ROOT,
@@ -168,6 +174,7 @@ fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
 
 #[test]
 fn a_session_ends_when_an_origin_takes_the_name_at_which_it_began() {
+    let _world = virtual_time();
     let node = Node::locked();
     let exposed = key_in(&node.ask_with(
         ROOT,

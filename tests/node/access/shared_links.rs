@@ -1,11 +1,11 @@
 //! Tests shared links: what they open, and what ends them.
 
-use std::time::SystemTime;
-
 use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise, root_key_variables};
+use gossip_cdn_world::time::wall_time;
 
 use crate::access::keys::network;
 use crate::api::expected::GUID;
+use crate::virtual_time;
 
 /// Creates a shared link with this query for `POST /-/shares`. Returns its path and query.
 pub(crate) fn share(node: &Node, key: &str, query: &str) -> String {
@@ -34,6 +34,7 @@ fn unshare(node: &Node, key: &str, link: &str) -> Answer {
 
 #[test]
 fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
+    let _world = virtual_time();
     let [first, second] = network();
     let bytes = noise(100_000, 1);
     let blob = first.upload("a.bin", &bytes);
@@ -103,9 +104,9 @@ fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
     let until = short["until"].as_str().unwrap();
     let end = humantime::parse_rfc3339(until).unwrap();
     eventually("it ends", || {
-        let before = SystemTime::now();
+        let before = wall_time();
         let opens = second.get(link).status == 200;
-        let after = SystemTime::now();
+        let after = wall_time();
         assert!(if opens { before < end } else { after >= end });
         !opens
     });
@@ -119,6 +120,7 @@ fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
 
 #[test]
 fn a_link_ends_on_all_nodes_with_its_key_or_when_its_creator_or_an_admin_revokes_it() {
+    let _world = virtual_time();
     let nodes: [Node; 2] = network();
     let node = &nodes[0];
     node.write("/app/a?copies=2", b"old");
@@ -175,6 +177,7 @@ fn a_link_ends_on_all_nodes_with_its_key_or_when_its_creator_or_an_admin_revokes
 
 #[test]
 fn a_new_root_key_or_admin_key_ends_the_links_of_the_old_one_on_all_nodes() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let member = node.add_member(&[]);
     let blob = node.upload("a.txt?copies=2", b"a");
@@ -203,6 +206,7 @@ fn a_new_root_key_or_admin_key_ends_the_links_of_the_old_one_on_all_nodes() {
 
 #[test]
 fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
+    let _world = virtual_time();
     let node = Node::locked();
     for inside in ["/app/trip/a.txt", "/app/trip/day/b.txt"] {
         node.write(inside, b"inside");
@@ -296,6 +300,7 @@ fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
 
 #[test]
 fn a_link_opens_nothing_in_a_later_bucket_of_the_same_name() {
+    let _world = virtual_time();
     let [node, member] = network();
     let links_to = |content: &[u8]| {
         node.write("/app/in/a", content);
@@ -329,6 +334,7 @@ fn a_link_opens_nothing_in_a_later_bucket_of_the_same_name() {
 
 #[test]
 fn no_uploaded_page_opens_at_a_url_with_a_link() {
+    let _world = virtual_time();
     let node = Node::locked().serving("www.example.org", "album");
     let page = b"<meta name=referrer content=unsafe-url><a href=https://example.com/>Continue</a>";
     let active = [
@@ -410,6 +416,7 @@ fn no_uploaded_page_opens_at_a_url_with_a_link() {
 
 #[test]
 fn a_link_has_the_public_url_and_the_file_name() {
+    let _world = virtual_time();
     let node = Node::locked_with(&["--public-url", "https://files.example.org"]);
     node.write(&format!("/blobs/{GUID}/my%20report.pdf"), b"a");
     node.write("/app/docs/my%20plan.txt", b"a");
@@ -442,6 +449,7 @@ fn a_link_has_the_public_url_and_the_file_name() {
 
 #[test]
 fn neither_the_page_nor_a_link_tells_a_stranger_of_other_blobs_or_where_members_are() {
+    let _world = virtual_time();
     let [node, member] = network();
     let blob = node.upload("a.txt?public", b"a");
     let other = node.upload("b.txt?public", b"b");

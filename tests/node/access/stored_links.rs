@@ -1,14 +1,16 @@
 //! Tests stored links: their list, their passwords, and uploads with them.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 
 use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise, send};
+use gossip_cdn_world::net::TcpStream;
+use gossip_cdn_world::thread;
 use serde_json::{Value, json};
 
 use crate::access::closed::join;
 use crate::access::keys::network;
 use crate::commands::cli::{at, feed, run};
+use crate::virtual_time;
 
 /// Asks for a link to `app/in/`, unless `fields` name something else.
 fn request(node: &Node, key: &str, fields: Value) -> Answer {
@@ -55,6 +57,7 @@ fn keys(node: &Node) -> Vec<String> {
 
 #[test]
 fn a_link_is_short_is_listed_for_its_key_and_ends_at_once_on_all_nodes() {
+    let _world = virtual_time();
     let mut nodes: [Node; 3] = network();
     nodes[0].write("/app/in/a", b"a");
     let [key, other] = [(); 2].map(|()| nodes[0].issue(&["read:app/in/"]));
@@ -101,6 +104,7 @@ fn a_link_is_short_is_listed_for_its_key_and_ends_at_once_on_all_nodes() {
 
 #[test]
 fn a_link_that_would_not_do_what_it_says_is_refused() {
+    let _world = virtual_time();
     let node = filled(Node::locked());
     run(at(&node), &["bucket", "public", "app/open/"]).expect(0);
     request(&node, ROOT, json!({"key": "open/", "password": "sesame"})).problem(409);
@@ -127,6 +131,7 @@ fn a_link_that_would_not_do_what_it_says_is_refused() {
 
 #[test]
 fn an_empty_folder_opens_and_an_upload_does_not_take_the_name_of_a_folder() {
+    let _world = virtual_time();
     let node = filled(Node::locked());
     let (query, _) = create(&node, ROOT, json!({"key": "empty/"}));
     assert_eq!(node.get(&format!("/app/empty/{query}")).status, 200);
@@ -144,6 +149,7 @@ fn an_empty_folder_opens_and_an_upload_does_not_take_the_name_of_a_folder() {
 
 #[test]
 fn a_link_gives_no_right_that_its_creator_lacks() {
+    let _world = virtual_time();
     let node = filled(Node::locked());
     let reads = json!({});
     let uploads = json!({"quota": 9999});
@@ -178,6 +184,7 @@ fn a_link_gives_no_right_that_its_creator_lacks() {
 
 #[test]
 fn an_upload_link_replaces_nothing_and_reveals_nothing() {
+    let _world = virtual_time();
     let node = filled(Node::locked());
     let (query, _) = create(&node, ROOT, json!({"quota": 1 << 20}));
     let guid = node.guid_of("/app/in/private.txt");
@@ -265,6 +272,7 @@ fn an_upload_link_replaces_nothing_and_reveals_nothing() {
 
 #[test]
 fn three_nodes_that_get_uploads_at_once_keep_the_quota_together() {
+    let _world = virtual_time();
     let nodes: [Node; 3] = network();
     nodes[0].as_admin("PUT", "/-/buckets/app");
     let (query, _) = create(
@@ -283,7 +291,7 @@ fn three_nodes_that_get_uploads_at_once_keep_the_quota_together() {
         });
         status
     };
-    let mut statuses: Vec<u16> = std::thread::scope(|scope| {
+    let mut statuses: Vec<u16> = thread::scope(|scope| {
         let uploads = Vec::from_iter(urls.iter().map(|url| scope.spawn(|| upload(url))));
         uploads
             .into_iter()
@@ -297,6 +305,7 @@ fn three_nodes_that_get_uploads_at_once_keep_the_quota_together() {
 
 #[test]
 fn an_upload_that_is_under_way_ends_with_its_link() {
+    let _world = virtual_time();
     let node = filled(Node::locked());
     let (query, route) = create(&node, ROOT, json!({"quota": 9999}));
     let mut upload = TcpStream::connect(node.server.authority()).unwrap();
@@ -327,6 +336,7 @@ fn an_upload_that_is_under_way_ends_with_its_link() {
 
 #[test]
 fn a_password_guards_reads_and_uploads_and_guessing_it_is_throttled() {
+    let _world = virtual_time();
     let node = filled(Node::locked());
     let fields = json!({"password": "open sesame", "quota": 9999, "read": true});
     let [link, other] = [(); 2].map(|()| {
@@ -361,7 +371,7 @@ fn a_password_guards_reads_and_uploads_and_guessing_it_is_throttled() {
         )
         .status
     };
-    let mut statuses: Vec<u16> = std::thread::scope(|scope| {
+    let mut statuses: Vec<u16> = thread::scope(|scope| {
         let guesses = Vec::from_iter((0..30).map(|number| scope.spawn(move || guess(number))));
         guesses
             .into_iter()
@@ -375,6 +385,7 @@ fn a_password_guards_reads_and_uploads_and_guessing_it_is_throttled() {
 
 #[test]
 fn the_command_line_creates_lists_and_revokes_links() {
+    let _world = virtual_time();
     let node = filled(Node::locked());
     let arguments = [
         "share",
@@ -419,6 +430,7 @@ fn the_command_line_creates_lists_and_revokes_links() {
 
 #[test]
 fn a_guest_has_links_of_its_own() {
+    let _world = virtual_time();
     let founder = filled(Node::locked());
     let guest = filled(join(
         run(at(&founder), &["invite", "--owner", "ada"])
@@ -439,6 +451,7 @@ fn a_guest_has_links_of_its_own() {
 
 #[test]
 fn an_upload_by_a_link_must_match_its_content_md5() {
+    let _world = virtual_time();
     let node = filled(Node::locked());
     let link = run(at(&node), &["share", "app/in/", "--upload", "1MiB"]).expect(0);
     let path = format!("/app/in/new?{}", link.lines()[0].split_once('?').unwrap().1);

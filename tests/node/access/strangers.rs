@@ -9,6 +9,8 @@ use gossip_cdn_protocol::wire::VERSION;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use crate::virtual_time;
+
 /// The sender: a node that does not exist.
 static STRANGER: LazyLock<Voice> = LazyLock::new(|| Voice::new([66; 32]));
 
@@ -58,6 +60,7 @@ fn serves(nodes: &[Node]) {
 
 #[test]
 fn messages_in_the_wrong_place_and_numbers_beyond_all_bounds_change_nothing() {
+    let _world = virtual_time();
     let network = Network::founded(3);
     let keys: Vec<String> = network
         .nodes
@@ -105,6 +108,7 @@ fn messages_in_the_wrong_place_and_numbers_beyond_all_bounds_change_nothing() {
 
 #[test]
 fn members_that_do_not_exist_keep_nobody_from_talking_and_outlast_no_restart() {
+    let _world = virtual_time();
     let mut network = Network::founded(3);
     let invented: Vec<Value> = (0..2000_u32)
         .map(|n| {
@@ -142,6 +146,7 @@ fn members_that_do_not_exist_keep_nobody_from_talking_and_outlast_no_restart() {
 
 #[test]
 fn a_write_that_the_others_would_not_take_is_refused() {
+    let _world = virtual_time();
     let network = Network::founded(2);
     let blob = Uuid::from_u128(7);
     // The record says that as many nodes have written this blob as one record can name, and that it

@@ -11,6 +11,7 @@ use gossip_cdn_schema::secrets::SECRETS;
 
 use super::closed;
 use crate::commands::cli::{at, run};
+use crate::virtual_time;
 
 /// Restarts the nodes one at a time with these variables.
 pub(crate) fn roll(nodes: &mut [Node], variables: &[(String, String)]) {
@@ -34,6 +35,7 @@ pub(crate) fn with_both(old: &Peers, new: &Peers) -> Vec<(String, String)> {
 
 #[test]
 fn after_the_secret_is_replaced_a_stolen_folder_neither_joins_nor_reads() {
+    let _world = virtual_time();
     let old = Peers::of(3);
     let loot = tempfile::tempdir().unwrap();
     let mut nodes = old.start_all();
@@ -113,6 +115,7 @@ fn after_the_secret_is_replaced_a_stolen_folder_neither_joins_nor_reads() {
 
 #[test]
 fn a_voter_that_missed_the_new_secret_loses_its_vote_with_the_old_secret() {
+    let _world = virtual_time();
     let old = Peers::of(3);
     let mut nodes = old.start_all();
     let new = Peers {
@@ -131,6 +134,7 @@ fn a_voter_that_missed_the_new_secret_loses_its_vote_with_the_old_secret() {
 
 #[test]
 fn a_new_secret_does_not_revive_a_key_that_a_guest_has_lost_by_an_expulsion() {
+    let _world = virtual_time();
     let mut founder = Node::locked();
     let invite = |founder: &Node| {
         closed::invitation_in(&closed::run(founder, &["invite", "--owner", "ada"])).to_owned()
@@ -184,6 +188,7 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
         "lock",
         "traffic.redb",
     ];
+    let _world = virtual_time();
     let node = Node::locked();
     let mut stolen = node.add_peer();
     let key = node.issue(&["admin"]);

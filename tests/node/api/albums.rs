@@ -2,6 +2,8 @@
 
 use gossip_cdn_cluster::Node;
 
+use crate::virtual_time;
+
 /// 2026-07-01 00:00 UTC, in the seconds since 1904 that movies count.
 const MIDNIGHT: u32 = 1_782_864_000 + 2_082_844_800;
 
@@ -57,6 +59,7 @@ fn video(created: u32) -> Vec<u8> {
 
 #[test]
 fn photos_and_videos_come_first_in_the_order_in_which_they_were_taken() {
+    let _world = virtual_time();
     let node = Node::alone();
     let files = [
         ("phone-9.jpg", photo("10:00", "+02:00")),

@@ -2,16 +2,20 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, eventually, node_command, noise, send_raw};
+use gossip_cdn_world::net::TcpStream;
+use gossip_cdn_world::time::Instant;
+
+use crate::virtual_time;
 
 const UNKNOWN: &str = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8";
 
 #[test]
 fn an_id_that_is_no_guid_is_400_and_says_what_a_guid_looks_like() {
+    let _world = virtual_time();
     let node = Node::alone();
     for id in [
         "x",
@@ -37,6 +41,7 @@ fn an_id_that_is_no_guid_is_400_and_says_what_a_guid_looks_like() {
 
 #[test]
 fn unknown_is_404_and_deleted_is_410_with_the_version_of_the_tombstone() {
+    let _world = virtual_time();
     let node = Node::alone();
     for path in [
         UNKNOWN.to_owned(),
@@ -61,6 +66,7 @@ fn unknown_is_404_and_deleted_is_410_with_the_version_of_the_tombstone() {
 
 #[test]
 fn a_body_over_the_limit_is_413_before_it_is_read_where_its_length_is_known() {
+    let _world = virtual_time();
     let node = Node::start(&["--no-bootstrap", "--max-blob", "1MiB"]);
     let head = format!(
         "PUT /big.bin HTTP/1.1\r\nhost: {}\r\ncontent-length: 99999999\r\n\r\n",
@@ -102,6 +108,7 @@ fn a_body_over_the_limit_is_413_before_it_is_read_where_its_length_is_known() {
 
 #[test]
 fn too_many_uploads_at_once_are_asked_to_come_back() {
+    let _world = virtual_time();
     let node = Node::start(&["--no-bootstrap", "--max-uploads", "1"]);
     let mut slow = TcpStream::connect(node.server.authority()).unwrap();
     write!(
@@ -127,6 +134,7 @@ fn too_many_uploads_at_once_are_asked_to_come_back() {
 
 #[test]
 fn a_body_that_stalls_is_408_and_leaves_nothing_behind() {
+    let _world = virtual_time();
     let node = Node::start(&["--no-bootstrap", "--client-idle", "4"]);
     let start = Instant::now();
     let mut stream = TcpStream::connect(node.server.authority()).unwrap();
@@ -154,6 +162,7 @@ fn a_body_that_stalls_is_408_and_leaves_nothing_behind() {
 
 #[test]
 fn failed_preconditions_digests_and_ranges() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = node.upload("a.txt", b"0123456789");
     let tag = node.get(&path).header("etag").to_owned();
@@ -204,6 +213,7 @@ fn failed_preconditions_digests_and_ranges() {
 
 #[test]
 fn a_page_of_another_origin_can_neither_upload_nor_delete() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = node.upload("a.txt", b"a");
     let origin = [("origin", "http://evil.example")];
@@ -275,6 +285,7 @@ fn a_page_of_another_origin_can_neither_upload_nor_delete() {
 
 #[test]
 fn without_a_key_nothing_is_written_to_a_locked_node() {
+    let _world = virtual_time();
     let node = Node::locked();
     let answer = node.put("/a.txt", b"a");
     answer.problem(401);
@@ -298,6 +309,7 @@ fn without_a_key_nothing_is_written_to_a_locked_node() {
 
 #[test]
 fn the_frameworks_own_errors_are_problems_too() {
+    let _world = virtual_time();
     let node = Node::alone();
     let patch = gossip_cdn_cluster::send("PATCH", &node.url("/blobs"), &[], Some(b"x"));
     patch.problem(405);
@@ -323,6 +335,7 @@ fn the_frameworks_own_errors_are_problems_too() {
 
 #[test]
 fn an_address_to_meet_that_does_not_answer_is_202_and_one_of_another_cluster_409() {
+    let _world = virtual_time();
     let node = Node::alone();
     let other = Node::start(&["--no-bootstrap", "--cluster", "other"]);
     let introduce = |address: &str| {

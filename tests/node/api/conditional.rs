@@ -2,6 +2,7 @@
 //! section 13.2.2).
 
 use crate::api::expected::{OTHER_TAG, PATH, etag};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Answer, Node, eventually, send};
 
 const LONG_AGO: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
@@ -50,6 +51,7 @@ impl Fixture {
 
 #[test]
 fn what_the_client_has_is_304_with_the_headers_of_the_whole() {
+    let _world = virtual_time();
     let fixture = Fixture::new();
     let whole = fixture.get(&[]);
     for headers in [
@@ -87,6 +89,7 @@ fn what_the_client_has_is_304_with_the_headers_of_the_whole() {
 
 #[test]
 fn a_demand_that_is_not_met_is_412_and_names_what_is_here() {
+    let _world = virtual_time();
     let fixture = Fixture::new();
     for headers in [
         [("if-match", OTHER_TAG)],
@@ -101,6 +104,7 @@ fn a_demand_that_is_not_met_is_412_and_names_what_is_here() {
 
 #[test]
 fn if_match_comes_first_then_dates_then_if_none_match() {
+    let _world = virtual_time();
     let fixture = Fixture::new();
     let tag = fixture.tag.as_str();
     let modified = fixture.modified.as_str();
@@ -143,6 +147,7 @@ fn if_match_comes_first_then_dates_then_if_none_match() {
 
 #[test]
 fn the_range_comes_after_all_of_them() {
+    let _world = virtual_time();
     let fixture = Fixture::new();
     let tag = fixture.tag.as_str();
     fixture.assert(304, &[("if-none-match", tag), ("range", "bytes=0-1")]);
@@ -154,6 +159,7 @@ fn the_range_comes_after_all_of_them() {
 
 #[test]
 fn no_condition_changes_what_is_not_there() {
+    let _world = virtual_time();
     let fixture = Fixture::new();
     let Fixture {
         node, path, tag, ..
@@ -173,6 +179,7 @@ fn no_condition_changes_what_is_not_there() {
 
 #[test]
 fn a_replaced_blob_is_news_and_a_replaced_tag_is_stale() {
+    let _world = virtual_time();
     let fixture = Fixture::new();
     fixture.node.put(&fixture.path, b"other");
     let answer = fixture.get(&[("if-none-match", &fixture.tag)]);

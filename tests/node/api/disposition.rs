@@ -2,6 +2,7 @@
 //! under which file name.
 
 use crate::api::expected::path_of;
+use crate::virtual_time;
 use gossip_cdn_cluster::Node;
 
 fn disposition(node: &Node, path: &str) -> String {
@@ -19,6 +20,7 @@ fn typed(node: &Node, media_type: &str) -> String {
 
 #[test]
 fn common_images_audio_video_pdf_and_texts_open_in_the_browser() {
+    let _world = virtual_time();
     let node = Node::alone();
     for media_type in [
         "image/png",
@@ -61,6 +63,7 @@ fn common_images_audio_video_pdf_and_texts_open_in_the_browser() {
 
 #[test]
 fn the_extension_of_a_picture_sound_or_video_is_enough_to_open_it() {
+    let _world = virtual_time();
     let node = Node::alone();
     let pictures = "apng avif avifs bmp cur gif ico jfif jpeg jpg jxl pjp pjpeg png webp";
     let sounds = "aac f4a flac m4a m4b m4r mka mp2 mp3 mpega oga ogg opus wav weba";
@@ -88,6 +91,7 @@ fn the_extension_of_a_picture_sound_or_video_is_enough_to_open_it() {
 
 #[test]
 fn everything_else_is_saved_and_runs_nowhere() {
+    let _world = virtual_time();
     let node = Node::alone();
     for media_type in [
         "text/html",
@@ -138,6 +142,7 @@ fn everything_else_is_saved_and_runs_nowhere() {
 
 #[test]
 fn a_browser_gets_a_table_as_plain_text_and_a_program_gets_it_as_a_table() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = path_of(&node.put("/table.csv", b"a,b"));
     let read = |path: &str, accept| node.get_with(path, &[("accept", accept)]);
@@ -159,6 +164,7 @@ fn a_browser_gets_a_table_as_plain_text_and_a_program_gets_it_as_a_table() {
 
 #[test]
 fn download_saves_whatever_the_type() {
+    let _world = virtual_time();
     let node = Node::alone();
     let answer = node.put("/photo.png", b"x");
     let path = path_of(&answer);
@@ -178,6 +184,7 @@ fn download_saves_whatever_the_type() {
 
 #[test]
 fn names_beyond_ascii_are_sent_as_rfc_8187_has_it_with_a_plain_one_beside() {
+    let _world = virtual_time();
     let node = Node::alone();
     for (encoded, expected) in [
         ("plain.png", "inline; filename=\"plain.png\""),

@@ -6,6 +6,7 @@ use crate::api::expected::{
     GUID, JSON, OTHER_TAG, PATH, assert_version_of, etag, path_of, repr_digest,
 };
 use crate::commands::middleman::{Hold, Middleman};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Answer, Network, Node, eventually, noise, send};
 
 /// Sizes that are stored in different ways: not at all, in the database, in a file.
@@ -28,6 +29,7 @@ fn lasting(answer: &Answer) -> Vec<(String, String)> {
 
 #[test]
 fn a_download_has_every_header_that_programs_rely_on() {
+    let _world = virtual_time();
     let node = Node::alone();
     for size in SIZES {
         let bytes = noise(size, 5);
@@ -67,6 +69,7 @@ fn a_download_has_every_header_that_programs_rely_on() {
 
 #[test]
 fn last_modified_is_the_time_of_the_version() {
+    let _world = virtual_time();
     let node = Node::alone();
     let described = node.put_with("/a.txt", &[JSON], b"a").json();
     let answer = node.get(&format!("/blobs/{}", described["id"].as_str().unwrap()));
@@ -82,6 +85,7 @@ fn last_modified_is_the_time_of_the_version() {
 
 #[test]
 fn head_equals_get_without_the_body_and_reads_no_block() {
+    let _world = virtual_time();
     let node = Node::alone();
     let counted = |node: &Node| {
         let text = node.get("/metrics").text();
@@ -147,6 +151,7 @@ fn head_equals_get_without_the_body_and_reads_no_block() {
 
 #[test]
 fn a_version_by_name_never_changes_and_says_so() {
+    let _world = virtual_time();
     let node = Node::alone();
     let version = node.put(PATH, b"one").header("version").to_owned();
     let pinned = node.get(&format!("{PATH}?version={version}"));
@@ -168,6 +173,7 @@ fn a_version_by_name_never_changes_and_says_so() {
 
 #[test]
 fn every_live_version_is_served_at_every_node() {
+    let _world = virtual_time();
     let a = Node::alone();
     let b = Node::alone();
     let loser = a
@@ -202,6 +208,7 @@ fn every_live_version_is_served_at_every_node() {
 
 #[test]
 fn equal_bytes_have_the_same_tag_at_every_node_so_a_download_resumes_elsewhere() {
+    let _world = virtual_time();
     let network = Network::of(2);
     let bytes = noise(2_000_000, 12);
     let path = network.nodes[0].upload("a.bin", &bytes);
@@ -229,6 +236,7 @@ fn equal_bytes_have_the_same_tag_at_every_node_so_a_download_resumes_elsewhere()
 
 #[test]
 fn scripts_of_other_origins_may_read_blobs_and_nothing_else() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = node.upload("a.txt", b"0123456789");
     let tag = etag(b"0123456789");
@@ -322,6 +330,7 @@ fn scripts_of_other_origins_may_read_blobs_and_nothing_else() {
 
 #[test]
 fn a_download_through_a_node_without_the_bytes_says_where_they_came_from() {
+    let _world = virtual_time();
     let mut source = Node::alone();
     let through = Node::alone();
     // The relay holds every fetch from the source after 4 MiB, so the transfer is still running

@@ -3,9 +3,11 @@
 use gossip_cdn_cluster::{Events, Network, Node, eventually};
 
 use crate::api::expected::path_of;
+use crate::virtual_time;
 
 #[test]
 fn what_happens_to_a_blob_is_told_at_every_node() {
+    let _world = virtual_time();
     let network = Network::of(2);
     let [one, two] = [&network.nodes[0], &network.nodes[1]];
     let mut events = [
@@ -38,6 +40,7 @@ fn what_happens_to_a_blob_is_told_at_every_node() {
 
 #[test]
 fn a_conflict_is_told_with_the_number_of_versions() {
+    let _world = virtual_time();
     let one = Node::alone();
     let two = Node::alone();
     let path = format!("/blobs/{}", crate::api::expected::GUID);
@@ -50,6 +53,7 @@ fn a_conflict_is_told_with_the_number_of_versions() {
 
 #[test]
 fn members_and_exchanges_are_told_and_so_is_a_death() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let lost = network.nodes.pop().unwrap();
     let node = &network.nodes[0];
@@ -74,6 +78,7 @@ fn members_and_exchanges_are_told_and_so_is_a_death() {
 
 #[test]
 fn the_bootstrap_node_tells_who_comes_and_who_exchanges() {
+    let _world = virtual_time();
     let network = Network::of(2);
     let mut events = Events::open(&network.bootstrap, "/-/events", None);
     let third = Node::joined(&network.bootstrap);
@@ -91,6 +96,7 @@ fn the_bootstrap_node_tells_who_comes_and_who_exchanges() {
 
 #[test]
 fn a_stop_waits_for_no_reader_of_events() {
+    let _world = virtual_time();
     let mut network = Network::of(1);
     let node = &mut network.nodes[0];
     let streams =

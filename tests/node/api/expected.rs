@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
 use gossip_cdn_cluster::{Answer, Node};
+use gossip_cdn_world::time::wall_time;
 
 /// A GUID that no node has made.
 pub const GUID: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
@@ -51,7 +52,7 @@ pub fn assert_version_of(version: &str, node: &Node) {
 pub fn assert_recent(time: &str) {
     assert!(time.ends_with('Z'), "UTC: {time}");
     let then = humantime::parse_rfc3339(time).unwrap_or_else(|fault| panic!("{time}: {fault}"));
-    let now = std::time::SystemTime::now();
+    let now = wall_time();
     let off = now
         .duration_since(then)
         .unwrap_or_else(|ahead| ahead.duration());

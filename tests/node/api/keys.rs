@@ -3,8 +3,11 @@
 use gossip_cdn_cluster::{Network, Node, eventually};
 use serde_json::json;
 
+use crate::virtual_time;
+
 #[test]
 fn a_key_has_all_that_a_blob_has_at_every_node() {
+    let _world = virtual_time();
     let network = Network::of(2);
     let here = &network.nodes[0];
     let there = &network.nodes[1];
@@ -53,6 +56,7 @@ fn a_key_has_all_that_a_blob_has_at_every_node() {
 
 #[test]
 fn an_object_keeps_the_headers_for_its_readers_and_no_others() {
+    let _world = virtual_time();
     let node = Node::alone();
     let kept = [
         ("cache-control", "max-age=60"),
@@ -85,6 +89,7 @@ fn an_object_keeps_the_headers_for_its_readers_and_no_others() {
 
 #[test]
 fn a_refused_upload_makes_no_bucket() {
+    let _world = virtual_time();
     let node = Node::alone();
     for path in [
         "/assets/",
@@ -107,6 +112,7 @@ fn a_refused_upload_makes_no_bucket() {
 
 #[test]
 fn a_bucket_with_the_name_of_a_route_has_a_longer_path() {
+    let _world = virtual_time();
     let node = Node::alone();
     for name in ["blobs", "gossip", "minio"] {
         let path = format!("/-/buckets/{name}/a");
@@ -120,6 +126,7 @@ fn a_bucket_with_the_name_of_a_route_has_a_longer_path() {
 
 #[test]
 fn buckets_and_keys_are_listed_in_pages_and_only_an_empty_bucket_is_removed() {
+    let _world = virtual_time();
     let node = Node::alone();
     assert_eq!(
         [(); 2].map(|()| node.put("/-/buckets/empty", b"").status),

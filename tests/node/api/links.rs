@@ -6,10 +6,13 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
 use crate::api::expected::{FORM, GUID, form, named_path_of, part, path_of};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Network, Node, eventually, send_raw};
+use gossip_cdn_world::thread;
 
 #[test]
 fn a_printed_link_ends_in_the_name_and_is_as_good_as_the_plain_one() {
+    let _world = virtual_time();
     let node = Node::alone();
     let uploaded = node.put("/a%20b.txt", b"text");
     let named = named_path_of(&uploaded);
@@ -39,6 +42,7 @@ fn a_printed_link_ends_in_the_name_and_is_as_good_as_the_plain_one() {
 
 #[test]
 fn a_file_of_a_name_that_is_taken_has_a_plain_link() {
+    let _world = virtual_time();
     let node = Node::alone();
     let uploaded = node.put("/versions", b"text");
     assert_eq!(named_path_of(&uploaded), path_of(&uploaded));
@@ -47,6 +51,7 @@ fn a_file_of_a_name_that_is_taken_has_a_plain_link() {
 
 #[test]
 fn a_link_works_at_another_node_at_once() {
+    let _world = virtual_time();
     let network = Network::of(2);
     for n in 0..20 {
         let path = named_path_of(&network.nodes[0].put("/a.txt", format!("{n}").as_bytes()));
@@ -58,6 +63,7 @@ fn a_link_works_at_another_node_at_once() {
 
 #[test]
 fn a_replacement_keeps_name_and_type_where_it_says_neither() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = path_of(&node.put("/a.webm", b"film"));
     node.put(&path, b"other film");
@@ -75,6 +81,7 @@ fn a_replacement_keeps_name_and_type_where_it_says_neither() {
 
 #[test]
 fn text_opens_as_it_was_written() {
+    let _world = virtual_time();
     let node = Node::alone();
     let media_type = |path: String| node.get(&path).header("content-type").to_owned();
     assert_eq!(
@@ -105,6 +112,7 @@ fn text_opens_as_it_was_written() {
 
 #[test]
 fn who_opens_a_dead_link_reads_a_page_and_no_cache_keeps_it() {
+    let _world = virtual_time();
     let node = Node::alone();
     let accept = ("accept", "text/html,application/xhtml+xml,*/*;q=0.8");
     let dead = node.get_with(&format!("/blobs/{GUID}"), &[accept]);
@@ -129,6 +137,7 @@ fn who_opens_a_dead_link_reads_a_page_and_no_cache_keeps_it() {
 
 #[test]
 fn capitals_in_a_guid_name_the_same_blob() {
+    let _world = virtual_time();
     let node = Node::alone();
     assert_eq!(
         node.put(&format!("/blobs/{}", GUID.to_uppercase()), b"x")
@@ -140,6 +149,7 @@ fn capitals_in_a_guid_name_the_same_blob() {
 
 #[test]
 fn the_older_digest_is_there_for_who_asks() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = path_of(&node.put("/a.txt", b"text"));
     let digest = format!("SHA-256={}", STANDARD.encode(Sha256::digest(b"text")));
@@ -155,6 +165,7 @@ fn the_older_digest_is_there_for_who_asks() {
 
 #[test]
 fn a_check_of_http_1_0_needs_no_host_and_header_names_have_their_capitals() {
+    let _world = virtual_time();
     let node = Node::alone();
     let answer = send_raw(node.server.authority(), b"GET /healthz HTTP/1.0\r\n\r\n");
     assert!(
@@ -177,6 +188,7 @@ fn a_check_of_http_1_0_needs_no_host_and_header_names_have_their_capitals() {
 
 #[test]
 fn no_metric_has_the_name_of_another() {
+    let _world = virtual_time();
     let node = Node::alone();
     let text = node.get("/metrics").text();
     let mut names: Vec<&str> = text
@@ -191,6 +203,7 @@ fn no_metric_has_the_name_of_another() {
 
 #[test]
 fn a_date_tells_which_bytes_a_client_has_unless_two_versions_share_it() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = path_of(&node.put("/a.deb", b"0123456789"));
     let date = node.get(&path).header("last-modified").to_owned();
@@ -208,7 +221,7 @@ fn a_date_tells_which_bytes_a_client_has_unless_two_versions_share_it() {
         .unwrap()
         .0;
     assert_eq!(resumed(&date), 200, "replaced");
-    std::thread::sleep(std::time::Duration::from_millis(1100));
+    thread::sleep(std::time::Duration::from_millis(1100));
     assert_eq!(
         resumed(&shared),
         200,
@@ -218,6 +231,7 @@ fn a_date_tells_which_bytes_a_client_has_unless_two_versions_share_it() {
 
 #[test]
 fn links_are_under_the_public_url_whose_page_may_write() {
+    let _world = virtual_time();
     let node = Node::start(&["--no-bootstrap", "--public-url", "https://files.example/"]);
     let page = [
         ("origin", "https://files.example"),
@@ -241,6 +255,7 @@ fn links_are_under_the_public_url_whose_page_may_write() {
 
 #[test]
 fn what_is_no_door_of_ours_says_so_and_stores_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     node.put("/blobs", b"text").problem(400);
     node.post_with("/blobs", &[("tus-resumable", "1.0.0")], b"")

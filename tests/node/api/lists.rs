@@ -4,6 +4,7 @@
 use serde_json::Value;
 
 use crate::api::expected::{GUID, PATH, assert_recent, assert_version_of, etag, keys, sha256};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Network, Node, alive, eventually};
 
 fn names(page: &Value) -> Vec<String> {
@@ -48,6 +49,7 @@ fn all_pages(node: &Node, query: &str, limit: usize) -> Vec<Value> {
 
 #[test]
 fn a_list_has_every_blob_once_in_each_order_whatever_the_page() {
+    let _world = virtual_time();
     let node = Node::alone();
     // The uploads are not in the order of names, and two have the same name.
     let uploaded: Vec<String> = (0..25)
@@ -84,6 +86,7 @@ fn a_list_has_every_blob_once_in_each_order_whatever_the_page() {
 
 #[test]
 fn a_search_finds_words_of_names_in_any_case_and_names_that_begin_with_it_first() {
+    let _world = virtual_time();
     let node = Node::alone();
     for name in ["b%20A3.txt", "a2.txt", "A.txt", "a1.txt", "a", "%C3%A9.txt"] {
         node.upload(name, b"x");
@@ -106,6 +109,7 @@ fn a_search_finds_words_of_names_in_any_case_and_names_that_begin_with_it_first(
 
 #[test]
 fn an_entry_describes_its_winner() {
+    let _world = virtual_time();
     let node = Node::alone();
     node.put(PATH, b"old");
     let answer = node.put_with(&format!("{PATH}?name=a.png"), &[], b"new");
@@ -151,6 +155,7 @@ fn an_entry_describes_its_winner() {
 
 #[test]
 fn deleted_blobs_are_in_their_own_list_only() {
+    let _world = virtual_time();
     let node = Node::alone();
     let paths: Vec<String> = (0..5)
         .map(|n| node.upload(&format!("{n}.txt"), b"x"))
@@ -189,6 +194,7 @@ fn deleted_blobs_are_in_their_own_list_only() {
 
 #[test]
 fn cursors_and_limits_that_are_none_are_400_and_large_limits_are_cut() {
+    let _world = virtual_time();
     let node = Node::alone();
     for n in 0..3 {
         node.upload(&format!("{n}.txt"), b"x");
@@ -217,6 +223,7 @@ fn cursors_and_limits_that_are_none_are_400_and_large_limits_are_cut() {
 
 #[test]
 fn versions_tell_the_winner_its_siblings_and_why() {
+    let _world = virtual_time();
     let node = Node::alone();
     let answer = node.put_with(&format!("{PATH}?name=a.png"), &[], b"one");
     let version = answer.header("version");
@@ -271,6 +278,7 @@ fn versions_tell_the_winner_its_siblings_and_why() {
 
 #[test]
 fn holders_are_told_at_any_node() {
+    let _world = virtual_time();
     let network = Network::of(3);
     let answer = network.nodes[0].put("/a.bin?copies=3&timeout=20", &[1; 1000]);
     assert_eq!(answer.status, 201);
@@ -326,6 +334,7 @@ fn holders_are_told_at_any_node() {
 
 #[test]
 fn the_code_of_a_link_is_an_svg_that_runs_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = node.upload("a.txt", b"x");
     let code = node.get(&format!("{path}/qr"));
@@ -356,6 +365,7 @@ fn the_code_of_a_link_is_an_svg_that_runs_nothing() {
 
 #[test]
 fn conflicts_are_listed_and_marked() {
+    let _world = virtual_time();
     let one = Node::alone();
     let two = Node::alone();
     one.upload("calm.txt", b"calm");

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::api::expected::GUID;
+use crate::virtual_time;
 use gossip_cdn_cluster::{Answer, Node, send};
 
 /// The public routes of http.md that are implemented.
@@ -151,6 +152,7 @@ fn operations(document: &serde_json::Value) -> BTreeSet<(String, String)> {
 
 #[test]
 fn the_description_has_every_route_and_no_other() {
+    let _world = virtual_time();
     let node = Node::alone();
     let document = described(&node);
     assert!(
@@ -173,6 +175,7 @@ fn is_not_found(answer: &Answer) -> bool {
 
 #[test]
 fn everything_described_is_answered_by_its_route() {
+    let _world = virtual_time();
     let node = Node::alone();
     // The body of an answer to HEAD cannot be checked, so this blob must exist.
     node.put(&format!("/blobs/{GUID}/page.css"), b"x");
@@ -223,6 +226,7 @@ fn everything_described_is_answered_by_its_route() {
 
 #[test]
 fn every_operation_says_what_it_answers_and_every_reference_leads_somewhere() {
+    let _world = virtual_time();
     let node = Node::alone();
     let document = described(&node);
     for (method, path) in operations(&document) {
@@ -250,6 +254,7 @@ fn every_operation_says_what_it_answers_and_every_reference_leads_somewhere() {
 
 #[test]
 fn a_wrong_method_is_405_with_the_right_ones_and_no_described_one_is() {
+    let _world = virtual_time();
     let node = Node::alone();
     for (path, allowed) in [
         ("/-/status", "GET"),

@@ -2,6 +2,7 @@
 //! malicious file names. `tests/page` tests the scripts in a browser.
 
 use crate::api::expected::{FORM, form, part, path_of};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Node, eventually};
 
 /// A file name with which a stranger tries to run a script on the page.
@@ -9,6 +10,7 @@ const HOSTILE: &str = "/%3Cimg%20src%3Dx%20onerror%3Dalert(1)%3E.html";
 
 #[test]
 fn the_page_may_run_its_own_modules_and_nothing_else() {
+    let _world = virtual_time();
     let node = Node::alone();
     let page = node.get("/");
     assert_eq!(page.status, 200);
@@ -62,6 +64,7 @@ fn the_page_may_run_its_own_modules_and_nothing_else() {
 
 #[test]
 fn every_file_that_the_page_names_is_there_and_of_its_type() {
+    let _world = virtual_time();
     let node = Node::alone();
     let text = node.get("/").text();
     let named: Vec<&str> = text
@@ -90,6 +93,7 @@ fn every_file_that_the_page_names_is_there_and_of_its_type() {
 
 #[test]
 fn a_file_named_like_markup_stays_text() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = path_of(&node.put(HOSTILE, b"<script>alert(1)</script>"));
     assert_eq!(
@@ -129,6 +133,7 @@ fn a_file_named_like_markup_stays_text() {
 
 #[test]
 fn the_page_shows_the_node_its_newest_blobs_and_its_members() {
+    let _world = virtual_time();
     let node = Node::alone();
     let friend = Node::alone();
     node.introduce(&friend);

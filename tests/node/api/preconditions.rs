@@ -4,10 +4,12 @@ use gossip_cdn_cluster::{Answer, Node, eventually, send};
 
 use self::Outcome::{Failed, NotModified, Proceeds, Refused};
 
+use crate::virtual_time;
+
 /// With this header, an open node answers as S3.
 const S3: (&str, &str) = ("x-amz-content-sha256", "UNSIGNED-PAYLOAD");
 const PAST: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
-const FUTURE: &str = "Fri, 01 Jan 2100 00:00:00 GMT";
+const FUTURE: &str = "Wed, 01 Jan 2200 00:00:00 GMT";
 const OLD: &[u8] = b"old";
 const NEW: &[u8] = b"new";
 
@@ -231,6 +233,7 @@ fn content(node: &Node, path: &str) -> Option<Vec<u8>> {
 
 #[test]
 fn every_read_follows_the_table() {
+    let _world = virtual_time();
     let node = start();
     // One object has the entity tag of an S3 upload, and the other that of the HTTP API.
     for path in ["/app/old", "/app/new"] {
@@ -274,6 +277,7 @@ fn every_read_follows_the_table() {
 
 #[test]
 fn every_write_follows_the_table() {
+    let _world = virtual_time();
     let node = start();
     let malformed: [Headers<'_>; 3] = [
         &[("if-match", "no tag")],
@@ -310,6 +314,7 @@ fn every_write_follows_the_table() {
 
 #[test]
 fn only_if_match_keeps_an_upload_from_creating_an_object() {
+    let _world = virtual_time();
     let node = start();
     let rows = [
         ("if-match", "*", false),
@@ -338,6 +343,7 @@ fn only_if_match_keeps_an_upload_from_creating_an_object() {
 
 #[test]
 fn if_range_takes_a_tag_or_a_date_in_both_apis() {
+    let _world = virtual_time();
     let node = start();
     eventually("the date counts", || {
         node.get_with("/app/old", &[("if-modified-since", FUTURE)])
@@ -365,6 +371,7 @@ fn if_range_takes_a_tag_or_a_date_in_both_apis() {
 
 #[test]
 fn an_operation_that_evaluates_no_preconditions_refuses_them() {
+    let _world = virtual_time();
     let node = start();
     let part = format!("{}&partNumber=1", begin_upload(&node, "/app/old"));
     let tags = "<Tagging><TagSet></TagSet></Tagging>";
@@ -418,6 +425,7 @@ fn an_operation_that_evaluates_no_preconditions_refuses_them() {
 
 #[test]
 fn no_tag_matches_a_response_that_the_node_generates_for_a_folder() {
+    let _world = virtual_time();
     let node = start();
     assert_eq!(node.put("/app/folder/file", NEW).status, 201);
     for path in ["/app/folder/", "/app/folder/?zip", "/app/folder/?qr"] {

@@ -2,6 +2,7 @@
 //! those stored in files.
 
 use crate::api::expected::{OTHER_TAG, etag, repr_digest};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Answer, Node, noise, send};
 
 /// One blob is kept in the database, the other in a file of several chunks.
@@ -9,6 +10,7 @@ const SIZES: [usize; 2] = [1000, 3_000_000];
 
 #[test]
 fn a_single_range_of_any_form_is_206_with_just_that() {
+    let _world = virtual_time();
     let node = Node::alone();
     for size in SIZES {
         let bytes = noise(size, 3);
@@ -64,6 +66,7 @@ fn a_single_range_of_any_form_is_206_with_just_that() {
 
 #[test]
 fn what_is_beyond_the_end_is_416_with_the_size() {
+    let _world = virtual_time();
     let node = Node::alone();
     for size in SIZES {
         let path = node.upload("a.mp4", &noise(size, 3));
@@ -93,6 +96,7 @@ fn what_is_beyond_the_end_is_416_with_the_size() {
 
 #[test]
 fn what_is_no_range_of_bytes_is_ignored() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = node.upload("a.txt", b"0123456789");
     for range in [
@@ -163,6 +167,7 @@ fn parts(answer: &Answer) -> Vec<(String, String, Vec<u8>)> {
 
 #[test]
 fn several_ranges_are_parts_of_one_answer_in_the_order_asked_for() {
+    let _world = virtual_time();
     let node = Node::alone();
     for size in SIZES {
         let bytes = noise(size, 3);
@@ -214,6 +219,7 @@ fn several_ranges_are_parts_of_one_answer_in_the_order_asked_for() {
 
 #[test]
 fn ranges_that_overlap_or_touch_are_sent_once() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = node.upload("a.txt", b"0123456789");
     let get = |range: &str| node.get_with(&path, &[("range", range)]);
@@ -245,6 +251,7 @@ fn ranges_that_overlap_or_touch_are_sent_once() {
 
 #[test]
 fn more_than_sixteen_ranges_are_the_whole() {
+    let _world = virtual_time();
     let node = Node::alone();
     let bytes = noise(100, 1);
     let path = node.upload("a.txt", &bytes);
@@ -265,6 +272,7 @@ fn more_than_sixteen_ranges_are_the_whole() {
 
 #[test]
 fn if_range_holds_for_the_strong_tag_and_for_nothing_else() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = node.upload("a.txt", b"0123456789");
     let tag = etag(b"0123456789");
@@ -289,6 +297,7 @@ fn if_range_holds_for_the_strong_tag_and_for_nothing_else() {
 
 #[test]
 fn a_part_of_a_version_by_name_is_cached_for_good() {
+    let _world = virtual_time();
     let node = Node::alone();
     let answer = node.put("/a.txt", b"0123456789");
     let path = answer

@@ -2,10 +2,12 @@
 //! without preconditions.
 
 use crate::api::expected::{FORM, JSON, OTHER_TAG, PATH, assert_version_of, etag, form, part};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Node, eventually, send};
 
 #[test]
 fn a_put_creates_with_201_replaces_with_200_and_writes_over_a_deleted_blob_with_201() {
+    let _world = virtual_time();
     let node = Node::alone();
     let created = node.put(PATH, b"one");
     assert_eq!(created.status, 201);
@@ -28,6 +30,7 @@ fn a_put_creates_with_201_replaces_with_200_and_writes_over_a_deleted_blob_with_
 
 #[test]
 fn if_none_match_star_creates_and_never_replaces() {
+    let _world = virtual_time();
     let node = Node::alone();
     let only_new = [("if-none-match", "*")];
     assert_eq!(node.put_with(PATH, &only_new, b"one").status, 201);
@@ -125,6 +128,7 @@ fn of_many_that_replace_whatever_is_there_all_do() {
 
 #[test]
 fn if_match_replaces_only_the_winner_it_names() {
+    let _world = virtual_time();
     let node = Node::alone();
     let conditional = |tags: &str, body: &[u8]| node.put_with(PATH, &[("if-match", tags)], body);
     conditional("*", b"none").problem(412);
@@ -155,6 +159,7 @@ fn if_match_replaces_only_the_winner_it_names() {
 
 #[test]
 fn from_version_writes_the_bytes_type_and_name_of_a_live_version_again() {
+    let _world = virtual_time();
     let node = Node::alone();
     let first = node.put_with(&format!("{PATH}?name=a.png"), &[], b"one");
     let restore = |version: &str, headers: &[(&str, &str)], body| {
@@ -195,6 +200,7 @@ fn from_version_writes_the_bytes_type_and_name_of_a_live_version_again() {
 
 #[test]
 fn a_delete_is_204_names_the_tombstone_and_honours_its_condition() {
+    let _world = virtual_time();
     let node = Node::alone();
     let delete = |headers: &[(&str, &str)]| send("DELETE", &node.url(PATH), headers, None);
     delete(&[]).problem(404);
@@ -222,6 +228,7 @@ fn a_delete_is_204_names_the_tombstone_and_honours_its_condition() {
 
 #[test]
 fn what_is_no_whole_representation_is_refused() {
+    let _world = virtual_time();
     let node = Node::alone();
     node.put_with(PATH, &[("content-range", "bytes 0-2/10")], b"abc")
         .problem(400);
@@ -232,6 +239,7 @@ fn what_is_no_whole_representation_is_refused() {
 
 #[test]
 fn with_the_disk_at_its_reserve_uploads_are_507_and_reads_and_deletes_go_on() {
+    let _world = virtual_time();
     let folder = tempfile::TempDir::new().unwrap();
     let mut node = Node::start_in(&folder.path().join("data"), &["--no-bootstrap"]);
     let kept = node.upload("kept.txt", b"kept");

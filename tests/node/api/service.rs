@@ -4,10 +4,12 @@
 use std::process::{Command, Stdio};
 
 use crate::api::expected::{PATH, assert_recent, keys};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Network, Node, ROOT, alive, eventually, node_command, send};
 
 #[test]
 fn status_lists_the_background_jobs() {
+    let _world = virtual_time();
     let jobs = Node::alone().status()["jobs"].take();
     for name in [
         "transfers",
@@ -26,6 +28,7 @@ fn status_lists_the_background_jobs() {
 
 #[test]
 fn status_has_the_fields_that_programs_rely_on() {
+    let _world = virtual_time();
     let node = Node::alone();
     let empty = node.status();
     for field in [
@@ -84,6 +87,7 @@ fn status_has_the_fields_that_programs_rely_on() {
 
 #[test]
 fn members_are_listed_with_the_node_itself() {
+    let _world = virtual_time();
     let network = Network::of(2);
     for node in &network.nodes {
         let told = node.get("/-/members").json();
@@ -114,6 +118,7 @@ fn members_are_listed_with_the_node_itself() {
 
 #[test]
 fn two_nodes_are_introduced_by_hand() {
+    let _world = virtual_time();
     let a = Node::alone();
     let b = Node::alone();
     assert_eq!((alive(&a), alive(&b)), (1, 1));
@@ -156,6 +161,7 @@ fn two_nodes_are_introduced_by_hand() {
 
 #[test]
 fn a_node_alone_is_live_and_ready() {
+    let _world = virtual_time();
     // Its bootstrap node does not exist. A node is ready when store and listener are up, with or
     // without peers.
     let node = Node::start(&["--bootstrap", "http://127.0.0.1:1"]);
@@ -181,6 +187,7 @@ fn sample(node: &Node, name: &str) -> u64 {
 
 #[test]
 fn metrics_are_text_for_prometheus_and_their_counters_move() {
+    let _world = virtual_time();
     let node = Node::alone();
     let path = node.upload("a.bin", &[1; 1000]);
     let older = node.get("/metrics");
@@ -262,6 +269,7 @@ fn metrics_are_text_for_prometheus_and_their_counters_move() {
 
 #[test]
 fn every_answer_has_a_request_id_and_a_sane_one_of_the_client_is_kept() {
+    let _world = virtual_time();
     let node = Node::alone();
     let mut made = std::collections::BTreeSet::new();
     for path in [
@@ -301,6 +309,7 @@ fn every_answer_has_a_request_id_and_a_sane_one_of_the_client_is_kept() {
 
 #[test]
 fn a_locked_node_takes_uploads_deletes_and_members_only_with_the_exact_key() {
+    let _world = virtual_time();
     let node = Node::locked();
     let writes: [(&str, &str, Option<&[u8]>); 6] = [
         ("PUT", "/a.txt", Some(b"a")),

@@ -2,10 +2,13 @@
 
 use gossip_cdn_cluster::{Node, send};
 
+use crate::virtual_time;
+
 const SITE: (&str, &str) = ("host", "WWW.example.org:8080");
 
 #[test]
 fn a_folder_shows_its_index_or_a_list_and_other_paths_the_page_for_404() {
+    let _world = virtual_time();
     let node = Node::alone();
     for key in ["index.html", "docs/%3Cb%3E%22.txt", "docs/old/a"] {
         node.put(&format!("/site/{key}"), key.as_bytes());
@@ -44,6 +47,7 @@ fn a_folder_shows_its_index_or_a_list_and_other_paths_the_page_for_404() {
 
 #[test]
 fn the_name_of_a_bucket_leads_to_that_bucket_and_to_nothing_else() {
+    let _world = virtual_time();
     let node = Node::start(&[]).serving("www.example.org", "site");
     for path in [
         "/site/index.html",
@@ -84,6 +88,7 @@ fn the_name_of_a_bucket_leads_to_that_bucket_and_to_nothing_else() {
 
 #[test]
 fn a_browser_gets_a_page_for_a_missing_path_under_the_name_of_a_bucket() {
+    let _world = virtual_time();
     let node = Node::start(&[]).serving("www.example.org", "site");
     node.put("/site/index.html", b"home");
     let page = node.get_with("/missing", &[SITE, ("accept", "text/html")]);

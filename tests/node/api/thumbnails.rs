@@ -2,12 +2,15 @@
 
 use gossip_cdn_cluster::Node;
 
+use crate::virtual_time;
+
 const HEADER: &str = "x-amz-meta-gossip-cdn-thumbnail";
 /// The shortest text that starts and ends like a JPEG, and its base64.
 const JPEG: (&[u8], &str) = (b"\xff\xd8\xff\xd9", "/9j/2Q==");
 
 #[test]
 fn a_thumbnail_belongs_to_one_version_and_shows_nowhere_else() {
+    let _world = virtual_time();
     let node = Node::alone();
     let photo = vec![7; 100_000];
     assert_eq!(
@@ -28,6 +31,7 @@ fn a_thumbnail_belongs_to_one_version_and_shows_nowhere_else() {
 
 #[test]
 fn what_is_no_small_picture_is_refused_and_changes_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     for value in ["PGh0bWw+", "not base64", &"/9j/".repeat(1901)] {
         assert_eq!(

@@ -5,6 +5,7 @@ use crate::api::expected::{
     FORM, JSON, PATH, assert_recent, assert_version_of, etag, form, keys, part, path_of,
     repr_digest, sha256,
 };
+use crate::virtual_time;
 use gossip_cdn_cluster::{Answer, Node, send_raw};
 
 const BROWSER: (&str, &str) = (
@@ -30,6 +31,7 @@ fn by_every_way(node: &Node, headers: &[(&str, &str)], bytes: &[u8]) -> Vec<Answ
 
 #[test]
 fn every_way_to_upload_is_201_with_the_link_the_location_the_tag_and_the_version() {
+    let _world = virtual_time();
     let node = Node::alone();
     let bytes = b"the same bytes by every way";
     for answer in by_every_way(&node, &[], bytes) {
@@ -59,6 +61,7 @@ fn every_way_to_upload_is_201_with_the_link_the_location_the_tag_and_the_version
 
 #[test]
 fn ids_that_the_node_makes_are_random_guids_lower_case_and_hyphenated() {
+    let _world = virtual_time();
     let node = Node::alone();
     for _ in 0..8 {
         let path = node.upload("a.txt", b"a");
@@ -71,6 +74,7 @@ fn ids_that_the_node_makes_are_random_guids_lower_case_and_hyphenated() {
 
 #[test]
 fn without_a_wish_and_with_any_wish_an_upload_is_answered_with_the_link() {
+    let _world = virtual_time();
     let node = Node::alone();
     let raw = format!(
         "PUT /a.txt HTTP/1.1\r\nhost: {}\r\ncontent-length: 1\r\nconnection: close\r\n\r\na",
@@ -100,6 +104,7 @@ fn without_a_wish_and_with_any_wish_an_upload_is_answered_with_the_link() {
 
 #[test]
 fn a_program_that_accepts_json_gets_the_blob_described() {
+    let _world = virtual_time();
     let node = Node::alone();
     let bytes = b"described";
     for answer in by_every_way(&node, &[JSON], bytes) {
@@ -156,6 +161,7 @@ fn a_program_that_accepts_json_gets_the_blob_described() {
 
 #[test]
 fn a_browser_gets_a_page_with_the_links_that_runs_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     for answer in by_every_way(&node, &[BROWSER], b"for a browser") {
         assert_eq!(answer.status, 201);
@@ -182,6 +188,7 @@ fn a_browser_gets_a_page_with_the_links_that_runs_nothing() {
 
 #[test]
 fn several_files_get_a_link_a_line_a_list_or_a_page_of_all() {
+    let _world = virtual_time();
     let node = Node::alone();
     let files = form(&[
         part("name=\"f\"; filename=\"one.txt\"", b"one"),
@@ -235,6 +242,7 @@ fn several_files_get_a_link_a_line_a_list_or_a_page_of_all() {
 
 #[test]
 fn links_are_under_the_host_of_the_request() {
+    let _world = virtual_time();
     let node = Node::start(&["--no-bootstrap", "--host", "node.example"]);
     for host in ["localhost:1234", "[::1]:99", "node.example", "192.0.2.7:80"] {
         let answer = node.put_with("/a.txt", &[("host", host)], b"a");
@@ -271,6 +279,7 @@ fn links_are_under_the_host_of_the_request() {
 
 #[test]
 fn a_digest_that_is_met_is_stored_and_one_that_is_not_publishes_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     let good = repr_digest(b"bytes");
     let bad = repr_digest(b"other");
@@ -311,6 +320,7 @@ fn a_digest_that_is_met_is_stored_and_one_that_is_not_publishes_nothing() {
 
 #[test]
 fn a_body_that_does_not_match_its_content_md5_writes_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     let of_abc = ("content-md5", "kAFQmDzST7DWlj99KOF/cg==");
     let file = |bytes| {

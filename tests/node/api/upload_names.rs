@@ -1,6 +1,7 @@
 //! Tests how an upload's file name and media type are determined.
 
 use crate::api::expected::{FORM, JSON, PATH, form, part};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Answer, Node};
 
 /// Name and type of a blob, from the JSON answer to its upload.
@@ -33,6 +34,7 @@ fn media_type(answer: &Answer) -> String {
 
 #[test]
 fn the_name_comes_from_the_path_the_part_the_query_or_the_disposition() {
+    let _world = virtual_time();
     let node = Node::alone();
     let disposition = (
         "content-disposition",
@@ -106,6 +108,7 @@ fn the_name_comes_from_the_path_the_part_the_query_or_the_disposition() {
 
 #[test]
 fn names_beyond_ascii_arrive_by_every_way() {
+    let _world = virtual_time();
     let node = Node::alone();
     let wanted = Some("naïve 写真.png".to_owned());
     let encoded = "na%C3%AFve%20%E5%86%99%E7%9C%9F.png";
@@ -131,6 +134,7 @@ fn names_beyond_ascii_arrive_by_every_way() {
 
 #[test]
 fn separators_controls_and_direction_overrides_never_get_into_a_name() {
+    let _world = virtual_time();
     let node = Node::alone();
     for (given, kept) in [
         ("..%2F..%2Fetc%2Fpasswd", Some("passwd")),
@@ -160,6 +164,7 @@ fn separators_controls_and_direction_overrides_never_get_into_a_name() {
 
 #[test]
 fn without_a_type_the_extension_decides_and_the_bytes_tell_only_whether_it_is_text() {
+    let _world = virtual_time();
     let node = Node::alone();
     let png = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR";
     for (file, expected) in [
@@ -204,6 +209,7 @@ fn without_a_type_the_extension_decides_and_the_bytes_tell_only_whether_it_is_te
 
 #[test]
 fn the_form_type_of_curl_is_no_type() {
+    let _world = virtual_time();
     let node = Node::alone();
     let curl = ("content-type", "application/x-www-form-urlencoded");
     assert_eq!(
@@ -226,6 +232,7 @@ fn the_form_type_of_curl_is_no_type() {
 
 #[test]
 fn a_type_that_is_given_is_kept_as_given() {
+    let _world = virtual_time();
     let node = Node::alone();
     for given in [
         "text/plain; charset=utf-8",
@@ -260,6 +267,7 @@ fn a_type_that_is_given_is_kept_as_given() {
 
 #[test]
 fn a_file_named_like_a_route_is_a_file() {
+    let _world = virtual_time();
     let node = Node::alone();
     for taken in ["status", "members", "metrics", "healthz", "openapi.json"] {
         assert_eq!(

@@ -2,10 +2,12 @@
 //! the body.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, noise};
+use gossip_cdn_world::net::TcpStream;
+
+use crate::virtual_time;
 
 const FORM: (&str, &str) = ("content-type", "multipart/form-data; boundary=B");
 
@@ -57,6 +59,7 @@ fn among_many_stalled_uploads_others_are_stored_or_refused_and_the_stalled_ones_
 
 #[test]
 fn a_form_stores_one_blob_for_each_file_and_ignores_other_fields() {
+    let _world = virtual_time();
     let node = Node::alone();
     let large = noise(300_000, 1);
     let form = [
@@ -98,6 +101,7 @@ fn a_form_stores_one_blob_for_each_file_and_ignores_other_fields() {
 
 #[test]
 fn a_form_cut_short_publishes_none_of_its_files() {
+    let _world = virtual_time();
     let node = Node::alone();
     let whole = part("name=\"f\"; filename=\"a\"", b"whole");
     let cut = [
@@ -113,6 +117,7 @@ fn a_form_cut_short_publishes_none_of_its_files() {
 
 #[test]
 fn an_upload_is_answered_with_a_link_a_description_or_a_page() {
+    let _world = virtual_time();
     let node = Node::alone();
     let link = node.put("/a.txt", b"x").text();
     assert!(
@@ -141,6 +146,7 @@ fn an_upload_is_answered_with_a_link_a_description_or_a_page() {
 
 #[test]
 fn an_upload_refused_in_the_middle_of_a_chunked_body_ends_its_connection() {
+    let _world = virtual_time();
     let node = Node::alone();
     let mut stream = TcpStream::connect(node.server.authority()).unwrap();
     stream

@@ -1,10 +1,14 @@
 //! Tests that uploads below the minimum rate are aborted, while slow but steady uploads succeed.
 
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, eventually, noise};
+use gossip_cdn_world::net::TcpStream;
+use gossip_cdn_world::thread;
+use gossip_cdn_world::time::Instant;
+
+use crate::virtual_time;
 
 /// Begins an upload that announces more than it will send.
 fn begin(node: &Node, request: &str, first: &[u8]) -> TcpStream {
@@ -109,6 +113,7 @@ fn writers_that_dribble_are_cut_and_leave_nothing_behind() {
 
 #[test]
 fn a_writer_that_is_slow_but_honest_is_not_cut() {
+    let _world = virtual_time();
     let node = Node::start(&[
         "--no-bootstrap",
         "--client-idle",
@@ -130,7 +135,7 @@ fn a_writer_that_is_slow_but_honest_is_not_cut() {
             "cut: {}",
             String::from_utf8_lossy(&answer)
         );
-        std::thread::sleep(Duration::from_millis(300));
+        thread::sleep(Duration::from_millis(300));
     }
     eventually("the upload is answered", || heard(&mut stream, &mut answer));
     assert!(

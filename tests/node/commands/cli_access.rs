@@ -4,8 +4,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use gossip_cdn_cluster::{Node, ROOT, key_id};
 
-use crate::commands::cli::{at, command, ended, feed_command, file, run, run_with};
+use crate::commands::cli::{at, command, feed_command, file, run, run_with};
 use crate::commands::middleman::{Hold, Middleman};
+use crate::virtual_time;
 
 /// A locked node whose admin key the command line cannot find, as if it ran on another machine.
 fn remote() -> Node {
@@ -21,6 +22,7 @@ fn aws(key: &str) -> [(&str, &str); 2] {
 
 #[test]
 fn an_exported_key_limits_data_commands_but_not_the_management_of_keys() {
+    let _world = virtual_time();
     let node = Node::locked();
     let (_folder, path) = file("a.txt", b"a");
     let created = run(at(&node), &["key", "create", "shop", "--bucket", "shop"]).expect(0);
@@ -141,6 +143,7 @@ fn a_key_from_the_environment_goes_only_to_the_named_node_and_only_if_that_is_lo
 
 #[test]
 fn a_command_with_the_settings_of_a_node_finds_that_node() {
+    let _world = virtual_time();
     let node = Node::start(&[]);
     let config = tempfile::tempdir().unwrap();
     let listen = at(&node).replace("http://127.0.0.1", "0.0.0.0");
@@ -149,14 +152,12 @@ fn a_command_with_the_settings_of_a_node_finds_that_node() {
         .env_remove("GOSSIP_CDN_NODE")
         .env("XDG_CONFIG_HOME", config.path())
         .env("GOSSIP_CDN_LISTEN", listen);
-    assert_eq!(
-        ended(status.spawn().unwrap()).expect(0).json()["id"],
-        node.id()
-    );
+    assert_eq!(feed_command(status, &[]).expect(0).json()["id"], node.id());
 }
 
 #[test]
 fn login_saves_a_verified_key_for_one_node_until_logout() {
+    let _world = virtual_time();
     let node = remote();
     let config = tempfile::tempdir().unwrap();
     let as_user = |arguments: &[&str]| {
@@ -166,7 +167,7 @@ fn login_saves_a_verified_key_for_one_node_until_logout() {
             .env("XDG_CONFIG_HOME", config.path());
         command
     };
-    let user = |arguments: &[&str]| ended(as_user(arguments).spawn().unwrap());
+    let user = |arguments: &[&str]| feed_command(as_user(arguments), &[]);
     let saved = config.path().join("gossip-cdn/credentials.json");
     feed_command(as_user(&["login", at(&node)]), b"root:wrong\n").expect(1);
     assert!(!saved.exists());
@@ -207,6 +208,7 @@ fn login_saves_a_verified_key_for_one_node_until_logout() {
 
 #[test]
 fn shared_links_are_printed_downloaded_and_revoked() {
+    let _world = virtual_time();
     let node = Node::locked();
     let (_folder, path) = file("a b.txt", b"a");
     // With another default node, `get` has no key.
@@ -283,6 +285,7 @@ fn shared_links_are_printed_downloaded_and_revoked() {
 
 #[test]
 fn share_prefers_https_to_the_advertised_address_and_that_to_loopback() {
+    let _world = virtual_time();
     let https = [
         "--tls-name",
         "cdn.example.org",
@@ -308,6 +311,7 @@ fn share_prefers_https_to_the_advertised_address_and_that_to_loopback() {
 
 #[test]
 fn a_saved_login_does_not_hide_the_admin_key_from_a_command_that_needs_it() {
+    let _world = virtual_time();
     let node = Node::locked();
     let home = tempfile::tempdir().unwrap();
     let variables = [("XDG_CONFIG_HOME", home.path().to_str().unwrap())];

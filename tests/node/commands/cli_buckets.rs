@@ -4,9 +4,11 @@ use gossip_cdn_cluster::{Network, Node, alive, eventually};
 
 use crate::access::closed::{ELSEWHERE, failure, run};
 use crate::commands::cli::{at, run_with};
+use crate::virtual_time;
 
 #[test]
 fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
+    let _world = virtual_time();
     let node = Node::start(&["--closed"]);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_str().unwrap();
@@ -66,6 +68,7 @@ fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
 
 #[test]
 fn a_bucket_or_a_prefix_is_made_public_listable_and_private_again() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.write("/shop/img/a.png", b"a");
     node.write("/shop/orders.csv", b"b");
@@ -103,6 +106,7 @@ fn a_bucket_or_a_prefix_is_made_public_listable_and_private_again() {
 
 #[test]
 fn buckets_are_made_listed_and_removed() {
+    let _world = virtual_time();
     let node = Node::alone();
     let bucket = |line: &str| {
         let printed = run(
@@ -130,6 +134,7 @@ fn buckets_are_made_listed_and_removed() {
 
 #[test]
 fn the_consistency_of_a_bucket_is_chosen_shown_and_changed() {
+    let _world = virtual_time();
     let node = Node::alone();
     let bucket = |line: &str, code| {
         run_with(
@@ -171,6 +176,7 @@ fn the_consistency_of_a_bucket_is_chosen_shown_and_changed() {
 
 #[test]
 fn without_a_majority_a_change_is_undecided_or_refused_and_an_eventual_bucket_works() {
+    let _world = virtual_time();
     let mut network = Network::voting(3);
     let folder = tempfile::tempdir().unwrap();
     let url = at(&network.nodes[0]).to_owned();

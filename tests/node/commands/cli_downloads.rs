@@ -4,10 +4,12 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_cluster::{Network, Node, eventually, noise};
+use gossip_cdn_world::thread;
 use tempfile::TempDir;
 
 use super::cli::{at, command, ended, id_of, run, text, uploaded};
 use super::middleman::{Hold, Middleman};
+use crate::virtual_time;
 
 /// The names in a folder, sorted.
 fn names(folder: &Path) -> Vec<String> {
@@ -21,6 +23,7 @@ fn names(folder: &Path) -> Vec<String> {
 
 #[test]
 fn blobs_are_got_into_a_file_to_standard_output_and_several_into_a_folder() {
+    let _world = virtual_time();
     let node = Node::alone();
     let folder = TempDir::new().unwrap();
     let bytes = noise(3_000_000, 1);
@@ -123,6 +126,7 @@ fn a_download_that_was_killed_goes_on_where_it_was() {
 
 #[test]
 fn a_download_from_several_nodes_survives_the_death_of_one() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let bytes = noise(24 << 20, 1);
     let answer = network.nodes[0].put("/big.bin?copies=3&timeout=25", &bytes);
@@ -134,20 +138,16 @@ fn a_download_from_several_nodes_survives_the_death_of_one() {
     // of its work.
     let slow = Middleman::start(&network.nodes[2], Hold::After(2 << 20));
     let from = [at(&network.nodes[0]), at(&network.nodes[1]), &slow.url].join(",");
-    let mut getting = command(
-        at(&network.nodes[0]),
-        &["get", &id, "-o", &text(&target), "--from", &from],
-    )
-    .spawn()
-    .unwrap();
+    let first = at(&network.nodes[0]).to_owned();
+    let output = text(&target);
+    let wanted = id.clone();
+    let getting =
+        thread::spawn(move || run(&first, &["get", &wanted, "-o", &output, "--from", &from]));
     eventually("the third has begun", || slow.is_holding());
-    assert!(
-        getting.try_wait().unwrap().is_none(),
-        "it waits for the third"
-    );
+    assert!(!getting.is_finished(), "it waits for the third");
     network.nodes[2].server.kill();
     slow.release();
-    ended(getting).expect(0);
+    getting.join().unwrap().expect(0);
     assert!(std::fs::read(&target).unwrap() == bytes);
     assert_eq!(names(folder.path()), ["big.bin"]);
 
@@ -164,6 +164,7 @@ fn a_download_from_several_nodes_survives_the_death_of_one() {
 
 #[test]
 fn wrong_bytes_never_get_the_final_name() {
+    let _world = virtual_time();
     let node = Node::alone();
     let id = uploaded(&node, "film.mp4", &noise(3_000_000, 1));
     let folder = TempDir::new().unwrap();
@@ -215,6 +216,7 @@ fn a_reader_that_has_seen_enough_is_no_failure() {
 
 #[test]
 fn a_folder_is_downloaded_with_its_paths_and_overwrites_no_other_file() {
+    let _world = virtual_time();
     let network = Network::founded(1);
     let folder = TempDir::new().unwrap();
     let node = &network.nodes[0];

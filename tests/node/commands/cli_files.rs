@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::cli::{self, Ended, at, run, run_with};
 use crate::sites::folder::Folder;
+use crate::virtual_time;
 
 fn command(node: &Node, line: &str, code: i32) -> Ended {
     run(at(node), &Vec::from_iter(line.split(' '))).expect(code)
@@ -30,6 +31,7 @@ fn filled() -> Node {
 
 #[test]
 fn ls_shows_buckets_blobs_folders_and_files() {
+    let _world = virtual_time();
     let node = filled();
     node.write("/loose.txt", b"loose");
     assert_eq!(names(&node, "ls"), ["files/", "loose.txt"]);
@@ -52,6 +54,7 @@ fn ls_shows_buckets_blobs_folders_and_files() {
 
 #[test]
 fn a_recursive_delete_says_how_much_it_removes_and_a_dry_run_removes_nothing() {
+    let _world = virtual_time();
     let node = filled();
     for folder in ["files", "files/a", "files/a/"] {
         assert!(
@@ -98,6 +101,7 @@ fn a_closed_pipe_does_not_stop_a_delete_and_the_link_of_one_version_deletes_noth
 
 #[test]
 fn a_link_to_another_network_does_not_stand_for_the_file_of_that_name() {
+    let _world = virtual_time();
     let node = filled();
     let stranger = filled();
     let link = command(&stranger, "share files/c", 0).lines()[0].to_string();
@@ -125,6 +129,7 @@ fn a_link_to_another_network_does_not_stand_for_the_file_of_that_name() {
 
 #[test]
 fn a_folder_needs_its_slash_only_if_a_file_has_its_name() {
+    let _world = virtual_time();
     let node = filled();
     let key = node.issue(&["read:files/a/"]);
     for line in [&["share", "files/a"][..], &["ls", "--versions", "files/a"]] {
@@ -144,6 +149,7 @@ fn a_folder_needs_its_slash_only_if_a_file_has_its_name() {
 
 #[test]
 fn a_move_replaces_nothing_without_force_and_can_be_repeated() {
+    let _world = virtual_time();
     let node = filled();
     node.write("/other/x/1", b"precious");
     node.write("/files/a/%C3%A9%20+%25%3F", b"odd");
@@ -165,6 +171,7 @@ fn a_move_replaces_nothing_without_force_and_can_be_repeated() {
 
 #[test]
 fn a_move_onto_itself_or_to_nowhere_changes_nothing() {
+    let _world = virtual_time();
     let node = filled();
     node.write("/files/a/a/1", b"would replace a/1");
     let before = names(&node, "ls -r files");
@@ -185,6 +192,7 @@ fn a_move_onto_itself_or_to_nowhere_changes_nothing() {
 
 #[test]
 fn a_blob_moves_into_a_bucket_with_its_name() {
+    let _world = virtual_time();
     let node = filled();
     let link = node.write("/loose.txt", b"loose").text();
     command(&node, &format!("mv {} files/c", link.trim()), 4);
@@ -197,6 +205,7 @@ fn a_blob_moves_into_a_bucket_with_its_name() {
 
 #[test]
 fn a_private_file_stays_private_when_it_is_renamed_or_copied_over() {
+    let _world = virtual_time();
     let node = filled();
     let key = format!("Bearer {}", node.issue(&["admin"]));
     let headers = [
@@ -225,6 +234,7 @@ fn a_private_file_stays_private_when_it_is_renamed_or_copied_over() {
 
 #[test]
 fn du_keeps_current_files_and_earlier_versions_apart() {
+    let _world = virtual_time();
     let node = filled();
     node.write("/loose.txt", b"loose");
     command(&node, "bucket set files --keep-versions 30d", 0);
@@ -254,6 +264,7 @@ fn du_keeps_current_files_and_earlier_versions_apart() {
 
 #[test]
 fn the_commands_that_scripts_need_print_json() {
+    let _world = virtual_time();
     let node = filled();
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("index.html"), "page").unwrap();
@@ -279,6 +290,7 @@ fn the_commands_that_scripts_need_print_json() {
 
 #[test]
 fn the_opposite_of_a_move_that_is_under_way_deletes_nothing() {
+    let _world = virtual_time();
     let node = filled();
     // This is what `mv files/c files/d` has done before it deletes.
     command(&node, "cp files/c files/d", 0);
@@ -295,6 +307,7 @@ fn the_opposite_of_a_move_that_is_under_way_deletes_nothing() {
 
 #[test]
 fn ls_lists_versions_for_get_and_a_dry_run_restores_none() {
+    let _world = virtual_time();
     let node = filled();
     command(&node, "bucket set files --keep-versions 30d", 0);
     node.write("/files/a/1", b"newer");
@@ -326,6 +339,7 @@ fn ls_lists_versions_for_get_and_a_dry_run_restores_none() {
 
 #[test]
 fn a_folder_keeps_its_name_inside_another_folder() {
+    let _world = virtual_time();
     let node = Node::locked();
     for key in [
         "2025/report",
@@ -355,6 +369,7 @@ fn a_folder_keeps_its_name_inside_another_folder() {
 
 #[test]
 fn put_deletes_nothing_that_it_has_skipped_and_its_dry_run_changes_nothing() {
+    let _world = virtual_time();
     let node = Node::locked();
     let folder = Folder::with(
         &[

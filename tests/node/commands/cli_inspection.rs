@@ -4,9 +4,11 @@ use gossip_cdn_cluster::{Network, Node, eventually};
 use serde_json::Value;
 
 use super::cli::{Going, UNKNOWN, at, command, file, id_of, run, uploaded};
+use crate::virtual_time;
 
 #[test]
 fn a_list_shows_everything_by_pages_by_name_and_what_was_deleted() {
+    let _world = virtual_time();
     let node = Node::alone();
     let ids: Vec<String> = (0..25)
         .map(|n| uploaded(&node, &format!("{}-{n:02}.txt", ["a", "b"][n % 2]), b"x"))
@@ -75,6 +77,7 @@ fn a_list_shows_everything_by_pages_by_name_and_what_was_deleted() {
 
 #[test]
 fn versions_say_why_the_winner_won_and_the_loser_can_be_got() {
+    let _world = virtual_time();
     let a = Node::alone();
     let b = Node::alone();
     let path = format!("/blobs/{UNKNOWN}");
@@ -264,6 +267,7 @@ fn doctor_names_a_remedy_for_what_is_wrong() {
 
 #[test]
 fn ready_succeeds_only_while_the_node_serves_and_needs_no_key() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let url = node.url("");
     eventually("the node is ready", || run(&url, &["ready"]).code == 0);

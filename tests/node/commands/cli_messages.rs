@@ -1,9 +1,10 @@
-//! Tests the `say`, `history` and `adopt-history` commands against real nodes.
+//! Tests the `say`, `history` and `adopt-history` commands.
 
 use gossip_cdn_cluster::{Node, eventually};
 use serde_json::Value;
 
 use crate::commands::cli::{Going, at, command, feed, run};
+use crate::virtual_time;
 
 const UNKNOWN: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
 
@@ -19,6 +20,7 @@ fn founder() -> Node {
 
 #[test]
 fn what_is_said_is_in_the_history_with_its_number() {
+    let _world = virtual_time();
     let node = founder();
     let id = run(at(&node), &["say", "hello", "--wait"])
         .expect(0)
@@ -63,6 +65,7 @@ fn what_is_said_is_in_the_history_with_its_number() {
 
 #[test]
 fn what_cannot_be_said_is_refused_with_a_reason() {
+    let _world = virtual_time();
     let node = founder();
     let large = feed(
         at(&node),
@@ -91,6 +94,7 @@ fn what_cannot_be_said_is_refused_with_a_reason() {
 
 #[test]
 fn what_waits_is_shown_as_pending_and_who_waits_is_told() {
+    let _world = virtual_time();
     let early = Node::alone();
     let id = run(at(&early), &["say", "early"])
         .expect(0)
@@ -133,6 +137,7 @@ fn what_waits_is_shown_as_pending_and_who_waits_is_told() {
 
 #[test]
 fn who_follows_sees_everything_once_though_the_node_dies() {
+    let _world = virtual_time();
     let mut node = founder();
     run(at(&node), &["say", "before", "--wait"]).expect(0);
     let following = Going::start(command(at(&node), &["history", "--follow"]));
@@ -150,6 +155,7 @@ fn who_follows_sees_everything_once_though_the_node_dies() {
 
 #[test]
 fn a_node_adopts_the_history_of_another_one() {
+    let _world = virtual_time();
     let one = founder();
     let other = founder();
     run(at(&one), &["say", "of one", "--wait"]).expect(0);

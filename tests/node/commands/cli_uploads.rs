@@ -9,9 +9,11 @@ use tempfile::TempDir;
 use walkdir::WalkDir;
 
 use super::cli::{at, feed, file, id_of, run, run_with, text};
+use crate::virtual_time;
 
 #[test]
 fn a_file_a_folder_and_standard_input_are_put() {
+    let _world = virtual_time();
     let node = Node::alone();
     let (_folder, path) = file("photo of a cat.jpg", &noise(300_000, 1));
     let put = run(at(&node), &["put", &path]).expect(0);
@@ -111,6 +113,7 @@ fn a_file_a_folder_and_standard_input_are_put() {
 
 #[test]
 fn several_files_give_their_links_in_the_order_in_which_they_were_given() {
+    let _world = virtual_time();
     let node = Node::alone();
     let folder = TempDir::new().unwrap();
     // The first upload takes longest, so the command must wait for its link.
@@ -164,6 +167,7 @@ fn put_uploads_the_content_of_a_file_that_states_another_size() {
 
 #[test]
 fn a_refused_upload_of_any_size_says_that_the_key_is_the_reason() {
+    let _world = virtual_time();
     let node = Node::locked();
     let with_key =
         |key, arguments: &[&str]| run_with(at(&node), &[("GOSSIP_CDN_KEY", key)], arguments);
