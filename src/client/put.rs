@@ -118,7 +118,7 @@ impl Upload {
         let input = open(self.content.clone()).await?;
         let length = input.length;
         let (sender, receiver) = mpsc::channel(1);
-        let reader_task = spawn_blocking(move || input.send_to(&sender));
+        let reader_task = actix_rt::spawn(input.send_to(sender));
 
         let bytes_sent = Rc::new(Cell::new(0));
         let body = self.body(receiver, length, Rc::clone(&bytes_sent));

@@ -15,6 +15,8 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use gossip_cdn_model::ContentHash;
+use gossip_cdn_platform::process;
+use gossip_cdn_platform::threads::spawn_blocking;
 use tokio::sync::mpsc;
 
 /// Bytes read from a file at a time.
@@ -58,6 +60,12 @@ pub(super) struct Input {
     reader: Box<dyn Read + Send>,
     /// The length to announce, if it is known.
     pub(super) length: Option<u64>,
+    /// How many more bytes may be read.
+    bytes_left: u64,
+    /// The hash of the chunks so far. Its state is large, and moves to each blocking job.
+    hasher: Box<blake3::Hasher>,
+    /// Whether the input continued after its announced length.
+    has_grown: bool,
 }
 
 /// The result of reading an [`Input`].
@@ -70,8 +78,13 @@ pub(super) struct Sent {
 
 impl Input {
     fn new(reader: impl Read + Send + 'static, length: Option<u64>) -> Self {
-        let reader = Box::new(reader);
-        Self { reader, length }
+        Self {
+            reader: Box::new(reader),
+            length,
+            bytes_left: length.unwrap_or(u64::MAX),
+            hasher: Box::default(),
+            has_grown: false,
+        }
     }
 
     /// Opens `content`, and finds out its length if possible. Blocks.
@@ -91,7 +104,7 @@ impl Input {
                 let length = bytes.len() as u64;
                 Ok(Self::new(Cursor::new(bytes), Some(length)))
             }
-            Content::StandardInput => Ok(Self::new(io::stdin(), None)),
+            Content::StandardInput => Ok(Self::new(process::input(), None)),
         }
     }
 
@@ -110,44 +123,46 @@ impl Input {
     }
 
     /// Reads the content up to its announced length, hashes it, and sends it to `chunks`. A read
-    /// error is sent as the last item. Blocks.
-    pub(super) fn send_to(mut self, chunks: &mpsc::Sender<io::Result<Bytes>>) -> Sent {
-        let mut hasher = blake3::Hasher::new();
-        let mut bytes_left = self.length.unwrap_or(u64::MAX);
-        while bytes_left > 0 {
-            let chunk = match self.read_chunk(bytes_left) {
-                Ok(Some(chunk)) => chunk,
-                Ok(None) => break,
-                Err(error) => {
-                    chunks.blocking_send(Err(error)).ok();
-                    break;
-                }
+    /// error is sent as the last item.
+    ///
+    /// Each chunk is read by a blocking job of its own, which starts as soon as the chunk before it
+    /// is in the channel. So reading overlaps with sending, and no thread waits for the network.
+    pub(super) async fn send_to(mut self, chunks: mpsc::Sender<io::Result<Bytes>>) -> Sent {
+        while self.bytes_left > 0 {
+            let job = spawn_blocking(move || (self.read_chunk(), self));
+            let (result, input) = job
+                .await
+                .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+            self = input;
+
+            let Some(item) = result.transpose() else {
+                break;
             };
-            hasher.update(&chunk);
-            bytes_left -= chunk.len() as u64;
-            if chunks.blocking_send(Ok(chunk)).is_err() {
-                // The request has ended, so no more chunks are needed.
+            let has_failed = item.is_err();
+            let has_request_ended = chunks.send(item).await.is_err();
+            if has_failed || has_request_ended {
                 break;
             }
         }
-
-        // If one more byte follows the announced length, the file has grown.
-        let has_grown = bytes_left == 0 && self.reader.read_exact(&mut [0]).is_ok();
         Sent {
-            hash: ContentHash(*hasher.finalize().as_bytes()),
-            has_grown,
+            hash: ContentHash(*self.hasher.finalize().as_bytes()),
+            has_grown: self.has_grown,
         }
     }
 
-    /// Reads the next chunk, of at most `bytes_left` bytes. At the end of the input, returns `None`
-    /// if its length is unknown, and fails if more bytes were announced.
-    fn read_chunk(&mut self, bytes_left: u64) -> io::Result<Option<Bytes>> {
+    /// Reads and hashes the next chunk. At the end of the input, returns `None` if its length is
+    /// unknown, and fails if more bytes were announced. Blocks.
+    fn read_chunk(&mut self) -> io::Result<Option<Bytes>> {
         let mut chunk = Vec::new();
         self.reader
             .by_ref()
-            .take(bytes_left.min(CHUNK))
+            .take(self.bytes_left.min(CHUNK))
             .read_to_end(&mut chunk)?;
         if !chunk.is_empty() {
+            self.hasher.update(&chunk);
+            self.bytes_left -= chunk.len() as u64;
+            // If one more byte follows the announced length, the file has grown.
+            self.has_grown = self.bytes_left == 0 && self.reader.read_exact(&mut [0]).is_ok();
             return Ok(Some(chunk.into()));
         }
         if self.length.is_some() {
@@ -170,7 +185,7 @@ mod tests {
         let input = Input::measure(io::repeat(b'x').take(actual), stated).unwrap();
         let length = input.length;
         let (chunks, mut read) = mpsc::channel(9);
-        let Sent { hash, has_grown } = input.send_to(&chunks);
+        let Sent { hash, has_grown } = actix_rt::System::new().block_on(input.send_to(chunks));
         let bytes = std::iter::from_fn(|| read.try_recv().ok())
             .collect::<io::Result<Vec<_>>>()
             .map(|chunks| chunks.concat());
