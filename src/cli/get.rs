@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf, is_separator};
 
 use clap::Args;
 use gossip_cdn_client::get::{self, DownloadError, Progress, WantedBlob, describe, holds};
+use gossip_cdn_platform::process::Output;
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use serde_json::json;
 
@@ -192,7 +193,7 @@ async fn try_download(
     match destination {
         Destination::StandardOutput => {
             check_standard_output(screen, blob, &wanted.media_type)?;
-            download_to_writer(screen, nodes, &wanted, Box::new(io::stdout())).await?;
+            download_to_writer(screen, nodes, &wanted, Output::Standard.open()).await?;
         }
         Destination::Device(path) => {
             let device = std::fs::OpenOptions::new()

@@ -34,11 +34,11 @@ use clap::Args;
 use futures_util::future::{Either, select};
 use gossip_cdn_model::object::check_place;
 use gossip_cdn_model::object::import::ImportState;
+use gossip_cdn_platform::process;
 use gossip_cdn_schema::buckets::import::ImportsResponse;
 use gossip_cdn_schema::plural::counted;
 use indicatif::ProgressBar;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use self::copy::Copier;
@@ -276,15 +276,14 @@ impl Import<'_> {
 
     /// Requests the last pass at the first Ctrl-C, and returns an error at the second.
     async fn handle_interrupts(&self) -> Result<(), CommandError> {
-        let mut interrupts = signal(SignalKind::interrupt())
-            .map_err(|error| CommandError::Failed(format!("cannot wait for Ctrl-C: {error}")))?;
+        let cannot_wait = |error| CommandError::Failed(format!("cannot wait for Ctrl-C: {error}"));
 
-        interrupts.recv().await;
+        process::interrupt().await.map_err(cannot_wait)?;
         self.is_ending.set(true);
         self.screen
             .note("making the last pass; another Ctrl-C stops at once");
 
-        interrupts.recv().await;
+        process::interrupt().await.map_err(cannot_wait)?;
         Err(CommandError::Failed(
             "the import has not ended; the same command resumes it".to_owned(),
         ))

@@ -7,6 +7,7 @@ use std::time::Duration;
 use awc::http::{Method, StatusCode, header};
 use clap::Args;
 use gossip_cdn_client::events::EventReader;
+use gossip_cdn_platform::process;
 use gossip_cdn_schema::messages::{AcceptedMessage, MessageResponse};
 use serde::Deserialize;
 use uuid::Uuid;
@@ -138,7 +139,7 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
 /// Reads at most [`MAX_READ`] bytes from standard input.
 fn read_standard_input() -> Result<Vec<u8>, CommandError> {
     let mut body = Vec::new();
-    let mut input = std::io::stdin().lock().take(MAX_READ);
+    let mut input = process::input().take(MAX_READ);
     input
         .read_to_end(&mut body)
         .map_err(|error| CommandError::Failed(format!("cannot read standard input: {error}")))?;

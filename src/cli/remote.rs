@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use awc::http::{Method, StatusCode};
-use awc::{ClientResponse, Connector, SendClientRequest};
+use awc::{ClientResponse, SendClientRequest};
 use bytes::Bytes;
 use clap::Args;
 use gossip_cdn_platform::clock::Clock;
+use gossip_cdn_platform::http::ClientSettings;
 use gossip_cdn_platform::tls;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use roxmltree::{Document, Node};
@@ -86,17 +87,15 @@ impl RemoteServer {
             )));
         };
 
-        let connector = Connector::new()
-            .rustls_0_23(tls::trusted_here())
-            .conn_keep_alive(Duration::from_secs(2))
-            .limit(1024);
-        let http = awc::Client::builder()
-            .connector(connector)
-            .disable_timeout()
-            .disable_redirects()
-            .finish();
+        let settings = ClientSettings {
+            tls: Some(tls::trusted_here()),
+            response_timeout: None,
+            idle_timeout: Duration::from_secs(2),
+            max_connections: 1024,
+            ..ClientSettings::default()
+        };
         Ok(Self {
-            http,
+            http: settings.build(),
             url: url.as_str().trim_end_matches('/').to_owned(),
             key,
             region,

@@ -8,10 +8,11 @@
 
 pub(crate) mod blobs;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::time::Duration;
 
 pub(crate) use gossip_cdn_client::client::printable;
+use gossip_cdn_platform::process::{self, Output};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
@@ -34,7 +35,7 @@ pub(crate) struct Screen {
 impl Screen {
     pub(crate) fn new(is_json: bool) -> Self {
         Self {
-            bars: io::stderr().is_terminal().then(MultiProgress::new),
+            bars: Output::Error.is_terminal().then(MultiProgress::new),
             is_json,
         }
     }
@@ -56,7 +57,7 @@ impl Screen {
     /// Writes `text` to standard output unchanged, and flushes it.
     pub(crate) fn raw(&self, text: &str) -> Result<(), CommandError> {
         let write = || {
-            let mut output = io::stdout().lock();
+            let mut output = Output::Standard.open();
             output.write_all(text.as_bytes())?;
             output.flush()
         };
@@ -66,19 +67,20 @@ impl Screen {
 
     /// Prints a message for people to standard error. Ignores write errors.
     pub(crate) fn note(&self, text: &str) {
-        self.with_bars_hidden(|| writeln!(io::stderr(), "gossip-cdn: {text}").ok());
+        self.with_bars_hidden(|| writeln!(Output::Error.open(), "gossip-cdn: {text}").ok());
     }
 
     /// Asks a yes-or-no question, blocks until the user answers, and returns whether the answer is
     /// yes. Returns false without asking if standard input is not a terminal.
     pub(crate) fn confirm(&self, question: &str) -> bool {
-        if !io::stdin().is_terminal() {
+        if !process::is_input_terminal() {
             return false;
         }
         let mut answer = String::new();
         let result = self.with_bars_hidden(|| {
-            write!(io::stderr(), "{question} [y/N] ")?;
-            io::stdin().read_line(&mut answer)
+            write!(Output::Error.open(), "{question} [y/N] ")?;
+            // A larger buffer would swallow the answer to the next question.
+            BufReader::with_capacity(1, process::input()).read_line(&mut answer)
         });
         result.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
     }
@@ -112,7 +114,7 @@ impl Screen {
 
 /// Returns whether standard output is a terminal.
 pub(crate) fn stdout_is_terminal() -> bool {
-    io::stdout().is_terminal()
+    Output::Standard.is_terminal()
 }
 
 /// A node's response, both parsed and as the original JSON. `--json` prints the original, so that

@@ -1,6 +1,6 @@
 //! The commands that create, list and revoke shared links: `share`, `share ls` and `share revoke`.
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::net::IpAddr;
 
 use awc::http::{Method, Uri};
@@ -10,6 +10,7 @@ use gossip_cdn_model::BlobId;
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_model::grant::link::LinkCredential;
 use gossip_cdn_model::grant::stored_link::LinkId;
+use gossip_cdn_platform::process;
 use gossip_cdn_schema::access::{LinkRequest, LinkResponse, LinksResponse, ShareResponse};
 use gossip_cdn_schema::keys;
 use gossip_cdn_schema::size::Size;
@@ -271,13 +272,13 @@ async fn create_stored_link(
 
 /// Prompts for a password on a terminal, or else reads it from standard input.
 fn read_password() -> Result<Secret, CommandError> {
-    let input = if io::stdin().is_terminal() {
+    let input = if process::is_input_terminal() {
         let terminal = Term::stderr();
         terminal
             .write_str("Password of the link (not shown): ")
             .and_then(|()| terminal.read_secure_line())
     } else {
-        io::read_to_string(io::stdin())
+        io::read_to_string(process::input())
     };
     let password = input
         .map_err(|error| CommandError::Failed(format!("cannot read the password: {error}")))?;

@@ -1,12 +1,12 @@
 //! Parses node addresses and blob references.
 
 use std::fmt;
-use std::net::{ToSocketAddrs as _, UdpSocket};
 use std::str::FromStr;
 
 use gossip_cdn_model::grant::link::PARAMETER;
 use gossip_cdn_model::member::is_base_url;
 use gossip_cdn_model::{BlobId, VersionId};
+use gossip_cdn_platform::net;
 use gossip_cdn_schema::keys;
 
 use crate::Error;
@@ -40,11 +40,7 @@ impl NodeUrl {
 
     /// Returns whether the host resolves to an address of this machine.
     pub fn is_on_this_machine(&self) -> bool {
-        let Ok(mut addresses) = self.host_and_port().to_socket_addrs() else {
-            return false;
-        };
-        // A socket can be bound only to an address of this machine.
-        addresses.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+        net::is_this_machine(&self.host_and_port())
     }
 }
 

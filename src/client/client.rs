@@ -13,23 +13,22 @@
 //!    outcome the node does not know (504) is never sent again, because it may still take effect.
 
 use std::cell::OnceCell;
-use std::fmt::Debug;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use actix_rt::net::ActixStream;
-use actix_service::Service;
-use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use awc::error::SendRequestError;
-use awc::http::{Method, StatusCode, Uri, header};
-use awc::{ClientRequest, ClientResponse, Connector, SendClientRequest};
+use awc::http::{Method, StatusCode, header};
+use awc::{ClientRequest, ClientResponse, SendClientRequest};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_platform::admin_key::AdminKey;
+use gossip_cdn_platform::http::{ClientSettings, Connector};
 use gossip_cdn_platform::{clock, tls};
 use gossip_cdn_schema::access::{CallerKind, CallerResponse};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rustls::ClientConfig;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -123,7 +122,7 @@ enum Channel {
 impl Client {
     /// Creates a client without a key.
     pub fn new(node: NodeUrl) -> Self {
-        let http = build_client(Connector::new().rustls_0_23(tls::trusted_here()));
+        let http = build_client(Connector::default(), Some(tls::trusted_here()));
         Self {
             http,
             node,
@@ -158,8 +157,7 @@ impl Client {
         if let Some(node) = AdminKey::node_of(&key.id) {
             self = self.with_fingerprint(Rc::new(OnceCell::from(node)))?;
         } else if !self.node.is_https() {
-            let connector = Connector::new().connector(connector::private());
-            self.channel = Channel::Private(build_client(connector));
+            self.channel = Channel::Private(build_client(connector::private(), None));
         }
         Ok(self.sending(key))
     }
@@ -169,9 +167,9 @@ impl Client {
     pub fn with_fingerprint(self, expected: ExpectedFingerprint) -> Result<Self, Error> {
         let seed = clock::entropy()
             .map_err(|error| Error::Failed(format!("cannot generate a TLS key: {error}")))?;
-        let connector = Connector::new().connector(connector::verified(expected, seed));
+        let connector = connector::verified(expected, seed);
         Ok(Self {
-            channel: Channel::Verified(build_client(connector)),
+            channel: Channel::Verified(build_client(connector, None)),
             ..self
         })
     }
@@ -441,26 +439,18 @@ impl Client {
 }
 
 /// Builds an HTTP client that uses `connector`, follows no redirects, and has no overall timeout.
-fn build_client<S, T>(connector: Connector<S>) -> awc::Client
-where
-    S: Service<ConnectInfo<Uri>, Response = Connection<Uri, T>, Error = ConnectError>
-        + Clone
-        + 'static,
-    T: ActixStream + Debug + 'static,
-{
-    awc::Client::builder()
-        .connector(
-            connector
-                .timeout(CONNECT_TIMEOUT)
-                .conn_keep_alive(KEEP_ALIVE),
-        )
-        .disable_timeout()
-        .disable_redirects()
-        .add_default_header((
-            header::USER_AGENT,
-            concat!("gossip-cdn/", env!("CARGO_PKG_VERSION")),
-        ))
-        .finish()
+/// It adds `tls` to the connections for `https` URLs.
+fn build_client(connector: Connector, tls: Option<Arc<ClientConfig>>) -> awc::Client {
+    let settings = ClientSettings {
+        connector,
+        tls,
+        connect_timeout: CONNECT_TIMEOUT,
+        response_timeout: None,
+        idle_timeout: KEEP_ALIVE,
+        user_agent: Some(concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"))),
+        ..ClientSettings::default()
+    };
+    settings.build()
 }
 
 /// Replaces the characters that could move a terminal's cursor, change its colours, or reverse the

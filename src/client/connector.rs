@@ -10,13 +10,10 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actix_service::{Service, fn_service};
-use actix_tls::connect::{self, ConnectError, ConnectInfo, Connection};
-use awc::http::Uri;
 use gossip_cdn_model::NodeId;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_platform::admin_key;
-use gossip_cdn_platform::net::Socket;
+use gossip_cdn_platform::http::{ConnectError, Connector, connect};
 use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_platform::tls::{self, OwnKey};
 use rustls::pki_types::ServerName;
@@ -25,9 +22,6 @@ use tokio_rustls::TlsConnector;
 /// The fingerprint of the TLS key that a node must prove. If the cell is empty, the first
 /// connection sets it.
 pub type ExpectedFingerprint = Rc<OnceCell<NodeId>>;
-
-/// What the connectors return.
-type Connected = Connection<Uri, Stream>;
 
 /// Why a connection was closed before the key was sent.
 #[derive(Debug, thiserror::Error)]
@@ -58,20 +52,15 @@ impl From<Unsafe> for ConnectError {
 
 /// Returns a connector without encryption, which connects only to this machine or to a private
 /// network.
-pub fn private()
--> impl Service<ConnectInfo<Uri>, Response = Connected, Error = ConnectError> + Clone {
-    let tcp = connect::Connector::default().service();
-    fn_service(move |to: ConnectInfo<Uri>| {
-        let connecting = tcp.call(to);
-        async move {
-            let (tcp, url) = connecting.await?.into_parts();
-            let ours = tcp.local_addr().map_err(ConnectError::Io)?.ip();
-            let theirs = tcp.peer_addr().map_err(ConnectError::Io)?.ip();
-            if is_near(ours, theirs) {
-                Ok(Connection::new(url, Stream::Plain(Socket::Tcp(tcp))))
-            } else {
-                Err(ConnectError::from(Unsafe::Plain))
-            }
+pub fn private() -> Connector {
+    Connector::new(async |url| {
+        let socket = connect(url).await?;
+        let ours = socket.local_addr().map_err(ConnectError::Io)?.ip();
+        let theirs = socket.peer_addr().map_err(ConnectError::Io)?.ip();
+        if is_near(ours, theirs) {
+            Ok(Stream::Plain(socket))
+        } else {
+            Err(ConnectError::from(Unsafe::Plain))
         }
     })
 }
@@ -88,38 +77,27 @@ fn is_near(ours: IpAddr, theirs: IpAddr) -> bool {
 /// Mutual TLS requires a key of the client too, so one is derived from `seed`. It grants no rights.
 ///
 /// If `expected` is still empty, the first connection stores the fingerprint of its server there.
-pub fn verified(
-    expected: ExpectedFingerprint,
-    seed: [u8; 32],
-) -> impl Service<ConnectInfo<Uri>, Response = Connected, Error = ConnectError> + Clone {
+pub fn verified(expected: ExpectedFingerprint, seed: [u8; 32]) -> Connector {
     let mut config = OwnKey::new(move || seed).client();
     config.alpn_protocols = vec![admin_key::PROTOCOL.to_vec()];
-    let tcp_connector = connect::Connector::default().service();
     let tls_connector = TlsConnector::from(Arc::new(config));
 
-    fn_service(move |to: ConnectInfo<Uri>| {
-        let connecting = tcp_connector.call(to);
-        let tls_connector = tls_connector.clone();
-        let expected = Rc::clone(&expected);
-        async move {
-            let (tcp, url) = connecting.await?.into_parts();
-            // Otherwise the first request waits for the acknowledgement of the handshake's last
-            // message.
-            tcp.set_nodelay(true).map_err(ConnectError::Io)?;
+    Connector::new(async move |url| {
+        let socket = connect(url).await?;
+        // Otherwise the first request waits for the acknowledgement of the handshake's last
+        // message.
+        socket.set_nodelay().map_err(ConnectError::Io)?;
 
-            // The handshake needs a server name, but only the fingerprint is checked.
-            let server_name = ServerName::from(tcp.peer_addr().map_err(ConnectError::Io)?.ip());
-            let secured = tls_connector
-                .connect(server_name, Socket::Tcp(tcp))
-                .await
-                .map_err(Unsafe::Unproven)?;
-            let stream = Stream::Tls(Box::new(secured.into()));
-            match tls::peer(&stream) {
-                Some(actual) if *expected.get_or_init(|| actual) == actual => {
-                    Ok(Connection::new(url, stream))
-                }
-                Some(_) | None => Err(ConnectError::from(Unsafe::AnotherNode)),
-            }
+        // The handshake needs a server name, but only the fingerprint is checked.
+        let server_name = ServerName::from(socket.peer_addr().map_err(ConnectError::Io)?.ip());
+        let secured = tls_connector
+            .connect(server_name, socket)
+            .await
+            .map_err(Unsafe::Unproven)?;
+        let stream = Stream::Tls(Box::new(secured.into()));
+        match tls::peer(&stream) {
+            Some(actual) if *expected.get_or_init(|| actual) == actual => Ok(stream),
+            Some(_) | None => Err(ConnectError::from(Unsafe::AnotherNode)),
         }
     })
 }

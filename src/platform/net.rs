@@ -90,6 +90,24 @@ pub async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
     spawn_blocking(move || host::current().resolve(&authority)).await?
 }
 
+/// Returns whether `authority`, which is `host:port`, resolves to an address of this machine.
+/// Blocks.
+pub fn is_this_machine(authority: &str) -> bool {
+    let addresses = match authority.parse() {
+        Ok(address) => vec![address],
+        Err(_) => host::current().resolve(authority).unwrap_or_default(),
+    };
+    addresses.into_iter().any(|address: SocketAddr| {
+        if host::is_simulated() {
+            let ip = address.ip().to_canonical();
+            return ip.is_loopback() || host::current().local_ip_towards(address) == Some(ip);
+        }
+        // A socket can be bound only to an address of this machine. The route would not tell,
+        // because the system reaches the second address of an interface from the first.
+        std::net::UdpSocket::bind((address.ip(), 0)).is_ok()
+    })
+}
+
 /// A connection without encryption.
 #[derive(Debug)]
 pub enum Socket {

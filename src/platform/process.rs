@@ -2,6 +2,9 @@
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Read, Write};
+use std::path::PathBuf;
+
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::host;
 
@@ -49,4 +52,24 @@ pub fn variables() -> Vec<(OsString, OsString)> {
 pub fn variable(name: &str) -> Option<OsString> {
     let (_, value) = variables().into_iter().find(|(key, _)| key == name)?;
     Some(value)
+}
+
+/// Returns the folder for temporary files: the one in `TMPDIR`, or else that of the system.
+pub fn temp_dir() -> PathBuf {
+    variable("TMPDIR").map_or_else(std::env::temp_dir, PathBuf::from)
+}
+
+/// Waits for the next Ctrl-C (SIGINT).
+pub async fn interrupt() -> io::Result<()> {
+    // A process that waited for all stop signals would no longer be ended by SIGTERM.
+    if !host::is_simulated() {
+        signal(SignalKind::interrupt())?.recv().await;
+        return Ok(());
+    }
+    loop {
+        let next_signal = host::current().stop_signal()?;
+        if next_signal.await == "SIGINT" {
+            return Ok(());
+        }
+    }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use age::secrecy::SecretString;
 use age::{Recipient, pq, x25519};
 use gossip_cdn_model::ContentHash;
+use gossip_cdn_platform::process;
 use gossip_cdn_schema::backup::{Frame, Manifest};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::StatusResponse;
@@ -177,7 +178,7 @@ fn parse_recipient(key: &str) -> Option<Box<dyn Recipient>> {
 /// two runs on this machine from removing each other's objects.
 fn lock(name: &str) -> Result<File, CommandError> {
     let hash = ContentHash::of(name.as_bytes()).to_string();
-    let path = std::env::temp_dir().join(format!("gossip-cdn-backup-{hash:.16}.lock"));
+    let path = process::temp_dir().join(format!("gossip-cdn-backup-{hash:.16}.lock"));
     let file = File::create_new(&path)
         .or_else(|_| File::open(&path))
         .map_err(|error| CommandError::of_file("use", &path, &error))?;

@@ -1,9 +1,10 @@
 //! The `login` and `logout` commands.
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 
 use clap::Args;
 use console::Term;
+use gossip_cdn_platform::process;
 use gossip_cdn_schema::access::CallerResponse;
 
 use crate::Outcome;
@@ -100,10 +101,10 @@ pub(crate) fn logout(screen: &Screen, arguments: LogoutArgs) -> Outcome {
 
 /// Reads an access key from the terminal, or else from standard input.
 pub(crate) fn read_key() -> Result<Key, CommandError> {
-    let input = if io::stdin().is_terminal() {
+    let input = if process::is_input_terminal() {
         prompt_for_key()
     } else {
-        io::read_to_string(io::stdin())
+        io::read_to_string(process::input())
     };
     let text =
         input.map_err(|error| CommandError::Failed(format!("cannot read the key: {error}")))?;

@@ -5,10 +5,9 @@
 //! 2. Only what was listed is deleted. A file that has been added or has got other content since
 //!    then stays.
 
-use std::io::{self, IsTerminal as _};
-
 use awc::http::{Method, header};
 use futures_util::future::join_all;
+use gossip_cdn_platform::process;
 use gossip_cdn_schema::buckets::{Consistency, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::plural::counted;
@@ -98,7 +97,7 @@ impl Deletion {
             deletion.files.extend(selected);
         }
 
-        if consent == Consent::Ask && !deletion.files.is_empty() && io::stdin().is_terminal() {
+        if consent == Consent::Ask && !deletion.files.is_empty() && process::is_input_terminal() {
             deletion.ask_user(screen)?;
         }
         Ok(deletion)

@@ -118,7 +118,7 @@ impl Build {
     /// Adds all files below the root that are not hidden, and checks each subfolder for the rule
     /// files of other servers.
     fn add_folder(&mut self) -> Result<(), Error> {
-        let entries = WalkDir::new(&self.root).into_iter();
+        let entries = WalkDir::new(&self.root).sort_by_file_name().into_iter();
         for entry in entries.filter_entry(|entry| !is_hidden(entry)) {
             let entry =
                 entry.map_err(|error| Error::Failed(format!("cannot read the folder: {error}")))?;

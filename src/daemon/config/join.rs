@@ -2,6 +2,7 @@
 
 use std::io;
 
+use gossip_cdn_platform::process;
 use gossip_cdn_protocol::model::admission::{FORMAT, Invitation};
 
 use super::ConfigError;
@@ -36,7 +37,7 @@ pub(super) fn read(given: &str) -> Result<Invitation, ConfigError> {
                 "--join has a network secret: use GOSSIP_CDN_SECRET".into(),
             ));
         }
-        None if given == "-" => io::read_to_string(io::stdin()).map_err(unreadable)?,
+        None if given == "-" => io::read_to_string(process::input()).map_err(unreadable)?,
         None => std::fs::read_to_string(given).map_err(unreadable)?,
     };
 

@@ -1,6 +1,7 @@
 //! Parses `--remote-tier`, the URL of an external object store (the remote tier), and reads its
 //! credentials from the environment.
 
+use gossip_cdn_platform::process;
 use gossip_cdn_protocol::model::grant::Secret;
 
 use super::ConfigError;
@@ -81,7 +82,7 @@ impl RemoteTierConfig {
 /// Returns the environment variables that configure `provider`, except any that are not Unicode.
 fn read_variables(provider: Provider) -> Vec<(String, Secret)> {
     let mut variables = Vec::new();
-    for (name, value) in std::env::vars_os() {
+    for (name, value) in process::variables() {
         let (Ok(name), Ok(value)) = (name.into_string(), value.into_string()) else {
             continue;
         };

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use gossip_cdn_platform::admin_key::AdminKey;
+use gossip_cdn_platform::process;
 use gossip_cdn_protocol::model::grant::{KeyId, Secret};
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, RootKey};
 
@@ -59,7 +60,7 @@ pub(super) struct KeyVariables {
 impl KeyVariables {
     /// Reads the variables from the environment of this process.
     pub(super) fn read() -> Self {
-        let environment = std::env::vars_os().map(|(name, value)| {
+        let environment = process::variables().into_iter().map(|(name, value)| {
             let name = name.to_string_lossy().into_owned();
             (name, value.to_string_lossy().into_owned())
         });

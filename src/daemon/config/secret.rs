@@ -4,9 +4,9 @@
 //! No flag carries a secret, because other users of the machine can read the arguments of a
 //! process.
 
-use std::ffi::OsString;
 use std::path::Path;
 
+use gossip_cdn_platform::process;
 use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_schema::setup::Setup;
@@ -45,17 +45,11 @@ fn read_current_and_old() -> Result<[Option<Secret>; 2], ConfigError> {
     Ok([read_variable(SECRET)?, read_variable(OLD_SECRET)?])
 }
 
-/// Returns the value of an environment variable.
-fn environment_variable(name: &str) -> Option<OsString> {
-    let (_, value) = std::env::vars_os().find(|(key, _)| key == name)?;
-    Some(value)
-}
-
 /// Returns the value of the variable `name`, or the content of the file that the variable
 /// `<name>_FILE` names. An empty variable counts as not set.
 pub(super) fn read_variable(name: &str) -> Result<Option<Secret>, ConfigError> {
-    let value = environment_variable(name).filter(|value| !value.is_empty());
-    let path = environment_variable(&format!("{name}_FILE")).filter(|path| !path.is_empty());
+    let value = process::variable(name).filter(|value| !value.is_empty());
+    let path = process::variable(&format!("{name}_FILE")).filter(|path| !path.is_empty());
     match (value, path) {
         (None, None) => Ok(None),
         (Some(value), None) => Ok(Some(Secret::new(value.to_string_lossy().into_owned()))),
@@ -124,7 +118,7 @@ fn parse(name: &str, value: Option<Secret>) -> Result<Option<NetworkSecret>, Con
 
 /// Reads the file of `--apply`, and the secrets that it names.
 pub(super) fn read_setup(file: &Path) -> Result<Setup, ConfigError> {
-    let variable = |name: &str| environment_variable(name)?.into_string().ok();
+    let variable = |name: &str| process::variable(name)?.into_string().ok();
     gossip_cdn_client::setup::read(file, &variable)
         .map_err(|error| ConfigError(format!("--apply: {error}")))
 }
