@@ -2,10 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use crate::host;
+use crate::{host, threads};
 
 /// What is about to be done to a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +25,9 @@ pub struct Space {
     pub free: u64,
 }
 
+/// A value that changes when a folder is replaced, or gains or loses a subfolder.
+pub type Fingerprint = [i128; 4];
+
 /// Fails if a test has made the disk of `path` fail. Call this before each access to a file.
 pub fn before_access(path: &Path, access: Access) -> io::Result<()> {
     host::current().before_access(path, access)
@@ -39,6 +42,46 @@ pub fn space(path: &Path) -> io::Result<Space> {
 /// did. Never waits for the disk.
 pub fn fill_if_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
     host::current().fill_if_cached(file, offset, buffer)
+}
+
+/// Returns whether the host is a simulated machine, whose runs must not depend on the real file
+/// system's times, devices, inode numbers or allocation.
+fn is_simulated() -> bool {
+    threads::processors().is_none()
+}
+
+/// Returns the fingerprint of a folder. On a simulated machine it is only the number of entries.
+pub fn fingerprint(folder: &Path) -> io::Result<Fingerprint> {
+    if is_simulated() {
+        let entries = fs::read_dir(folder)?.count();
+        return Ok([i128::try_from(entries).unwrap_or(i128::MAX), 0, 0, 0]);
+    }
+    let metadata = folder.metadata()?;
+    Ok([
+        metadata.ino().into(),
+        metadata.nlink().into(),
+        metadata.ctime().into(),
+        metadata.ctime_nsec().into(),
+    ])
+}
+
+/// Returns the bytes that a file takes on its disk. Its holes count only on a simulated machine.
+pub fn allocated_bytes(path: &Path) -> io::Result<u64> {
+    let metadata = path.metadata()?;
+    if is_simulated() {
+        return Ok(metadata.len());
+    }
+    // The operating system counts in units of 512 bytes.
+    Ok(metadata.blocks().saturating_mul(512))
+}
+
+/// Returns whether `path` is on the same file system as `folder`. On a simulated machine, that
+/// holds only if it is inside `folder`, and nothing is on the root file system.
+pub fn is_on_file_system_of(path: &Path, folder: &Path) -> io::Result<bool> {
+    if is_simulated() {
+        return Ok(folder != Path::new("/") && path.starts_with(folder));
+    }
+    Ok(path.metadata()?.dev() == folder.metadata()?.dev())
 }
 
 /// Replaces or creates `path` as a file with these bytes that only this user can read. Returns the

@@ -183,6 +183,9 @@ pub(super) struct Folder {
     /// The folder as a place for block files.
     pub(super) disk: Arc<Disk>,
     pub(super) faults: Faults,
+    /// Held while a file that was [set aside](set_aside) is adopted, so that no other transfer
+    /// fetches it meanwhile.
+    adopting: tokio::sync::Mutex<()>,
     /// Closing this file releases the lock.
     _lock: File,
 }
@@ -202,6 +205,7 @@ impl Folder {
             dir: dir.to_owned(),
             disk: Disk::of_folder(dir, faults.clone()),
             faults,
+            adopting: tokio::sync::Mutex::default(),
             _lock: lock,
         };
         at(dir, folder.disk.prepare())?;

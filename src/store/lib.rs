@@ -102,6 +102,7 @@ pub use disks::{
 use folder::Folder;
 use folder::faults::Faults;
 pub use folder::{OpenError, checked_json, make_dir};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::log::outcome::PinChange;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
@@ -741,6 +742,26 @@ impl Shared {
             }
         }
         rows
+    }
+
+    /// Runs `work` as a blocking job, and waits for its result.
+    async fn run_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Arc<Self>) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let shared = Arc::clone(self);
+        spawn_blocking(move || work(&shared)).await?
+    }
+
+    /// Runs `read`, which uses the database, as a blocking job, and waits for its result.
+    async fn run_reading<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Arc<Self>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let shared = Arc::clone(self);
+        spawn_blocking(move || reading(|| read(&shared)))
+            .await
+            .map_err(|error| StoreError(error.to_string()))?
     }
 
     /// Returns a snapshot of everything that is committed.

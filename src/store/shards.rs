@@ -26,9 +26,9 @@ use gossip_cdn_protocol::wire::Inventory;
 use gossip_cdn_protocol::{Block, ContentHash, Store as _, StoreError};
 use quick_cache::sync::Cache;
 use redb::Error;
-use tokio::runtime::Handle;
 
 use self::striping::{LABEL, Stripe, Striping};
+use crate::disks::file::DiskFile;
 use crate::view::View;
 use crate::writer::queue::Request;
 use crate::{BlockReader, Shared, Store, Stored, reading, tables};
@@ -245,23 +245,40 @@ impl Store {
     }
 }
 
-/// Examines `file`, which an earlier database has stored under `hash`, and which has `length`
-/// bytes. If it ends in the label of a shard that is needed, lists it in the database as a lost
-/// shard, and returns true. The file counts as stored only once it has matched its hash. Blocks the
-/// thread.
-pub(crate) fn list_by_label(
+/// Examines the file that `open` returns, which an earlier database has stored under `hash`. If it
+/// ends in the label of a shard that is needed, lists it in the database as a lost shard, and
+/// returns true. The file counts as stored only once it has matched its hash.
+pub(crate) async fn list_by_label(
     shared: &Arc<Shared>,
     hash: ContentHash,
-    file: &dyn ReadAt,
-    length: u64,
+    open: impl FnOnce() -> io::Result<Option<DiskFile>> + Send + 'static,
 ) -> io::Result<bool> {
-    let Some(label_offset) = length.checked_sub(LABEL as u64) else {
+    let examination = shared.run_blocking(move |shared| match open()? {
+        Some(file) => row_from_label(shared, hash, &file),
+        None => Ok(None),
+    });
+    let Some(row) = examination.await? else {
         return Ok(false);
+    };
+    let commit = shared.queue.ask(|reply| Request::Shard(row, reply));
+    commit.await.map_err(io::Error::other)?;
+    Ok(true)
+}
+
+/// Returns the row for `file`, whose name is `hash`, if it ends in the label of a shard that is
+/// needed. Blocks the thread.
+fn row_from_label(
+    shared: &Shared,
+    hash: ContentHash,
+    file: &DiskFile,
+) -> io::Result<Option<ShardRow>> {
+    let Some(label_offset) = file.length()?.checked_sub(LABEL as u64) else {
+        return Ok(None);
     };
     let mut label = [0; LABEL];
     file.read_exact_at(label_offset, &mut label)?;
     let Some((block, shard)) = striping::read_label(&label) else {
-        return Ok(false);
+        return Ok(None);
     };
 
     let is_needed = reading(|| {
@@ -276,18 +293,13 @@ pub(crate) fn list_by_label(
     })
     .map_err(io::Error::other)?;
     if !is_needed {
-        return Ok(false);
+        return Ok(None);
     }
 
-    let row = ShardRow {
+    Ok(Some(ShardRow {
         block,
         shard,
         file: hash,
         hashes: Vec::new(),
-    };
-    let commit = shared.queue.ask(|reply| Request::Shard(row, reply));
-    Handle::current()
-        .block_on(commit)
-        .map_err(io::Error::other)?;
-    Ok(true)
+    }))
 }

@@ -1,12 +1,10 @@
 //! Starts what runs behind a node's HTTP server: the store's writer, the protocol core, and the
 //! thread of the background jobs.
 
-use std::io;
 use std::path::Path;
 
 use actix_rt::Arbiter;
 use gossip_cdn_platform::clock::{self, Clock};
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::admission::{Credentials, NodeCredentials};
 use gossip_cdn_protocol::{NetworkId, Node, PublicKey, StoreError, node};
 use gossip_cdn_runtime::driver::{self, Driver, Handle, Inbox};
@@ -55,10 +53,8 @@ impl Backend {
 
         // Import from a damaged database that was set aside, if there is one. This needs the
         // writer, and must precede the start of the protocol core.
-        let importing = store.clone();
-        spawn_blocking(move || importing.import_set_aside())
+        Box::pin(store.import_set_aside())
             .await
-            .map_err(io::Error::other)?
             .map_err(StartError::Unreadable)?;
 
         let (driver, inbox) = driver::channel(store.clone());

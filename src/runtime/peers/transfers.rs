@@ -437,17 +437,13 @@ async fn fetch_large(
 ) -> Result<(), FetchError> {
     let store = shards.store.clone();
     let Missing { hash, size, .. } = missing.clone();
-    // Both calls block. `adopt` looks for the whole block among files that the database does not
-    // list, and `incoming` reads what an earlier transfer has left of it.
-    let incoming = spawn_blocking(move || {
-        if store.adopt(hash) {
-            return None;
-        }
-        Some(store.incoming(hash, size))
-    });
-    let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else {
+    // The whole block may be among the files that the database does not list.
+    if store.adopt(hash).await {
         return Ok(());
-    };
+    }
+    // This reads what an earlier transfer has left of the block.
+    let incoming = spawn_blocking(move || store.incoming(hash, size));
+    let incoming = incoming.await.map_err(|_| FetchError::Local)?;
     let incoming = incoming.map_err(|error| local(missing, &error))?;
     incoming.comes_from(route.holder.id);
 

@@ -69,7 +69,7 @@ pub fn setting(disk: &DiskArgument) -> DiskSetting {
 pub async fn release_inherited_files(store: Store, driver: Handle) {
     until(&driver, |node, _| node.has_all_records()).await;
     store.on_all_records();
-    drop(spawn_blocking(move || store.adopt_shards()).await);
+    store.adopt_shards().await;
 }
 
 /// Converts the store's report on a disk to the disk's path and its entry in the API's response.

@@ -16,15 +16,13 @@
 //!    hold for a file that has failed a read or a check before.
 
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt as _;
-use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_platform::file::{self, Fingerprint};
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
-use tokio::runtime::Handle;
 
 use super::damage::{Evidence, SuspectRow};
 use super::guards::BlockGuard;
@@ -41,9 +39,6 @@ use crate::{INLINE_MAX, Shared, reading, shards, tables};
 const SAMPLED: usize = 64;
 /// Most blocks that one commit marks as damaged or deletes as strays.
 pub(crate) const AT_ONCE: usize = 1024;
-
-/// A value that changes when a folder of blocks is replaced or loses a shelf.
-pub(crate) type Fingerprint = [i128; 4];
 
 /// How a shelf differs from the database.
 #[derive(Default)]
@@ -256,32 +251,46 @@ fn has_tree(disk: &Arc<Disk>, hash: ContentHash, outboard: &[u8]) -> bool {
     file.read_exact_at(0, &mut stored).is_ok() && stored == outboard
 }
 
+/// Runs [`adopt_file`] as a blocking job.
+async fn prepare_adoption(
+    shared: &Arc<Shared>,
+    disk: &Arc<Disk>,
+    hash: ContentHash,
+) -> io::Result<Option<BlockRow>> {
+    let disk = Arc::clone(disk);
+    shared
+        .run_blocking(move |shared| adopt_file(shared, &disk, hash))
+        .await
+}
+
 /// Makes a file on `disk` this node's copy of a block as in [`adopt_file`], and waits for the
 /// commit. Does nothing if there is no such file.
-pub(crate) fn adopt_and_commit(
+pub(crate) async fn adopt_and_commit(
     shared: &Arc<Shared>,
     disk: &Arc<Disk>,
     hash: ContentHash,
 ) -> io::Result<()> {
-    let Some(row) = adopt_file(shared, disk, hash)? else {
+    let Some(row) = prepare_adoption(shared, disk, hash).await? else {
         return Ok(());
     };
     let commit = shared.queue.ask(|reply| Request::Block(row, Some(reply)));
-    Handle::current().block_on(commit).map_err(io::Error::other)
+    commit.await.map_err(io::Error::other)
 }
 
 /// Compares all files of a disk with the database of a running store. Reports the files that are
 /// gone, deletes those that nothing needs, and adopts those of missing blocks. After an error, the
-/// check must be repeated. Blocks the thread.
-pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
+/// check must be repeated.
+pub(crate) async fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     let mut to_adopt = Vec::new();
     // An error that concerns only one file does not stop the check.
     let mut result = Ok(());
 
     for byte in 0..=u8::MAX {
-        let differences = reading(|| compare(shared, disk, byte))?;
+        let compared = Arc::clone(disk);
+        let comparison = shared.run_reading(move |shared| compare(shared, &compared, byte));
+        let differences = comparison.await?;
         for gone in differences.gone.chunks(AT_ONCE) {
-            report_damage(shared, gone)?;
+            report_damage(shared, gone).await?;
         }
         to_adopt.extend(differences.incomplete);
 
@@ -289,7 +298,7 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
         let mut strays = differences.strays;
         if disk.was_inherited() {
             for hash in std::mem::take(&mut strays) {
-                match list_as_shard(shared, disk, hash) {
+                match list_as_shard(shared, disk, hash).await {
                     Ok(true) => to_adopt.push(hash),
                     Ok(false) => strays.push(hash),
                     // The file stays until a later check can read its label.
@@ -302,7 +311,7 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
         // start, so an operator has copied this file here, and its record may still come.
         if shared.disks.has_further() && !disk.is_inherited() {
             disk.chores.lock().strays.extend(strays);
-            upkeep::delete_strays(shared, disk)?;
+            upkeep::delete_strays(shared, disk).await?;
         }
     }
 
@@ -310,26 +319,23 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
         if shared.queue.is_closed() || !disk.is_online() {
             break;
         }
-        match adopt_file(shared, disk, hash) {
+        match prepare_adoption(shared, disk, hash).await {
             Ok(None) => {}
-            Ok(Some(row)) => {
-                Handle::current().block_on(shared.queue.send(Request::Block(row, None)))?;
-            }
+            Ok(Some(row)) => shared.queue.send(Request::Block(row, None)).await?,
             Err(error) => {
-                let kept = keep_as_suspect(shared, disk, hash, error);
+                let kept = keep_as_suspect(shared, disk, hash, error).await;
                 result = result.and(kept);
             }
         }
     }
-    wait_for_commit(shared)?;
+    wait_for_commit(shared).await?;
     result.map_err(|error| StoreError(error.to_string()))
 }
 
 /// Lists the file of a missing block as a suspect, a damaged copy that is kept for later checks,
 /// after [`adopt_file`] has failed with `error`. Returns `error` if that is not the file's fault.
-/// Blocks the thread.
-pub(crate) fn keep_as_suspect(
-    shared: &Shared,
+pub(crate) async fn keep_as_suspect(
+    shared: &Arc<Shared>,
     disk: &Arc<Disk>,
     hash: ContentHash,
     error: io::Error,
@@ -342,12 +348,17 @@ pub(crate) fn keep_as_suspect(
     let Some(cause) = cause_of(&error) else {
         return Err(error);
     };
-    let Some(file) = disk.open(disk.block(hash))? else {
+    let measured = Arc::clone(disk);
+    let measure = shared.run_blocking(move |_| {
+        let file = measured.open(measured.block(hash))?;
+        file.map(|file| file.length()).transpose()
+    });
+    let Some(size) = measure.await? else {
         return Ok(());
     };
 
     let suspect = SuspectRow {
-        size: file.length()?,
+        size,
         location: shared.disks.locate(disk),
         object: None,
         // Never store the cause `Offline`, with which the file would later be accepted without
@@ -359,28 +370,37 @@ pub(crate) fn keep_as_suspect(
     if suspect.size <= INLINE_MAX as u64 {
         return Ok(());
     }
-    report_damage(shared, &[(hash, Evidence::Unlisted(suspect))]).map_err(io::Error::other)
+    report_damage(shared, &[(hash, Evidence::Unlisted(suspect))])
+        .await
+        .map_err(io::Error::other)
 }
 
 /// Lists an unknown file in the database as a shard, if its label shows it to be a shard of a
 /// needed block. Returns whether it did.
-fn list_as_shard(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<bool> {
-    let Some(file) = disk.open(disk.block(hash))? else {
-        return Ok(false);
-    };
-    shards::list_by_label(shared, hash, &file, file.length()?)
+async fn list_as_shard(
+    shared: &Arc<Shared>,
+    disk: &Arc<Disk>,
+    hash: ContentHash,
+) -> io::Result<bool> {
+    let disk = Arc::clone(disk);
+    shards::list_by_label(shared, hash, move || disk.open(disk.block(hash))).await
 }
 
 /// Reports all blocks on a disk that is offline or unknown, so that they no longer count as stored.
-/// Stops early if the disk returns. Blocks the thread.
-pub(crate) fn report_absent_disk(shared: &Shared, disk: DiskId) -> Result<(), StoreError> {
+/// Stops early if the disk returns.
+pub(crate) async fn report_absent_disk(
+    shared: &Arc<Shared>,
+    disk: DiskId,
+) -> Result<(), StoreError> {
     for byte in 0..=u8::MAX {
         if shared.online_disk(disk).is_some() {
             break;
         }
-        let reports = reading(|| reports_for_shelf(shared, disk, byte))?;
+        let reports = shared
+            .run_reading(move |shared| reports_for_shelf(shared, disk, byte))
+            .await?;
         for batch in reports.chunks(AT_ONCE) {
-            report_damage(shared, batch)?;
+            report_damage(shared, batch).await?;
         }
     }
     Ok(())
@@ -407,28 +427,24 @@ fn reports_for_shelf(
 }
 
 /// Reports damaged copies to the writer, and waits for the commit that handles them.
-fn report_damage(shared: &Shared, reports: &[(ContentHash, Evidence)]) -> Result<(), StoreError> {
+async fn report_damage(
+    shared: &Shared,
+    reports: &[(ContentHash, Evidence)],
+) -> Result<(), StoreError> {
     for (hash, evidence) in reports {
         shared.note_damage(*hash, evidence.clone());
     }
-    wait_for_commit(shared)
+    wait_for_commit(shared).await
 }
 
-fn wait_for_commit(shared: &Shared) -> Result<(), StoreError> {
-    Handle::current().block_on(shared.queue.ask(Request::Evict))
+async fn wait_for_commit(shared: &Shared) -> Result<(), StoreError> {
+    shared.queue.ask(Request::Evict).await
 }
 
-/// Returns metadata of a disk's folder of blocks that changes when the folder is replaced, or gains
-/// or loses a subfolder.
+/// Returns the fingerprint of a disk's folder of blocks. Blocks the thread.
 pub(crate) fn fingerprint(disk: &Arc<Disk>) -> io::Result<Fingerprint> {
     let path = disk.blocks();
-    let folder = disk.run(move || path.metadata())?;
-    Ok([
-        folder.ino().into(),
-        folder.nlink().into(),
-        folder.ctime().into(),
-        folder.ctime_nsec().into(),
-    ])
+    disk.run(move || file::fingerprint(&path))
 }
 
 #[cfg(test)]
@@ -455,11 +471,8 @@ mod tests {
     }
 
     async fn run_check(fixture: &Fixture) {
-        let shared = Arc::clone(&fixture.store.shared);
-        spawn_blocking(move || check(&shared, &shared.folder.disk))
-            .await
-            .unwrap()
-            .unwrap();
+        let shared = &fixture.store.shared;
+        check(shared, &shared.folder.disk).await.unwrap();
     }
 
     fn held(fixture: &Fixture, all: &[Vec<u8>; 3]) -> [bool; 3] {

@@ -17,12 +17,11 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_platform::file;
 use gossip_cdn_protocol::StoreError;
 use parking_lot::Mutex;
 use redb::{Builder, Error, StorageBackend};
@@ -31,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use super::overlay::Overlay;
 use crate::folder::punch_hole;
 use crate::writer::queue::Request;
-use crate::{INLINE_MAX, Shared, Store, reading, tables};
+use crate::{INLINE_MAX, Shared, Store, tables};
 
 /// Bytes of a page.
 const PAGE: u64 = super::checked::PAGE as u64;
@@ -44,6 +43,8 @@ const MIN_FREED: u64 = 2 << 20;
 const WORTHWHILE: u64 = 8;
 /// How often to look whether a trim is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to look whether the readers of earlier commits have finished.
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause after a trim is so many times as long as the trim.
 const PAUSE_FACTOR: u32 = 4;
 /// The pause after a trim that failed.
@@ -184,10 +185,9 @@ impl Trimmer {
     /// Trims the database whenever a trim is due. Runs until its runtime ends, or until the file
     /// system turns out not to support holes.
     pub async fn run(mut self) {
-        let shared = Arc::clone(&self.store.shared);
-        let estimate = spawn_blocking(move || reading(|| freed_earlier(&shared))).await;
-        if let Ok(Ok(freed)) = estimate {
-            self.store.shared.freed.fetch_add(freed, Ordering::Relaxed);
+        let shared = &self.store.shared;
+        if let Ok(freed) = shared.run_reading(|shared| freed_earlier(shared)).await {
+            shared.freed.fetch_add(freed, Ordering::Relaxed);
         }
 
         loop {
@@ -256,21 +256,23 @@ async fn mark_and_sweep(shared: &Arc<Shared>) -> Result<bool, StoreError> {
     // `mark_last_commit` marks.
     shared.queue.ask(Request::Checkpoint).await?;
 
-    let shared = Arc::clone(shared);
-    let task = spawn_blocking(move || {
-        reading(|| {
-            let length = mark_last_commit(&shared)?;
-            Ok(sweep(&shared, length)?)
-        })
-    });
-    task.await.map_err(|error| StoreError(error.to_string()))?
+    let length = shared
+        .run_reading(|shared| mark_last_commit(shared))
+        .await?;
+
+    // A reader of an earlier commit may still need pages that have no mark.
+    let readers = shared.recent.current_readers();
+    while readers.strong_count() > 0 && !shared.database.marks.is_cancelled() {
+        sleep(READER_POLL_INTERVAL).await;
+    }
+    shared
+        .run_reading(move |shared| Ok(sweep(shared, length)?))
+        .await
 }
 
 /// Returns the bytes that the database takes on the disk, not counting its holes.
 fn allocated_bytes(shared: &Shared) -> io::Result<u64> {
-    let metadata = shared.folder.database().metadata()?;
-    // The operating system counts in units of 512 bytes.
-    Ok(metadata.blocks().saturating_mul(512))
+    file::allocated_bytes(&shared.folder.database())
 }
 
 /// Estimates how many bytes were freed, but not trimmed, before this start: those that the database
@@ -327,15 +329,10 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
     Ok(length)
 }
 
-/// Punches holes for the unmarked pages in the first `length` bytes of the database, once no reader
-/// of an earlier commit is left. Returns false if the file system cannot punch holes.
+/// Punches holes for the unmarked pages in the first `length` bytes of the database. No reader of
+/// an earlier commit may be left. Returns false if the file system cannot punch holes.
 fn sweep(shared: &Shared, length: u64) -> io::Result<bool> {
     let marks = &shared.database.marks;
-    let readers = shared.recent.current_readers();
-    while readers.strong_count() > 0 && !marks.is_cancelled() {
-        std::thread::sleep(Duration::from_millis(10));
-    }
-
     let file = OpenOptions::new()
         .write(true)
         .open(shared.folder.database())?;

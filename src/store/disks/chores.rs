@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use gossip_cdn_platform::file::Fingerprint;
 use gossip_cdn_protocol::ContentHash;
 use tokio::time::Instant;
-
-use crate::blocks::presence::Fingerprint;
 
 /// The work that waits for a disk's next turn.
 pub(crate) struct Chores {
@@ -34,6 +33,17 @@ impl Default for Chores {
 }
 
 impl Chores {
+    /// Takes the fingerprint of the last comparison with the database. Returns `None` if there is
+    /// none, or if another comparison was requested.
+    pub(super) fn take_fingerprint(&mut self) -> Option<Fingerprint> {
+        let fingerprint = self.fingerprint.take();
+        if std::mem::take(&mut self.needs_check) {
+            self.is_checked = false;
+            return None;
+        }
+        fingerprint
+    }
+
     /// Returns the chores of a disk that has just come online, with these unfinished transfers.
     pub(super) fn after_outage(partials: Vec<PathBuf>) -> Self {
         Self {

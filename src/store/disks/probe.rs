@@ -15,10 +15,12 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+use gossip_cdn_platform::file::is_on_file_system_of;
 
 use super::Owner;
 use super::chores::Chores;
@@ -42,14 +44,17 @@ pub(super) struct ProbeContext {
 
 impl Shared {
     /// Degrades the store if work on the data folder has failed, and a test read of its device
-    /// fails too. Blocks the thread.
-    pub(super) fn probe_data_folder(&self) {
-        let disk = &self.folder.disk;
-        let needs_test = std::mem::take(&mut disk.condition.lock().needs_device_test);
+    /// fails too.
+    pub(super) async fn probe_data_folder(self: &Arc<Self>) {
+        let needs_test = std::mem::take(&mut self.folder.disk.condition.lock().needs_device_test);
         if !needs_test {
             return;
         }
-        let Err(error) = disk.try_reading(&format_file_path(&self.folder.dir)) else {
+        let test = self.run_blocking(|shared| {
+            let folder = &shared.folder;
+            folder.disk.try_reading(&format_file_path(&folder.dir))
+        });
+        let Err(error) = test.await else {
             return;
         };
 
@@ -300,9 +305,8 @@ impl Disk {
     /// Marks the disk as online, and notes which file system it is on. `lock` is its locked lock
     /// file.
     fn go_online(&self, lock: File, node: &ProbeContext) -> io::Result<()> {
-        let device = lock.metadata()?.dev();
-        let is_shared = device == node.data_folder.metadata()?.dev();
-        let is_on_root_device = device == Path::new("/").metadata()?.dev();
+        let is_shared = is_on_file_system_of(&self.root, &node.data_folder)?;
+        let is_on_root_device = is_on_file_system_of(&self.root, Path::new("/"))?;
         // A path on the root file system may be a mount point whose disk is not mounted, unless it
         // is inside the data folder.
         let is_on_root = is_on_root_device

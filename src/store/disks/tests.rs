@@ -511,7 +511,7 @@ async fn an_empty_data_folder_deletes_no_file_of_its_disks_until_it_has_taken_th
     machine.name(0, &all[0]).await;
     let store = machine.store().clone();
     let hash = ContentHash::of(&all[0]);
-    assert!(spawn_blocking(move || store.adopt(hash)).await.unwrap());
+    assert!(store.adopt(hash).await);
     machine.name(1, &all[1]).await;
     machine.store().on_all_records();
     let twice = machine.put(7, LARGE).await;

@@ -14,9 +14,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_platform::file::Fingerprint;
+use gossip_cdn_platform::threads::spawn;
 use gossip_cdn_protocol::{ContentHash, StoreError};
-use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ use super::spill::Spill;
 use crate::blocks::tree::TREELESS_MAX;
 use crate::blocks::{self, presence};
 use crate::writer::queue::{BlockRow, Request};
-use crate::{BlockReader, Shared, Store, reading, tables};
+use crate::{BlockReader, Shared, Store, tables};
 
 /// The pause between two turns of a disk.
 const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 1000 });
@@ -53,10 +53,9 @@ impl Store {
                 }
                 disk.start_probe(shared.probe_context());
                 if self.degraded().is_none() {
-                    let shared = Arc::clone(shared);
-                    turns.entry(disk.id).or_insert_with(|| {
-                        spawn_blocking(move || take_turn(&shared, &disk, sampled_byte))
-                    });
+                    turns
+                        .entry(disk.id)
+                        .or_insert_with(|| start_turn(Arc::clone(shared), disk, sampled_byte));
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -64,18 +63,23 @@ impl Store {
     }
 }
 
+/// Starts the task that takes one turn for a disk.
+fn start_turn(shared: Arc<Shared>, disk: Arc<Disk>, sampled_byte: u8) -> JoinHandle<()> {
+    spawn(async move { take_turn(&shared, &disk, sampled_byte).await })
+}
+
 /// Does one round of background work for a disk. After an error, the disk's chores pause for
 /// [`RETRY_DELAY`]. `sampled_byte` selects the file whose presence is tested.
-fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) {
+async fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) {
     if !disk.is_further() {
-        shared.probe_data_folder();
+        shared.probe_data_folder().await;
     }
     let retry_at = disk.chores.lock().retry_at;
     let are_chores_due = retry_at.is_none_or(|time| time <= Instant::now());
 
-    let mut result = report_absent_disks(shared, disk);
+    let mut result = report_absent_disks(shared, disk).await;
     if result.is_ok() && are_chores_due && disk.is_online() {
-        result = do_chores(shared, disk, sampled_byte);
+        result = do_chores(shared, disk, sampled_byte).await;
         if result.is_ok() {
             disk.chores.lock().last_error = None;
         }
@@ -100,7 +104,7 @@ fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) {
 /// Reports the blocks on absent disks, so that they no longer count as stored. This is part of the
 /// background work for `disk`: a further disk reports its own blocks if it is offline, and the data
 /// folder reports those on disks that the node no longer has.
-fn report_absent_disks(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
+async fn report_absent_disks(shared: &Arc<Shared>, disk: &Disk) -> Result<(), StoreError> {
     let known = Vec::from_iter(shared.disks.further().iter().map(|disk| disk.id));
     let disks_with_blocks = Vec::from_iter(shared.usage.lock().disks.keys().copied());
     for id in disks_with_blocks {
@@ -110,7 +114,7 @@ fn report_absent_disks(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
             !known.contains(&id)
         };
         if is_absent {
-            presence::report_absent_disk(shared, id)?;
+            presence::report_absent_disk(shared, id).await?;
         }
     }
     Ok(())
@@ -118,11 +122,20 @@ fn report_absent_disks(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
 
 /// Does the work that waits for an online disk: checks its files if necessary, deletes those that
 /// the database does not list there, and moves its files away if it is being emptied.
-fn do_chores(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) -> Result<(), StoreError> {
+async fn do_chores(
+    shared: &Arc<Shared>,
+    disk: &Arc<Disk>,
+    sampled_byte: u8,
+) -> Result<(), StoreError> {
     let partials = std::mem::take(&mut disk.chores.lock().partials);
-    reading(|| keep_partials(shared, disk, partials))?;
-    check_if_changed(shared, disk, sampled_byte)?;
-    delete_strays(shared, disk)?;
+    if !partials.is_empty() {
+        let disk = Arc::clone(disk);
+        shared
+            .run_reading(move |shared| keep_partials(shared, &disk, partials))
+            .await?;
+    }
+    check_if_changed(shared, disk, sampled_byte).await?;
+    delete_strays(shared, disk).await?;
 
     // The data folder is emptied whenever the node has further disks.
     let is_emptying = if disk.is_further() {
@@ -134,7 +147,7 @@ fn do_chores(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) -> Result
         return Ok(());
     }
     let has_files = std::mem::take(&mut disk.chores.lock().has_files);
-    if has_files && let Err(error) = move_all_files(shared, disk) {
+    if has_files && let Err(error) = move_all_files(shared, disk).await {
         disk.chores.lock().has_files = true;
         return Err(error);
     }
@@ -142,47 +155,57 @@ fn do_chores(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) -> Result
 }
 
 /// Compares a disk with the database if that was requested, or if files seem to be gone.
-///
-/// Files seem to be gone if the fingerprint (some metadata of the folder of blocks) has changed, or
-/// if a sample file in the data folder is absent. `sampled_byte` selects that file.
-fn check_if_changed(
+/// `sampled_byte` selects the file whose presence is tested.
+async fn check_if_changed(
     shared: &Arc<Shared>,
     disk: &Arc<Disk>,
     sampled_byte: u8,
 ) -> Result<(), StoreError> {
     // After an error the fingerprint stays removed, so the next turn checks again.
-    let mut chores = disk.chores.lock();
-    let is_requested = std::mem::take(&mut chores.needs_check);
-    let mut fingerprint = chores.fingerprint.take();
-    if is_requested {
-        chores.is_checked = false;
-    }
-    drop(chores);
-
-    let mut needs_check =
-        is_requested || fingerprint.is_none() || presence::fingerprint(disk).ok() != fingerprint;
-    if !needs_check && !disk.is_further() {
-        needs_check = reading(|| presence::is_sample_file_gone(shared, sampled_byte))?;
-    }
-    if needs_check {
-        fingerprint = Some(check(shared, disk)?);
-    }
+    let previous = disk.chores.lock().take_fingerprint();
+    let fingerprint = match previous {
+        Some(previous) if !seems_changed(shared, disk, previous, sampled_byte).await? => previous,
+        Some(_) | None => check(shared, disk).await?,
+    };
 
     let mut chores = disk.chores.lock();
-    chores.fingerprint = fingerprint;
+    chores.fingerprint = Some(fingerprint);
     chores.is_checked = true;
     Ok(())
 }
 
+/// Returns whether files of a disk seem to be gone: its folder of blocks no longer has the
+/// `previous` fingerprint, or a sample file in the data folder is absent. `sampled_byte` selects
+/// that file.
+async fn seems_changed(
+    shared: &Arc<Shared>,
+    disk: &Arc<Disk>,
+    previous: Fingerprint,
+    sampled_byte: u8,
+) -> Result<bool, StoreError> {
+    let disk = Arc::clone(disk);
+    shared
+        .run_reading(move |shared| {
+            if presence::fingerprint(&disk).ok() != Some(previous) {
+                return Ok(true);
+            }
+            Ok(!disk.is_further() && presence::is_sample_file_gone(shared, sampled_byte)?)
+        })
+        .await
+}
+
 /// Creates the missing folders of a disk, and compares its files with the database. Returns the
 /// fingerprint that its folder of blocks had before the comparison.
-fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<presence::Fingerprint, StoreError> {
+async fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<Fingerprint, StoreError> {
     let same_disk = Arc::clone(disk);
-    let fingerprint = disk
-        .run(move || same_disk.make_dirs())
-        .and_then(|()| presence::fingerprint(disk));
+    let preparation = shared.run_blocking(move |_| {
+        let disk = Arc::clone(&same_disk);
+        same_disk.run(move || disk.make_dirs())?;
+        presence::fingerprint(&same_disk)
+    });
+    let fingerprint = preparation.await;
     // Files that are gone must be reported even if their folder cannot be created again.
-    presence::check(shared, disk)?;
+    presence::check(shared, disk).await?;
     fingerprint.map_err(to_store_error)
 }
 
@@ -215,36 +238,41 @@ pub(crate) fn keep_partials(
 
 /// Has the writer delete the disk's strays: files that the database does not list there. The writer
 /// puts those that are guarded back into the disk's chores.
-pub(crate) fn delete_strays(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
+pub(crate) async fn delete_strays(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
     let strays = Vec::from_iter(std::mem::take(&mut disk.chores.lock().strays));
     for hashes in strays.chunks(presence::AT_ONCE) {
         let deletion = shared
             .queue
             .ask(|reply| Request::Strays(disk.id, hashes.to_vec(), reply));
-        Handle::current().block_on(deletion)?;
+        deletion.await?;
     }
     Ok(())
 }
 
 /// Moves all files of a disk to the other disks. A file that cannot be moved does not hold up the
 /// rest: the first such error is returned at the end.
-fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
+async fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     let mut result = Ok(());
     for byte in 0..=u8::MAX {
-        for hash in disk.shelf(byte).map_err(to_store_error)?.files {
+        let listed = Arc::clone(disk);
+        let shelf = shared.run_blocking(move |_| listed.shelf(byte)).await;
+        for hash in shelf.map_err(to_store_error)?.files {
             let is_cancelled = disk.is_further() && !disk.is_emptying();
             if is_cancelled || shared.queue.is_closed() {
                 disk.chores.lock().has_files = true;
                 return Ok(());
             }
 
-            if let Some((_, location)) = reading(|| shared.view()?.file(hash))?
+            let file = shared.run_reading(move |shared| shared.view()?.file(hash));
+            if let Some((_, location)) = file.await?
                 && location.disk == disk.id
             {
-                let copied = copy_to_another_disk(shared, hash).map_err(to_store_error);
+                let copied = copy_to_another_disk(shared, hash)
+                    .await
+                    .map_err(to_store_error);
                 result = result.and(copied);
                 // The database now lists the copy, so the original is a stray (unlisted) file.
-                delete_strays(shared, disk)?;
+                delete_strays(shared, disk).await?;
             }
         }
     }
@@ -253,31 +281,41 @@ fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreErr
 
 /// Copies the file of a block to the best disk, and commits its new location. Does nothing if the
 /// block is gone, or if the store closes meanwhile.
-fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<()> {
-    let block = blocks::open_blocking(shared, hash).map_err(io::Error::other)?;
-    let Some(BlockReader::File(original)) = block else {
+async fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<()> {
+    let opening = shared
+        .run_blocking(move |shared| blocks::open_blocking(shared, hash).map_err(io::Error::other));
+    let Some(BlockReader::File(original)) = opening.await? else {
         return Ok(());
     };
+    let original = Arc::new(original);
+    let size = original.size();
 
-    let mut copy = Spill::new(shared, original.size())?;
-    for offset in (0..original.size()).step_by(TREELESS_MAX) {
+    let mut copy = shared
+        .run_blocking(move |shared| Spill::new(shared, size))
+        .await?;
+    for offset in (0..size).step_by(TREELESS_MAX) {
         if shared.queue.is_closed() {
             return Ok(());
         }
-        Handle::current().block_on(shared.make_room())?;
-        let remaining = usize::try_from(original.size() - offset).unwrap_or(usize::MAX);
-        let chunk = original
-            .read(offset, remaining.min(TREELESS_MAX))
-            .map_err(io::Error::other)?;
-        copy = copy.absorb(shared, &chunk)?;
+        shared.make_room().await?;
+        let remaining = usize::try_from(size - offset).unwrap_or(usize::MAX);
+        let original = Arc::clone(&original);
+        let step = shared.run_blocking(move |shared| {
+            let chunk = original.read(offset, remaining.min(TREELESS_MAX));
+            copy.absorb(shared, &chunk.map_err(io::Error::other)?)
+        });
+        copy = step.await?;
     }
 
+    let row = shared
+        .run_blocking(move |shared| copy.place(shared))
+        .await?;
     // The move must not change whether the block is cache. `is_cache` achieves that: such a row
     // never turns a kept copy into cache, while any other row would make a cached copy kept.
     let row = BlockRow {
         is_cache: true,
-        ..copy.place(shared)?
+        ..row
     };
     let commit = shared.queue.ask(|reply| Request::Block(row, Some(reply)));
-    Handle::current().block_on(commit).map_err(io::Error::other)
+    commit.await.map_err(io::Error::other)
 }

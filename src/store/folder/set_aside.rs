@@ -16,24 +16,26 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
+use gossip_cdn_platform::threads::spawn;
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::admission::NodeCredentials;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreError, WallTime};
-use parking_lot::Mutex;
 use redb::{Error, ReadableDatabase as _};
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use super::sync_dir;
 use crate::blocks::presence;
 use crate::database::triage::MismatchCounter;
+use crate::disks::disk::Disk;
 use crate::journal::{CAPACITY, Journal};
 use crate::tables::{self, inline, rows};
 use crate::view::memtable::Memtable;
 use crate::view::{Memtables, View, read_rows};
-use crate::{INLINE_MAX, Store, catch_corruption, opening, shards};
+use crate::{INLINE_MAX, Shared, Store, catch_corruption, opening, shards};
 
 const PREFIX: &str = "damaged-";
 /// The files and folders that are set aside, in order. Once the last is gone, the data folder
@@ -52,9 +54,6 @@ const MOVING: &str = "moving";
 const NOT_IMPORTED: &str = "not-imported";
 /// Most records, and most small blocks, in one commit.
 const AT_ONCE: usize = 64;
-
-/// Held while a file is adopted, so that no other transfer fetches it meanwhile.
-static ADOPTING: Mutex<()> = Mutex::new(());
 
 /// Sets the store in the data folder `dir` aside, and returns the folder that has it now. The store
 /// must be closed.
@@ -110,14 +109,159 @@ fn seconds_in_name(folder: &Path) -> Option<u64> {
 /// Lists the folders in `dir` that hold stores which were set aside.
 fn folders(dir: &Path) -> Vec<PathBuf> {
     readable_entries(dir)
+        .into_iter()
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
         .map(|entry| entry.path())
         .collect()
 }
 
-/// Lists a folder, and ignores all errors.
-fn readable_entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> {
-    fs::read_dir(dir).into_iter().flatten().flatten()
+/// Lists a folder in the order of its names, and ignores all errors.
+fn readable_entries(dir: &Path) -> Vec<fs::DirEntry> {
+    let mut entries = Vec::from_iter(fs::read_dir(dir).into_iter().flatten().flatten());
+    entries.sort_by_cached_key(fs::DirEntry::file_name);
+    entries
+}
+
+/// Lists the subfolders of `blocks` in a `folder` that was set aside.
+fn shelves(folder: &Path) -> Vec<PathBuf> {
+    let entries = readable_entries(&folder.join("blocks"));
+    entries.iter().map(fs::DirEntry::path).collect()
+}
+
+/// Lists the block files in a subfolder of `blocks`, each with the hash that is its name.
+fn block_files(shelf: &Path) -> Vec<(ContentHash, PathBuf)> {
+    let mut files = Vec::new();
+    for entry in readable_entries(shelf) {
+        if let Ok(hash) = entry.file_name().to_string_lossy().parse() {
+            files.push((hash, entry.path()));
+        }
+    }
+    files
+}
+
+/// A damaged store that was set aside, open for reading. All its functions block.
+struct DamagedStore {
+    /// Is `None` only while this value is being dropped.
+    database: Option<redb::Database>,
+    /// The rows that are only in its journal.
+    journaled: Memtables,
+    mismatches: Arc<MismatchCounter>,
+}
+
+impl DamagedStore {
+    /// Opens the store in `folder`. Returns `None` if that fails, or if the store belongs to
+    /// another network than this node.
+    fn open(shared: &Shared, folder: &Path) -> Option<Self> {
+        let mismatches = Arc::<MismatchCounter>::default();
+        let database = catch_corruption(|| mismatches.open(&folder.join("store.redb"))).ok()?;
+        let journaled = catch_corruption(|| read_journal(shared, folder, &database));
+        let store = Self {
+            database: Some(database),
+            journaled: journaled.unwrap_or_default(),
+            mismatches,
+        };
+
+        let old_credentials: Option<NodeCredentials> =
+            catch_corruption(|| store.view()?.meta(tables::CREDENTIALS)).unwrap_or_default();
+        let old_network = old_credentials.map(|credentials| credentials.network.id);
+        let credentials = shared.identity.lock().node_credentials.clone();
+        let network = credentials.map(|credentials| credentials.network.id);
+        (old_network == network).then_some(store)
+    }
+
+    fn view(&self) -> Result<View, Error> {
+        let database = self.database.as_ref().ok_or(Error::DatabaseClosed)?;
+        self.journaled.view(|| Ok(database.begin_read()?))
+    }
+
+    /// Returns the intact records of a partition, or none if a page of that partition is damaged.
+    fn records(&self, shared: &Shared, partition: u8) -> Vec<(RecordKey, Record)> {
+        let mismatches_before = self.mismatches.count();
+        let records =
+            catch_corruption(|| rows::intact_records(&self.view()?, &shared.hasher, partition));
+        // The hash of a record does not cover all its fields, so only the checksums of the pages
+        // can vouch for it.
+        if self.mismatches.count() != mismatches_before {
+            return Vec::new();
+        }
+        records.unwrap_or_default()
+    }
+
+    /// Returns the bytes of those small blocks that can be read. They are not verified.
+    fn small_blocks(&self, hashes: Vec<ContentHash>) -> Vec<(ContentHash, Bytes)> {
+        let mut blocks = Vec::new();
+        let Ok(view) = catch_corruption(|| self.view()) else {
+            return blocks;
+        };
+        for hash in hashes {
+            if let Ok(Some(bytes)) = catch_corruption(|| inline::get(&view, hash)) {
+                blocks.push((hash, bytes));
+            }
+        }
+        blocks
+    }
+}
+
+impl Drop for DamagedStore {
+    fn drop(&mut self) {
+        // redb may panic when it closes a damaged database.
+        let database = self.database.take();
+        drop(catch_corruption(move || {
+            drop(database);
+            Ok(())
+        }));
+    }
+}
+
+/// Reads the rows that the damaged store in `folder` has only in its journal.
+fn read_journal(
+    shared: &Shared,
+    folder: &Path,
+    database: &redb::Database,
+) -> Result<Memtables, Error> {
+    let Some(key) = opening::journal_key(database)? else {
+        return Ok(Memtables::default());
+    };
+    let first_sequence = tables::journaled(&database.begin_read()?)?;
+
+    // Opening a journal changes it, so open a copy.
+    let copy = shared.folder.disk.temporary()?;
+    fs::copy(folder.join("journal"), copy.path())?;
+    let (journal, bodies) = Journal::open(
+        copy.path(),
+        key,
+        first_sequence,
+        CAPACITY,
+        Default::default(),
+    )?;
+
+    let rows = Memtable::default();
+    for (sequence, body) in (first_sequence..).zip(bodies) {
+        read_rows(&body, &rows, sequence)?;
+    }
+    Ok(Memtables::of(rows, journal.sequence()))
+}
+
+/// Returns the change that merges `records` of a damaged store into this store. Blocks the thread.
+fn merge(shared: &Shared, records: Vec<(RecordKey, Record)>) -> Result<Persist, Error> {
+    let view = shared.view()?;
+    let mut changes = Vec::new();
+    for (key, old_record) in records {
+        // An interrupted import may have stored the record already.
+        let mut record = view.record(key)?.unwrap_or_default();
+        for version in old_record.versions() {
+            record.insert(version.clone());
+        }
+        changes.push(RecordChange {
+            key,
+            state: shared.hasher.state(&record),
+            record,
+        });
+    }
+    Ok(Persist {
+        records: changes,
+        ..Persist::default()
+    })
 }
 
 impl Store {
@@ -127,15 +271,15 @@ impl Store {
     }
 
     /// Imports the intact data of each store that was set aside, and is not imported yet. The
-    /// store's writer must be running, and the protocol core must not. Blocks the thread.
-    pub fn import_set_aside(&self) -> Result<(), StoreError> {
+    /// store's writer must be running, and the protocol core must not.
+    pub async fn import_set_aside(&self) -> Result<(), StoreError> {
         for folder in self.set_aside() {
             let marker = folder.join(NOT_IMPORTED);
             if !marker.exists() {
                 continue;
             }
-            let records = self.import(&folder)?;
-            self.adopt_shards();
+            let records = self.import(&folder).await?;
+            self.adopt_shards().await;
             tracing::info!(
                 records,
                 from = %folder.display(),
@@ -148,212 +292,156 @@ impl Store {
 
     /// Imports the intact records of the damaged store in `folder`, with their blocks. Returns the
     /// number of records. That is 0 if the store cannot be opened, or belongs to another network.
-    fn import(&self, folder: &Path) -> Result<usize, StoreError> {
-        let mismatches = Arc::<MismatchCounter>::default();
-        let Ok(database) = catch_corruption(|| mismatches.open(&folder.join("store.redb"))) else {
+    async fn import(&self, folder: &Path) -> Result<usize, StoreError> {
+        let shared = &self.shared;
+        let folder = folder.to_owned();
+        let opening = shared.run_reading(move |shared| Ok(DamagedStore::open(shared, &folder)));
+        let Some(damaged) = opening.await? else {
             return Ok(0);
         };
-        let journaled =
-            catch_corruption(|| self.read_journal(folder, &database)).unwrap_or_default();
-        let old_view = || journaled.view(|| Ok(database.begin_read()?));
-
-        let old_credentials: Option<NodeCredentials> =
-            catch_corruption(|| old_view()?.meta(tables::CREDENTIALS)).unwrap_or_default();
-        let old_network = old_credentials.map(|credentials| credentials.network.id);
-        let network = self
-            .identity()
-            .node_credentials
-            .map(|credentials| credentials.network.id);
+        let damaged = Arc::new(damaged);
 
         let mut imported = 0;
-        if old_network == network {
-            for partition in 0..=u8::MAX {
-                imported += self.import_partition(old_view, &mismatches, partition)?;
+        for partition in 0..=u8::MAX {
+            let source = Arc::clone(&damaged);
+            let listing = shared.run_reading(move |shared| Ok(source.records(shared, partition)));
+            let records = listing.await?;
+            for batch in records.chunks(AT_ONCE) {
+                self.import_records(batch.to_vec()).await?;
+                self.import_blocks(batch, Arc::clone(&damaged)).await;
             }
+            imported += records.len();
         }
-
-        // redb may panic when it closes a damaged database.
-        drop(catch_corruption(move || {
-            drop(database);
-            Ok(())
-        }));
         Ok(imported)
     }
 
-    /// Imports one partition of the records of a damaged store, unless a page of that partition is
-    /// damaged. Returns the number of records.
-    fn import_partition(
-        &self,
-        old_view: impl Fn() -> Result<View, Error>,
-        mismatches: &MismatchCounter,
-        partition: u8,
-    ) -> Result<usize, StoreError> {
-        let mismatches_before = mismatches.count();
-        let read = catch_corruption(|| {
-            let view = old_view()?;
-            let records = rows::intact_records(&view, &self.shared.hasher, partition)?;
-            Ok((records, view))
-        });
-        let Ok((records, view)) = read else {
-            return Ok(0);
-        };
-        // The hash of a record does not cover all its fields, so only the checksums of the pages
-        // can vouch for it.
-        if mismatches.count() != mismatches_before {
-            return Ok(0);
-        }
-
-        for batch in records.chunks(AT_ONCE) {
-            self.import_records(batch)?;
-            self.import_blocks(batch, &view);
-        }
-        Ok(records.len())
-    }
-
-    /// Searches the damaged stores that were set aside (moved out of the way) for shards of blocks
-    /// that a record refers to by now, and moves those shards into this store. Blocks the thread.
-    pub fn adopt_shards(&self) {
-        for folder in self.set_aside() {
-            for shelf in readable_entries(&folder.join("blocks")) {
-                if self.shared.queue.is_closed() {
-                    return;
-                }
-                for file in readable_entries(&shelf.path()) {
-                    if let Ok(hash) = file.file_name().to_string_lossy().parse()
-                        && self.list_as_shard(hash, &file.path()).unwrap_or(false)
-                    {
-                        self.adopt(hash);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Lists the file at `path` in the database as a shard, if its label shows it to be a shard of
-    /// a needed block. Returns whether it did.
-    fn list_as_shard(&self, hash: ContentHash, path: &Path) -> io::Result<bool> {
-        let file = File::open(path)?;
-        shards::list_by_label(&self.shared, hash, &file, file.metadata()?.len())
-    }
-
-    /// Reads the rows that the damaged store in `folder` has only in its journal.
-    fn read_journal(&self, folder: &Path, database: &redb::Database) -> Result<Memtables, Error> {
-        let Some(key) = opening::journal_key(database)? else {
-            return Ok(Memtables::default());
-        };
-        let first_sequence = tables::journaled(&database.begin_read()?)?;
-
-        // Opening a journal changes it, so open a copy.
-        let copy = self.shared.folder.disk.temporary()?;
-        fs::copy(folder.join("journal"), copy.path())?;
-        let (journal, bodies) = Journal::open(
-            copy.path(),
-            key,
-            first_sequence,
-            CAPACITY,
-            Default::default(),
-        )?;
-
-        let rows = Memtable::default();
-        for (sequence, body) in (first_sequence..).zip(bodies) {
-            read_rows(&body, &rows, sequence)?;
-        }
-        Ok(Memtables::of(rows, journal.sequence()))
-    }
-
     /// Merges records of a damaged store into this store, and waits until they are durable.
-    fn import_records(&self, records: &[(RecordKey, Record)]) -> Result<(), StoreError> {
-        let mut changes = Vec::new();
-        for (key, old_record) in records {
-            // An interrupted import may have stored the record already.
-            let mut record = self.blob(key.blob)?.unwrap_or_default();
-            for version in old_record.versions() {
-                record.insert(version.clone());
-            }
-            changes.push(RecordChange {
-                key: *key,
-                state: self.shared.hasher.state(&record),
-                record,
-            });
-        }
-
-        let persist = Persist {
-            records: changes,
-            ..Persist::default()
-        };
+    async fn import_records(&self, records: Vec<(RecordKey, Record)>) -> Result<(), StoreError> {
+        let persist = self
+            .shared
+            .run_reading(move |shared| merge(shared, records))
+            .await?;
         let (reply, durable) = oneshot::channel();
-        let room_in_queue = Handle::current().block_on(self.clone().room());
-        room_in_queue.persist(persist, reply);
+        self.clone().room().await.persist(persist, reply);
         durable
-            .blocking_recv()
+            .await
             .map_err(|_| StoreError("the store's writer has stopped".to_owned()))?
     }
 
-    /// Takes the blocks of `records` from a damaged store: the small ones from `old_view`, and the
-    /// large ones from its files. A block that is damaged or does not fit is fetched from other
+    /// Takes the blocks of `records` from a damaged store: the small ones from its database, and
+    /// the large ones from its files. A block that is damaged or does not fit is fetched from other
     /// nodes later.
-    fn import_blocks(&self, records: &[(RecordKey, Record)], old_view: &View) {
-        let mut small_writes = Vec::new();
-        for block in records.iter().flat_map(|(_, record)| record.blocks()) {
-            if block.size > INLINE_MAX as u64 {
-                self.adopt(block.hash);
-            } else if let Ok(Some(bytes)) = catch_corruption(|| inline::get(old_view, block.hash)) {
-                small_writes.push(self.put_verified(block.hash, bytes));
+    async fn import_blocks(&self, records: &[(RecordKey, Record)], damaged: Arc<DamagedStore>) {
+        let mut small = Vec::new();
+        for (_, record) in records {
+            for block in record.blocks() {
+                if block.size > INLINE_MAX as u64 {
+                    self.adopt(block.hash).await;
+                } else {
+                    small.push(block.hash);
+                }
             }
         }
+
         // Errors are ignored, because those blocks merely stay missing.
-        drop(Handle::current().block_on(join_all(small_writes)));
+        let blocks = self
+            .shared
+            .run_blocking(move |_| Ok(damaged.small_blocks(small)));
+        let mut writes = Vec::new();
+        for (hash, bytes) in blocks.await.unwrap_or_default() {
+            writes.push(self.put_verified(hash, bytes));
+        }
+        drop(join_all(writes).await);
+    }
+
+    /// Searches the damaged stores that were set aside (moved out of the way) for shards of blocks
+    /// that a record refers to by now, and moves those shards into this store.
+    pub async fn adopt_shards(&self) {
+        let shared = &self.shared;
+        let listing = shared.run_blocking(|shared| {
+            let folders = folders(&shared.folder.dir);
+            Ok(Vec::from_iter(
+                folders.iter().flat_map(|folder| shelves(folder)),
+            ))
+        });
+        for shelf in listing.await.unwrap_or_default() {
+            if shared.queue.is_closed() {
+                return;
+            }
+            let files = shared.run_blocking(move |_| Ok(block_files(&shelf)));
+            for (hash, path) in files.await.unwrap_or_default() {
+                let disk = Arc::clone(&shared.folder.disk);
+                let listed = shards::list_by_label(shared, hash, move || disk.open(path));
+                if listed.await.unwrap_or(false) {
+                    self.adopt(hash).await;
+                }
+            }
+        }
     }
 
     /// Looks for the file of a large block where the database may not list it, and makes it this
     /// node's copy. It searches the further disks that are not checked yet or come from an earlier
     /// node, and the folders of damaged stores that were set aside (moved out of the way).
     ///
-    /// Returns whether the node stores the block now, or false if there is nowhere to look. Blocks
-    /// the thread.
-    pub fn adopt(&self, hash: ContentHash) -> bool {
-        let folders = self.set_aside();
-        let mut disks = self.shared.disks.further();
+    /// Returns whether the node stores the block now, or false if there is nowhere to look.
+    pub async fn adopt(&self, hash: ContentHash) -> bool {
+        let shared = &self.shared;
+        let listing = shared.run_blocking(|shared| Ok(folders(&shared.folder.dir)));
+        let folders = listing.await.unwrap_or_default();
+        let mut disks = shared.disks.further();
         disks.retain(|disk| disk.may_have_unlisted_files());
         if folders.is_empty() && disks.is_empty() {
             return false;
         }
 
+        let adoption = start_adoption(Arc::clone(shared), hash, disks, folders);
+        adoption.await.is_ok() && shared.holds(hash) == Ok(true)
+    }
+}
+
+/// Starts a task that adopts the file of a block from `disks`, or from `folders` that were set
+/// aside. It goes on if its caller gives up, so that no file is moved without being listed.
+fn start_adoption(
+    shared: Arc<Shared>,
+    hash: ContentHash,
+    disks: Vec<Arc<Disk>>,
+    folders: Vec<PathBuf>,
+) -> JoinHandle<()> {
+    spawn(async move {
         for disk in &disks {
-            if let Err(error) = presence::adopt_and_commit(&self.shared, disk, hash) {
+            if let Err(error) = presence::adopt_and_commit(&shared, disk, hash).await {
                 tracing::debug!(%hash, %error, "cannot use a file that a disk already has");
             }
         }
 
-        let _adopting = ADOPTING.lock();
-        for folder in &folders {
-            if let Err(error) = self.adopt_from(folder, hash) {
+        let _adopting = shared.folder.adopting.lock().await;
+        for folder in folders {
+            if let Err(error) = adopt_from(&shared, folder, hash).await {
                 tracing::warn!(%hash, %error, "cannot use a file that was set aside");
-                self.shared.folder.disk.chores.lock().needs_check = true;
+                shared.folder.disk.chores.lock().needs_check = true;
             }
         }
-        self.shared.holds(hash) == Ok(true)
-    }
+    })
+}
 
-    /// Moves the file of a block from a `folder` that was set aside into the data folder, unless
-    /// that has such a file already. The file becomes this node's copy, or a suspect if it is
-    /// damaged.
-    fn adopt_from(&self, folder: &Path, hash: ContentHash) -> io::Result<()> {
-        let disk = &self.shared.folder.disk;
-        let target = disk.block(hash);
-        let relative_path = target
-            .strip_prefix(&self.shared.folder.dir)
-            .unwrap_or(&target);
+/// Moves the file of a block from a `folder` that was set aside into the data folder, unless that
+/// has such a file already. The file becomes this node's copy, or a suspect if it is damaged.
+async fn adopt_from(shared: &Arc<Shared>, folder: PathBuf, hash: ContentHash) -> io::Result<()> {
+    let moving = shared.run_blocking(move |shared| {
+        let target = shared.folder.disk.block(hash);
+        let relative_path = target.strip_prefix(&shared.folder.dir).unwrap_or(&target);
         let source = folder.join(relative_path);
         let may_move = source.exists() && matches!(target.try_exists(), Ok(false));
-        if !may_move {
-            return Ok(());
+        if may_move {
+            fs::rename(&source, &target)?;
         }
+        Ok(may_move)
+    });
+    let was_moved = moving.await?;
 
-        fs::rename(&source, &target)?;
-        if let Err(error) = presence::adopt_and_commit(&self.shared, disk, hash) {
-            presence::keep_as_suspect(&self.shared, disk, hash, error)?;
-        }
-        Ok(())
+    let disk = &shared.folder.disk;
+    if was_moved && let Err(error) = presence::adopt_and_commit(shared, disk, hash).await {
+        presence::keep_as_suspect(shared, disk, hash, error).await?;
     }
+    Ok(())
 }

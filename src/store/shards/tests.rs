@@ -323,8 +323,7 @@ async fn a_shard_that_was_set_aside_is_taken_when_its_record_has_come_from_anoth
     fs::create_dir_all(&aside).unwrap();
     copy_dir(&damaged.dir().join("blocks"), &aside);
     for has_record in [false, true] {
-        let store = fixture.store.clone();
-        spawn_blocking(move || store.adopt_shards()).await.unwrap();
+        fixture.store.adopt_shards().await;
         assert_eq!(coded.is_at(&fixture), has_record);
         replace(&fixture, 1, content(&coded.bytes, None)).await;
     }
