@@ -94,7 +94,7 @@ impl Database {
     /// exist.
     fn open_files(&self, path: &Path) -> io::Result<Checked<DatabaseFile>> {
         let data = self.open_file(path, self.marks.clone(), self.faults.clone())?;
-        // No trim punches holes into the checksums. Tests inject no faults there, because the
+        // No trim punches holes into the checksums. Unit tests plan no faults there, because the
         // errors of both files are handled alike.
         let sums = self.open_file(&sums_path(path), Marks::default(), Faults::default())?;
         self.checked(data, sums)
@@ -110,6 +110,7 @@ impl Database {
             .mode(0o600)
             .open(path)?;
         Ok(DatabaseFile {
+            path: path.to_owned(),
             file: RwLock::new(Some(file)),
             health: Arc::clone(&self.health),
             marks,
@@ -174,9 +175,8 @@ impl Database {
 
 /// Opens a file below an [`Overlay`], after dropping its cached pages.
 fn uncached_overlay(path: &Path) -> io::Result<Overlay> {
-    let file = File::open(path)?;
-    drop_page_cache(&file);
-    Overlay::of(file)
+    drop_page_cache(&File::open(path)?);
+    Overlay::open(path)
 }
 
 /// Drops the cached pages of a file, so that the next reads come from the disk. After a failed sync
@@ -193,6 +193,8 @@ pub(super) fn drop_page_cache(file: &File) {
 /// The file of a database, or of its checksums. The lock of the folder protects it.
 #[derive(Debug)]
 struct DatabaseFile {
+    /// The path at which it was opened.
+    path: PathBuf,
     /// `None` once it is closed. Closing waits for the operations under way.
     file: RwLock<Option<File>>,
     health: Arc<Health>,
@@ -217,7 +219,7 @@ impl DatabaseFile {
         act: impl FnOnce(&File) -> io::Result<()>,
     ) -> io::Result<()> {
         self.with_file(|file| {
-            self.faults.inject(file, operation)?;
+            self.faults.inject(&self.path, file, operation)?;
             act(file)
         })
     }

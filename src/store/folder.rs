@@ -40,6 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use faults::Faults;
+use gossip_cdn_platform::file::{Access, before_access};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
@@ -402,5 +403,6 @@ pub(super) fn punch_hole(_: &File, _: u64, _: u64) -> io::Result<()> {
 }
 
 pub(super) fn sync_dir(path: &Path) -> io::Result<()> {
+    before_access(path, Access::Write)?;
     File::open(path)?.sync_all()
 }

@@ -31,7 +31,9 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use gossip_cdn_platform::file::{Access, before_access};
 
 use super::database::drop_page_cache;
 use super::folder::faults::{Faults, Operation};
@@ -49,6 +51,7 @@ pub(super) const BEHIND: u64 = 12 << 20;
 /// The journal of a folder, open for appending.
 #[derive(Debug)]
 pub(super) struct Journal {
+    path: PathBuf,
     file: File,
     key: [u8; 32],
     /// The sequence number of the next record.
@@ -100,15 +103,17 @@ impl Journal {
         // count as durable.
         drop_page_cache(&file);
         let mut bytes = Vec::new();
+        before_access(path, Access::Read)?;
         file.read_to_end(&mut bytes)?;
         if bytes.len() < capacity {
-            faults.inject(&file, Operation::Resize)?;
+            faults.inject(path, &file, Operation::Resize)?;
             file.write_all(&vec![0; capacity - bytes.len()])?;
-            faults.inject(&file, Operation::Sync)?;
+            faults.inject(path, &file, Operation::Sync)?;
             file.sync_all()?;
         }
 
         let mut journal = Self {
+            path: path.to_owned(),
             file,
             key,
             sequence,
@@ -272,13 +277,17 @@ impl Journal {
     }
 
     fn write(&self, bytes: &[u8], offset: usize) -> io::Result<()> {
-        self.faults
-            .inject(&self.file, Operation::Write(offset as u64, bytes))?;
+        self.faults.inject(
+            &self.path,
+            &self.file,
+            Operation::Write(offset as u64, bytes),
+        )?;
         self.file.write_all_at(bytes, offset as u64)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.faults.inject(&self.file, Operation::Sync)?;
+        self.faults
+            .inject(&self.path, &self.file, Operation::Sync)?;
         self.file.sync_data()
     }
 

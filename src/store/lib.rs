@@ -84,7 +84,7 @@ pub use backup::{Imported, Needed, Restoration, Snapshot};
 use blocks::checksums::Checksums;
 pub use blocks::damage::DamageCounts;
 use blocks::damage::{Damages, Evidence, Noted};
-pub use blocks::file_reader::{FileReader, ReadError, fill_if_cached};
+pub use blocks::file_reader::{FileReader, ReadError};
 pub use blocks::guards::BlockGuard;
 use blocks::guards::Guards;
 use blocks::hot::Hot;

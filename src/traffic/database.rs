@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
+use gossip_cdn_platform::file::{Access, before_access};
 use gossip_cdn_schema::site::traffic::{Counts, Subject};
 use redb::{
     Database, Error, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table,
@@ -58,7 +59,7 @@ impl TrafficFile {
     /// Adds the summaries of `minutes` to all periods that contain them, in one durable
     /// transaction.
     pub(crate) fn add(&mut self, minutes: &Minutes) -> Result<(), Error> {
-        self.with_database(|database| {
+        self.with_database(Access::Write, |database| {
             let transaction = database.begin_write()?;
             for (&minute, subjects) in minutes {
                 let mut series = transaction.open_table(SERIES)?;
@@ -89,7 +90,7 @@ impl TrafficFile {
         let name = subject.to_string();
         let keys_in_window =
             |step| (name.as_str(), step, window.from)..=(name.as_str(), step, window.last);
-        self.with_database(|database| {
+        self.with_database(Access::Read, |database| {
             let transaction = database.begin_read()?;
             let summary_keys = keys_in_window(window.summary_step);
             visit_rows(&transaction, SUMMARIES, summary_keys, |_, summary| {
@@ -108,7 +109,7 @@ impl TrafficFile {
         if !self.path.exists() {
             return Ok(());
         }
-        self.with_database(|database| {
+        self.with_database(Access::Write, |database| {
             let transaction = database.begin_write()?;
             remove_expired(&transaction, SERIES, &periods::SERIES, now)?;
             remove_expired(&transaction, SUMMARIES, &periods::SUMMARIES, now)?;
@@ -124,10 +125,11 @@ impl TrafficFile {
     /// the file, so that the next call starts with an empty one.
     fn with_database(
         &mut self,
+        access: Access,
         work: impl FnOnce(&Database) -> Result<(), Error>,
     ) -> Result<(), Error> {
         // redb may panic at a damaged page.
-        let result = match catch_unwind(AssertUnwindSafe(|| self.open_and_run(work))) {
+        let result = match catch_unwind(AssertUnwindSafe(|| self.open_and_run(access, work))) {
             Ok(result) => result,
             Err(_panic) => Err(Error::Corrupted("a page is not valid".to_owned())),
         };
@@ -147,9 +149,12 @@ impl TrafficFile {
     /// succeeds.
     fn open_and_run(
         &mut self,
+        access: Access,
         work: impl FnOnce(&Database) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let database = match self.database.take() {
+        let open_database = self.database.take();
+        before_access(&self.path, access)?;
+        let database = match open_database {
             Some(database) => database,
             None => Database::builder()
                 .set_cache_size(CACHE_BYTES)

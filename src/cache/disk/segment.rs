@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
-use gossip_cdn_store::fill_if_cached;
+use gossip_cdn_platform::file::{Access, before_access, fill_if_cached};
 
 use crate::id::Id;
 
@@ -47,6 +47,8 @@ pub(super) struct Location {
 /// A segment to which items are still appended.
 pub(super) struct OpenSegment {
     number: u32,
+    /// The path of the data file.
+    path: PathBuf,
     data: File,
     index: File,
     length: u32,
@@ -154,6 +156,7 @@ impl OpenSegment {
             row: self.rows,
             is_read: false,
         };
+        before_access(&self.path, Access::Write)?;
         self.data.write_all_at(item, location.offset.into())?;
 
         let mut row = Vec::with_capacity(ROW);
@@ -192,9 +195,11 @@ impl Folder {
 
     /// Creates the empty files of the segment `number`.
     pub(super) fn create(&self, number: u32) -> io::Result<OpenSegment> {
+        before_access(&self.path, Access::Write)?;
         fs::create_dir_all(&self.path)?;
         Ok(OpenSegment {
             number,
+            path: self.data(number),
             data: File::create(self.data(number))?,
             index: File::create(self.index(number))?,
             length: 0,
@@ -220,7 +225,10 @@ impl Folder {
     /// Returns the keys and locations of a segment's items, except deleted ones. An unreadable
     /// index counts as empty.
     pub(super) fn rows(&self, segment: u32) -> Vec<(u64, Location)> {
-        let index = fs::read(self.index(segment)).unwrap_or_default();
+        let path = self.index(segment);
+        let index = before_access(&path, Access::Read)
+            .and_then(|()| fs::read(&path))
+            .unwrap_or_default();
         let (rows, _incomplete_row) = index.as_chunks::<ROW>();
         (0..u16::MAX)
             .zip(rows)
@@ -230,9 +238,9 @@ impl Folder {
 
     /// Marks an item as deleted in the index file, so that it does not return after a restart.
     pub(super) fn erase(&self, location: Location) {
-        let result = OpenOptions::new()
-            .write(true)
-            .open(self.index(location.segment))
+        let path = self.index(location.segment);
+        let result = before_access(&path, Access::Write)
+            .and_then(|()| OpenOptions::new().write(true).open(&path))
             .and_then(|index| index.write_all_at(&[0; ROW], row_offset(location.row)));
         if let Err(error) = result {
             tracing::debug!("cannot delete an item of the HTTP cache: {error}");
@@ -274,6 +282,7 @@ impl Folder {
         let file = self.open.get_or_insert_with(&location.segment, || {
             File::open(self.data(location.segment)).map(Arc::new)
         })?;
+        before_access(&self.path, Access::Read)?;
         let mut bytes = vec![0; range.len()];
         file.read_exact_at(&mut bytes, u64::from(location.offset) + range.start as u64)?;
         Ok(bytes)

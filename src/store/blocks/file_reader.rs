@@ -8,7 +8,6 @@
 //!    no longer opens.
 //! 4. A file on a further disk is opened by the first read, because only reads may block.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock, Weak};
@@ -327,20 +326,4 @@ fn length_of(range: &Range<u64>) -> usize {
 fn excerpt(bytes: &Bytes, groups: &Range<u64>, wanted: &Range<u64>) -> Bytes {
     let start = length_of(&(groups.start..wanted.start));
     bytes.slice(start..start + length_of(wanted))
-}
-
-/// Fills `buffer` from `offset` on if all those bytes are in the page cache, and returns whether it
-/// did. Never waits for the disk.
-#[cfg(target_os = "linux")]
-pub fn fill_if_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
-    let length = buffer.len();
-    let buffers = &mut [io::IoSliceMut::new(buffer)];
-    let read = rustix::io::preadv2(file, buffers, offset, rustix::io::ReadWriteFlags::NOWAIT);
-    read == Ok(length)
-}
-
-/// Returns false, because only Linux can restrict a read to the page cache.
-#[cfg(not(target_os = "linux"))]
-pub fn fill_if_cached(_: &File, _: u64, _: &mut [u8]) -> bool {
-    false
 }

@@ -11,13 +11,16 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
+use gossip_cdn_platform::file::{Access, before_access};
 use parking_lot::{Mutex, RwLock};
 use redb::StorageBackend;
 
 /// A file that is only read, with a layer of writes in memory above it.
 #[derive(Debug)]
 pub(crate) struct Overlay {
+    path: PathBuf,
     below: RwLock<Option<File>>,
     above: Mutex<Above>,
 }
@@ -30,13 +33,15 @@ struct Above {
 }
 
 impl Overlay {
-    /// Creates an overlay without writes above `file`.
-    pub(crate) fn of(file: File) -> io::Result<Self> {
+    /// Creates an overlay without writes above the file at `path`.
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let file = File::open(path)?;
         let above = Above {
             length: file.metadata()?.len(),
             writes: Vec::new(),
         };
         Ok(Self {
+            path: path.to_owned(),
             below: RwLock::new(Some(file)),
             above: Mutex::new(above),
         })
@@ -48,6 +53,7 @@ impl Overlay {
         let file = file
             .as_ref()
             .ok_or_else(|| io::Error::other("the database is closed"))?;
+        before_access(&self.path, Access::Read)?;
         while !out.is_empty() {
             let count = file.read_at(out, offset)?;
             if count == 0 {
@@ -130,7 +136,7 @@ mod tests {
         ) {
             let mut file = tempfile::NamedTempFile::new().unwrap();
             file.write_all(&below).unwrap();
-            let overlay = Overlay::of(File::open(file.path()).unwrap()).unwrap();
+            let overlay = Overlay::open(file.path()).unwrap();
             let mut expected = below.clone();
             for (offset, data) in writes {
                 expected.resize(expected.len().max(offset + data.len()), 0);

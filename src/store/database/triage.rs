@@ -151,8 +151,8 @@ impl MismatchCounter {
 
 /// Opens a database without changing its files, and reports its damaged pages to `observer`.
 fn open_observed(path: &Path, observer: Arc<dyn Observer>) -> Result<redb::Database, Error> {
-    let data = Overlay::of(File::open(path)?)?;
-    let sums = Overlay::of(File::open(sums_path(path))?)?;
+    let data = Overlay::open(path)?;
+    let sums = Overlay::open(&sums_path(path))?;
     // Without a cache, every access to a page is observed.
     Ok(Builder::new()
         .set_cache_size(0)
@@ -163,7 +163,7 @@ fn open_observed(path: &Path, observer: Arc<dyn Observer>) -> Result<redb::Datab
 /// Our own checksums are ignored, because an outdated one could make an intact page look like one
 /// with a flipped bit.
 fn is_tree_intact(path: &Path) -> Result<bool, Error> {
-    let file = Overlay::of(File::open(path)?)?;
+    let file = Overlay::open(path)?;
     if file.len()? == 0 {
         return Ok(false);
     }

@@ -302,7 +302,7 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
     let no_checkpoint = database.checkpoint.lock();
     let no_commit = database.begin_write()?;
     let _reader = database.begin_read()?;
-    let overlay = Overlay::of(File::open(shared.folder.database())?)?;
+    let overlay = Overlay::open(&shared.folder.database())?;
     let length = overlay.len()?;
     for range in database.marks.marked_ranges(0..length / PAGE)? {
         let mut bytes =

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bao_tree::io::sync::{ReadAt, WriteAt};
+use gossip_cdn_platform::file::{Access, before_access, fill_if_cached};
 
 use super::disk::Disk;
 use super::shelves::remove;
 use super::{DiskUsage, direct, threads};
-use crate::fill_if_cached;
 use crate::folder::faults::Operation;
 use crate::folder::sync_dir;
 
@@ -90,6 +90,7 @@ impl DiskFile {
     /// Writes through the page cache, and updates the disk's free space.
     pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_with(offset, bytes, |disk, file, offset, bytes| {
+            before_access(&disk.root, Access::Write)?;
             file.write_all_at(bytes, offset)?;
             disk.measure()
         })
@@ -98,7 +99,8 @@ impl DiskFile {
     /// Writes bytes that will not be read soon with direct I/O, and updates the disk's free space.
     pub(crate) fn write_around_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_with(offset, bytes, |disk, file, offset, bytes| {
-            disk.faults.inject(file, Operation::Write(offset, bytes))?;
+            disk.faults
+                .inject(&disk.root, file, Operation::Write(offset, bytes))?;
             direct::write(file, offset, bytes)?;
             disk.measure()
         })
@@ -107,7 +109,7 @@ impl DiskFile {
     /// Makes the bytes of the file durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.run(|disk, file| {
-            disk.faults.inject(file, Operation::Sync)?;
+            disk.faults.inject(&disk.root, file, Operation::Sync)?;
             file.sync_data()
         })
     }
@@ -136,6 +138,7 @@ impl DiskFile {
         threads::run_with_timeout(move || {
             // A direct write that hangs has left the file in direct mode.
             direct::set_direct(this.file(), false)?;
+            before_access(&this.disk().root, Access::Read)?;
             let mut bytes = vec![0; length];
             FileExt::read_exact_at(this.file(), &mut bytes, offset)?;
             Ok(bytes)
@@ -143,17 +146,22 @@ impl DiskFile {
     }
 }
 
+/// Reads from a `file` of `disk`. Call it on a thread that may access that disk.
+fn read_from(disk: &Disk, file: &File, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    disk.faults.inject(&disk.root, file, Operation::Read)?;
+    FileExt::read_at(file, buffer, position)
+}
+
 impl ReadAt for DiskFile {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.disk().faults.inject(self.file(), Operation::Read)?;
         if self.disk().is_usable_from_this_thread() {
-            return FileExt::read_at(self.file(), buffer, position);
+            return read_from(self.disk(), self.file(), position, buffer);
         }
 
         // Another thread cannot borrow `buffer`, so it reads into a buffer of its own.
         let mut bytes = vec![0; buffer.len()];
-        let bytes = self.run(move |_, file| {
-            let count = FileExt::read_at(file, &mut bytes, position)?;
+        let bytes = self.run(move |disk, file| {
+            let count = read_from(disk, file, position, &mut bytes)?;
             bytes.truncate(count);
             Ok(bytes)
         })?;

@@ -15,6 +15,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use gossip_cdn_platform::file::{Access, before_access};
 use gossip_cdn_protocol::{NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -44,11 +45,13 @@ impl Owner {
     }
 
     pub(super) fn read(root: &Path) -> io::Result<Self> {
+        before_access(root, Access::Read)?;
         checked_json::from_slice(&fs::read(root.join(MARKER))?)
     }
 
     /// Replaces the marker in `root` with this one, atomically and durably.
     pub(super) fn write(&self, root: &Path) -> io::Result<()> {
+        before_access(root, Access::Write)?;
         let draft = root.join(MARKER).with_added_extension("new");
         let mut file = File::create(&draft)?;
         file.write_all(&checked_json::to_vec(self)?)?;

@@ -253,7 +253,7 @@ impl Disk {
     fn try_reading(&self, path: &Path) -> io::Result<()> {
         let file = File::open(path)?;
         drop_page_cache(&file);
-        self.faults.inject(&file, Operation::Read)?;
+        self.faults.inject(path, &file, Operation::Read)?;
         file.read_at(&mut [0], 0).map(drop)
     }
 
@@ -261,8 +261,12 @@ impl Disk {
     /// full passes.
     fn try_writing(&self) -> io::Result<()> {
         let file = self.open_lock_file()?;
-        self.faults.inject(&file, Operation::Sync)?;
-        match file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()) {
+        let write = || {
+            self.faults.inject(&self.root, &file, Operation::Sync)?;
+            file.write_all_at(b"\n", 0)?;
+            file.sync_data()
+        };
+        match write() {
             Err(error) if is_full(&error) => Ok(()),
             result => result,
         }

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use gossip_cdn_platform::file::{Access, before_access};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use serde::{Deserialize, Serialize};
@@ -479,7 +480,8 @@ impl Shared {
     /// Reads the list of disks that the data folder remembers. Without its file, the list is empty.
     fn read_list(&self) -> Result<List, DiskError> {
         let dir = &self.folder.dir;
-        match fs::read(dir.join(LIST)).and_then(|json| checked_json::from_slice(&json)) {
+        let json = before_access(dir, Access::Read).and_then(|()| fs::read(dir.join(LIST)));
+        match json.and_then(|json| checked_json::from_slice(&json)) {
             Ok(list) => Ok(list),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(List::new()),
             // The disk has failed the read, so the file may well be intact.

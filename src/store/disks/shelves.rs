@@ -17,6 +17,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use gossip_cdn_platform::file::{Access, before_access};
 use gossip_cdn_protocol::ContentHash;
 
 use super::disk::Disk;
@@ -88,6 +89,7 @@ impl Disk {
     pub(crate) fn shelf(self: &Arc<Self>, byte: u8) -> io::Result<Shelf> {
         let dir = self.shelf_dir(byte);
         self.run(move || {
+            before_access(&dir, Access::Read)?;
             let mut shelf = Shelf::default();
             let entries = match fs::read_dir(dir) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(shelf),
@@ -112,18 +114,20 @@ impl Disk {
     /// no such file.
     pub(crate) fn open(self: &Arc<Self>, path: PathBuf) -> io::Result<Option<DiskFile>> {
         let disk = Arc::clone(self);
-        self.run(move || match File::open(path) {
-            Ok(file) => Ok(Some(DiskFile::new(&disk, file))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let is_mounted = disk.root.try_exists()?;
-                if is_mounted {
-                    Ok(None)
-                } else {
-                    Err(disk.unavailable("it is not mounted"))
+        self.run(
+            move || match before_access(&path, Access::Read).and_then(|()| File::open(path)) {
+                Ok(file) => Ok(Some(DiskFile::new(&disk, file))),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    let is_mounted = disk.root.try_exists()?;
+                    if is_mounted {
+                        Ok(None)
+                    } else {
+                        Err(disk.unavailable("it is not mounted"))
+                    }
                 }
-            }
-            Err(error) => Err(error),
-        })
+                Err(error) => Err(error),
+            },
+        )
     }
 
     /// Opens the file of a suspect for reading and writing, and gives it the length that it should
@@ -135,6 +139,7 @@ impl Disk {
     ) -> io::Result<DiskFile> {
         let disk = Arc::clone(self);
         self.run(move || {
+            before_access(&disk.root, Access::Write)?;
             let file = OpenOptions::new()
                 .read(true)
                 .write(true)
@@ -159,6 +164,7 @@ impl Disk {
         let disk = Arc::clone(self);
         let path = self.free_temporary();
         self.run(move || {
+            before_access(&path, Access::Write)?;
             let file = OpenOptions::new()
                 .read(true)
                 .write(true)
@@ -324,6 +330,7 @@ fn create_missing_dirs(parent: &Path, dirs: impl IntoIterator<Item = PathBuf>) -
     if missing.is_empty() {
         return Ok(());
     }
+    before_access(parent, Access::Write)?;
     for dir in missing {
         DirBuilder::new().mode(0o700).create(dir)?;
     }

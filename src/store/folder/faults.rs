@@ -1,9 +1,11 @@
-//! Fault injection: tests use this module to make disk operations fail. Outside tests it does
-//! nothing.
+//! Fault injection: tests make disk operations fail, either through the host of a simulated
+//! machine, or through a plan for one store. Outside tests this module does nothing.
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 
+use gossip_cdn_platform::file::{Access, before_access};
 #[cfg(test)]
 pub(crate) use planned::Plan;
 
@@ -26,14 +28,30 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Called before every operation. An error stands for the answer of the disk.
+    /// Called before every operation on `file`, which is at or below `path`. An error stands for
+    /// the answer of the disk.
+    pub(crate) fn inject(
+        &self,
+        path: &Path,
+        file: &File,
+        operation: Operation<'_>,
+    ) -> io::Result<()> {
+        let access = match operation {
+            Operation::Read => Access::Read,
+            Operation::Resize | Operation::Sync | Operation::Write(..) => Access::Write,
+        };
+        before_access(path, access)?;
+        self.follow_plan(file, operation)
+    }
+
+    /// Only unit tests have a plan.
     #[cfg(not(test))]
     #[expect(
         clippy::unused_self,
         clippy::unnecessary_wraps,
         reason = "the signature must match the test version"
     )]
-    pub(crate) fn inject(&self, _: &File, _: Operation<'_>) -> io::Result<()> {
+    fn follow_plan(&self, _: &File, _: Operation<'_>) -> io::Result<()> {
         Ok(())
     }
 }
@@ -71,7 +89,7 @@ mod planned {
         /// A write that fails is half done. A sync that fails undoes the writes since the last
         /// sync, as on a system that gives up on them. Both need a file system in memory, where
         /// these tests keep their folders: a disk would refuse direct writes of less than a page.
-        pub(crate) fn inject(&self, file: &File, operation: Operation<'_>) -> io::Result<()> {
+        pub(super) fn follow_plan(&self, file: &File, operation: Operation<'_>) -> io::Result<()> {
             let mut plan = self.plan.lock();
             if let Operation::Read = operation {
                 return if plan.unreadable {

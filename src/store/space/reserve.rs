@@ -18,6 +18,8 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use gossip_cdn_platform::file::{Space, space};
+
 use crate::disks::file::TempFile;
 use crate::{FileSystem, Reserve, Shared};
 
@@ -56,19 +58,11 @@ pub(crate) fn growth(bytes: u64, blocks: u64) -> u64 {
 impl FileSystem {
     /// Measures the file system that contains `path`.
     pub(crate) fn of(path: &Path, reserve: Reserve) -> io::Result<Self> {
-        let disk = rustix::fs::statvfs(path)?;
-        let size = disk.f_blocks.saturating_mul(disk.f_frsize);
+        let Space { size, free } = space(path)?;
         let reserve = match reserve {
             // 5% of the disk, but at most 1 GiB.
             Reserve::Usual => (size / 20).min(1 << 30),
             Reserve::Bytes(bytes) => bytes,
-        };
-        // If no file can be created, no byte counts as free. Some file systems do not count files.
-        let is_out_of_files = disk.f_files > 0 && disk.f_favail == 0;
-        let free = if is_out_of_files {
-            0
-        } else {
-            disk.f_bavail.saturating_mul(disk.f_frsize)
         };
         Ok(Self {
             size,
