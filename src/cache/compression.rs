@@ -18,6 +18,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::stream;
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{ContentHash, NodeId};
 use gossip_cdn_server::pool::{Client, Permit, Pool};
@@ -94,7 +95,7 @@ impl Compression {
         // A low estimate of the number of items gives the cache few, and thus large, shards. A
         // result must fit into one shard.
         let estimated_items = 64;
-        let hot = quick_cache::sync::Cache::with_weighter(estimated_items, memory as u64, ByLength);
+        let hot = memory_cache::weighted(estimated_items, memory as u64, ByLength);
         Self {
             hot,
             pending: Mutex::default(),

@@ -13,7 +13,6 @@
 mod resolver;
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -58,14 +57,14 @@ type Client = hyper_util::client::legacy::Client<Connector, Outgoing>;
 /// The connections of one thread.
 pub(crate) struct Connections {
     authorities: Arc<RootCertStore>,
-    /// By the memory address of the origin, and by the names without `Host`.
-    clients: RefCell<HashMap<(*const Origin, Names), Clients>>,
+    /// The clients for each origin and its names without `Host`, the oldest first.
+    clients: RefCell<Vec<(Names, Clients)>>,
     /// When all clients were last replaced.
     last_replaced: Cell<Instant>,
 }
 
 /// The names with which a request goes to an origin.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Names {
     /// The name that the visitor has used.
     pub(crate) public: String,
@@ -88,8 +87,8 @@ pub(crate) enum ConnectionReuse {
 
 /// The HTTP clients for one origin under one name.
 struct Clients {
-    /// Keeps another origin from getting the memory address that is these clients' key.
-    _origin: Weak<Origin>,
+    /// Identifies the origin. While this exists, no other origin gets the same memory address.
+    origin: Weak<Origin>,
     any: Client,
     barely_idle: Client,
     never: Client,
@@ -155,9 +154,15 @@ impl Connections {
             host: None,
             ..names.clone()
         };
-        let clients = pools
-            .entry((Arc::as_ptr(origin), connection_names))
-            .or_insert_with(|| Clients::new(origin, &self.connector(origin, names)));
+        let known = pools.iter().position(|(names, clients)| {
+            clients.origin.as_ptr() == Arc::as_ptr(origin) && *names == connection_names
+        });
+        let index = known.unwrap_or(pools.len());
+        if known.is_none() {
+            let clients = Clients::new(origin, &self.connector(origin, names));
+            pools.push((connection_names, clients));
+        }
+        let (_, clients) = &pools[index];
         match reuse {
             ConnectionReuse::Any => clients.any.clone(),
             ConnectionReuse::BarelyIdle => clients.barely_idle.clone(),
@@ -238,7 +243,7 @@ impl Clients {
             .build(connector.clone());
         let never = builder.pool_max_idle_per_host(0).build(connector.clone());
         Self {
-            _origin: Arc::downgrade(origin),
+            origin: Arc::downgrade(origin),
             any,
             barely_idle,
             never,

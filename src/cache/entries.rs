@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::purge::{PurgeNumber, PurgeTarget};
@@ -283,7 +284,7 @@ impl Entries {
         let disk = Arc::new(disk);
         store.share_space_with(Arc::<Disk>::clone(&disk));
         let estimated_values = memory / TYPICAL_WEIGHT + 1;
-        let hot = quick_cache::sync::Cache::with_weighter(estimated_values, memory as u64, Weight);
+        let hot = memory_cache::weighted(estimated_values, memory as u64, Weight);
         Arc::new(Self {
             disk,
             store,

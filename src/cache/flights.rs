@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::purge::PurgeNumber;
 use parking_lot::Mutex;
@@ -123,7 +124,7 @@ impl Flights {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             running: Mutex::default(),
-            unstorable: quick_cache::sync::Cache::new(MAX_UNSTORABLE),
+            unstorable: memory_cache::new(MAX_UNSTORABLE),
         })
     }
 

@@ -14,6 +14,7 @@
 //! | [`stream`], [`address`] | a plain or TLS connection; whether an address is private |
 //! | [`tls`] | mutual TLS with the keys of nodes, and the authorities that this machine trusts |
 //! | [`mod@file`] | replacing a file atomically and durably; free space |
+//! | [`memory_cache`] | caches in memory, with shards for the host's processors |
 //! | [`admin_key`] | the credential in a node's data folder |
 //! | [`password`] | slow, salted hashes for the passwords of sites |
 
@@ -23,6 +24,7 @@ pub mod clock;
 pub mod file;
 pub mod host;
 pub mod http;
+pub mod memory_cache;
 pub mod net;
 pub mod password;
 pub mod process;

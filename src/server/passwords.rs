@@ -9,6 +9,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_platform::password::{hash, verify};
 use gossip_cdn_platform::threads::spawn_blocking;
 use quick_cache::sync::Cache;
@@ -48,7 +49,7 @@ struct CheckResult {
 impl Default for Passwords {
     fn default() -> Self {
         Self {
-            results: Cache::new(MAX_REMEMBERED),
+            results: memory_cache::new(MAX_REMEMBERED),
             guesses: Limiter::new(GUESSES, Duration::from_mins(1)),
             running: Semaphore::new(1),
             waiting: Semaphore::new(MAX_WAITING),

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt;
 use bytes::Bytes;
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Shard;
 use gossip_cdn_protocol::model::layout::retention::LocalShard;
@@ -47,7 +48,7 @@ pub(crate) struct RecentHashes(Cache<Striping, Vec<ContentHash>>);
 
 impl Default for RecentHashes {
     fn default() -> Self {
-        Self(Cache::new(256))
+        Self(memory_cache::new(256))
     }
 }
 

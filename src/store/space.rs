@@ -23,6 +23,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::retention::Space;
 use gossip_cdn_protocol::store::Missing;
@@ -149,7 +150,7 @@ impl SpaceState {
             booked: Mutex::default(),
             derived: offered.into(),
             has_cache: false.into(),
-            read: Cache::new(REMEMBERED),
+            read: memory_cache::new(REMEMBERED),
             hand: Mutex::default(),
             http_cache: OnceLock::new(),
         }

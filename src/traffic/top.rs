@@ -9,7 +9,7 @@
 //! 2. Any other value has occurred at most `floor` times.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use gossip_cdn_schema::site::traffic::Ranked;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Top {
     /// The count and the uncertainty of each value.
-    entries: HashMap<String, (u64, u64)>,
+    entries: BTreeMap<String, (u64, u64)>,
     /// How often a value that is not in the list may have occurred at most.
     floor: u64,
 }
@@ -85,7 +85,7 @@ impl Top {
         if self.entries.len() <= capacity {
             return;
         }
-        let mut entries: Vec<_> = self.entries.drain().collect();
+        let mut entries = Vec::from_iter(std::mem::take(&mut self.entries));
         entries.select_nth_unstable_by_key(capacity, |&(_, (count, uncertainty))| {
             Reverse((count + uncertainty, count))
         });
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn the_bounds_hold_across_evictions_and_merges_and_a_latecomer_is_found() {
-        let mut exact = HashMap::<String, u64>::new();
+        let mut exact = BTreeMap::<String, u64>::new();
         let mut merged = Top::default();
         for period in 0..100_u64 {
             let mut top = Top::default();

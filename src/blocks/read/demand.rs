@@ -8,6 +8,7 @@
 
 use std::ops::Range;
 
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::model::blocks::Segment;
 use gossip_cdn_protocol::{Block, ContentHash};
 use quick_cache::sync::Cache;
@@ -25,7 +26,7 @@ pub(crate) struct ReadDemand(Cache<ContentHash, u64>);
 
 impl ReadDemand {
     pub(crate) fn new() -> Self {
-        Self(Cache::new(REMEMBERED))
+        Self(memory_cache::new(REMEMBERED))
     }
 
     /// Counts a read of the plain bytes in `range`, and returns whether the whole block should be

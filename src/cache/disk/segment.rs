@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use gossip_cdn_platform::file::{Access, before_access, fill_if_cached};
+use gossip_cdn_platform::memory_cache;
 
 use crate::id::Id;
 
@@ -175,7 +176,7 @@ impl Folder {
     pub(super) fn new(path: PathBuf) -> Self {
         Self {
             path,
-            open: quick_cache::sync::Cache::new(OPEN_FILES),
+            open: memory_cache::new(OPEN_FILES),
         }
     }
 

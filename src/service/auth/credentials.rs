@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_platform::address::is_private;
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerEntry};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret, is_chosen_id};
 use gossip_cdn_server::passwords::Passwords;
@@ -110,7 +111,7 @@ impl AuthState {
     /// minute.
     pub(crate) fn new(failed_logins: u32) -> Self {
         Self {
-            signatures: Cache::new(MAX_SIGNATURES),
+            signatures: memory_cache::new(MAX_SIGNATURES),
             signatures_verified: Counter::default(),
             plain_keys: Counter::default(),
             throttle: Throttle::new(failed_logins),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::{BlobId, ContentHash};
 use gossip_cdn_schema::time::parse_rfc3339;
 use quick_cache::sync::Cache;
@@ -48,7 +49,7 @@ enum CaptureTime {
 
 impl Default for CaptureTimes {
     fn default() -> Self {
-        Self(Arc::new(Cache::new(MAX_REMEMBERED)))
+        Self(Arc::new(memory_cache::new(MAX_REMEMBERED)))
     }
 }
 

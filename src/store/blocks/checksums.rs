@@ -9,6 +9,7 @@
 //! 2. Memory is bounded. A group whose checksum was forgotten is verified against its hash again.
 
 use crc_fast::crc32_iscsi;
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::ContentHash;
 use quick_cache::sync::Cache;
 
@@ -31,7 +32,7 @@ pub(crate) struct Checksums {
 impl Default for Checksums {
     fn default() -> Self {
         Self {
-            entries: Cache::new(ENTRIES),
+            entries: memory_cache::new(ENTRIES),
         }
     }
 }

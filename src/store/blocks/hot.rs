@@ -11,6 +11,7 @@
 //!    reader waits for the disk to fill this cache.
 
 use bytes::Bytes;
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::ContentHash;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -44,7 +45,7 @@ impl Hot {
         // The cache splits its capacity into shards according to the expected number of entries. A
         // low estimate keeps each shard big enough for large blocks.
         Self {
-            blocks: Cache::with_weighter(capacity / INLINE_MAX, capacity as u64, HotWeight),
+            blocks: memory_cache::weighted(capacity / INLINE_MAX, capacity as u64, HotWeight),
         }
     }
 

@@ -18,6 +18,7 @@ use bao_tree::io::EncodeError;
 use bao_tree::io::outboard::PostOrderOutboard;
 use bao_tree::io::sync::{ReadAt, Size, encode_ranges};
 use bytes::Bytes;
+use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{Block, ContentHash};
 use quick_cache::sync::Cache;
@@ -40,7 +41,7 @@ pub(crate) struct ComputedTrees(Cache<(ContentHash, u64), Option<Bytes>>);
 
 impl Default for ComputedTrees {
     fn default() -> Self {
-        Self(Cache::new(16))
+        Self(memory_cache::new(16))
     }
 }
 
