@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::version::PayloadKind;
@@ -150,7 +149,7 @@ impl Blocks {
     async fn pin_or_fetch(&self, block: Block) -> Result<Stored, Error> {
         // This keeps a fetched block from being deleted before `reuse` has pinned it.
         let _guard = self.store.guard_for_reader(block.hash);
-        if let Some(stored) = self.reuse(block).await? {
+        if let Some(stored) = self.store.reuse(block).await? {
             return Ok(stored);
         }
 
@@ -161,15 +160,6 @@ impl Blocks {
         // The first wait queues the request, and the second is for the block.
         let arrival = self.driver.want(Missing::new(block, key)).await;
         arrival.await?;
-        self.reuse(block).await?.ok_or(Error::NoHolder)
-    }
-
-    /// Pins a block as if it had just been uploaded. Returns `None` if it is not at this node.
-    async fn reuse(&self, block: Block) -> Result<Option<Stored>, Error> {
-        let store = self.store.clone();
-        let stored = spawn_blocking(move || store.reuse(block))
-            .await
-            .map_err(|_| Error::Stopped)??;
-        Ok(stored)
+        self.store.reuse(block).await?.ok_or(Error::NoHolder)
     }
 }

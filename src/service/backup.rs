@@ -138,11 +138,12 @@ impl Service {
         let settings = Arc::clone(&self.settings);
         let owner = self.buckets.owner;
         let driver = self.driver.clone();
+        let pause = store.pause_gc().await;
         let send = move || {
             saved.sort_unstable();
             let is_saved = |hash| saved.binary_search(&hash).is_ok();
             let time = rfc3339(driver.now());
-            let (snapshot, blocks) = store.snapshot(owner, is_saved)?;
+            let (snapshot, blocks) = store.snapshot(pause, owner, is_saved)?;
             let (saved_blocks, new_blocks): (Vec<_>, Vec<_>) =
                 blocks.into_iter().partition(|block| is_saved(block.hash));
 

@@ -85,8 +85,8 @@ use blocks::checksums::Checksums;
 pub use blocks::damage::DamageCounts;
 use blocks::damage::{Damages, Evidence, Noted};
 pub use blocks::file_reader::{FileReader, ReadError};
-pub use blocks::guards::BlockGuard;
 use blocks::guards::Guards;
+pub use blocks::guards::{BlockGuard, Pause};
 use blocks::hot::Hot;
 pub use blocks::tree::{decode, groups};
 pub use blocks::{BlockReader, Encoder, PutError};
@@ -607,18 +607,15 @@ impl Store {
     }
 
     /// Guards a block for a write that refers to it without bringing its bytes. If the block is
-    /// here when this returns, it stays. Blocks the thread while garbage collection is deleting the
-    /// block.
-    pub fn guard(&self, hash: ContentHash) -> BlockGuard {
-        let guard = BlockGuard::new(&self.shared, hash);
-        self.shared.guards.wait_for_deletion(hash);
-        guard
+    /// here when this returns, it stays. Waits while garbage collection is deleting the block.
+    pub async fn guard(&self, hash: ContentHash) -> BlockGuard {
+        self.shared.guard(hash).await
     }
 
     /// Guards a block like [`Self::guard`], but allows its copy to be handed off and become cache.
     /// The copy is not evicted while it is guarded.
-    pub fn guard_as_cache(&self, hash: ContentHash) -> BlockGuard {
-        self.guard(hash).into_cache_guard()
+    pub async fn guard_as_cache(&self, hash: ContentHash) -> BlockGuard {
+        self.guard(hash).await.into_cache_guard()
     }
 
     /// Guards a block for a reader that will open it later. This never waits, so a deletion that is

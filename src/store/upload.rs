@@ -116,15 +116,15 @@ impl Store {
     }
 
     /// Uses a stored block in place of an upload of the same bytes. Returns `None` if this node
-    /// does not store that block. Blocks the thread.
-    pub fn reuse(&self, block: Block) -> Result<Option<Stored>, StoreError> {
+    /// does not store that block.
+    pub async fn reuse(&self, block: Block) -> Result<Option<Stored>, StoreError> {
         let Block { hash, size } = block;
         // Guard the block first, so that it is not deleted after the lookup.
         let stored = Stored {
             hash,
             size,
             generation: self.generation(),
-            guard: self.guard(hash),
+            guard: self.guard(hash).await,
         };
         let is_here = self
             .block(hash)?

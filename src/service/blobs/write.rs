@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::condition::{Cause, Change, Condition, Precondition};
@@ -207,13 +206,10 @@ impl Blobs {
 
         // The only block may be just a cached copy, so protect it from eviction until the new
         // version refers to it.
-        let hash = payload
-            .and_then(Payload::only_block)
-            .map(|block| block.hash);
-        let store = self.store.clone();
-        let _guard = spawn_blocking(move || hash.map(|hash| store.guard(hash)))
-            .await
-            .map_err(|_| Error::Stopped)?;
+        let _guard = match payload.and_then(Payload::only_block) {
+            Some(block) => Some(self.store.guard(block.hash).await),
+            None => None,
+        };
         // `NoHolder` means that the block is not at this node, so fetch it and try again.
         for _ in 0..RESTORE_TRIES {
             match self.write(author, write.clone(), None).await {

@@ -97,34 +97,55 @@ impl KeptFiles {
     }
 
     /// Protects the blocks of those objects from eviction, and notes which are missing. Returns
-    /// `None` if the cache has no room for them all. This blocks on the disk.
-    fn guard(store: &Store, blobs: Vec<BlobId>) -> Result<Option<Self>, Error> {
+    /// `None` if the cache has no room for them all.
+    async fn guard(store: &Store, blobs: Vec<BlobId>) -> Result<Option<Self>, Error> {
+        let reader = store.clone();
+        let listing = spawn_blocking(move || list_blocks(&reader, blobs));
+        let Some(blocks) = listing.await.map_err(|_| Error::Stopped)?? else {
+            return Ok(None);
+        };
+
         let mut guards = Vec::new();
-        let mut missing = Vec::new();
-        let mut total_bytes = 0_u64;
-        for blob in blobs {
-            let record = store.blob(blob)?.ok_or(Error::UnknownBlob)?;
-            // A deleted file is skipped, because waiting would not bring it back.
-            let Some(payload) = record.winner().and_then(|winner| winner.content.payload()) else {
-                continue;
-            };
-            total_bytes = total_bytes.saturating_add(payload.size);
-            for block in payload.blocks() {
-                guards.push(store.guard_as_cache(block.hash));
-                if store.block(block.hash)?.is_none() {
-                    missing.push(Missing::new(block, store.key(blob)));
-                }
-            }
+        for block in &blocks {
+            guards.push(store.guard_as_cache(block.hash).await);
         }
 
-        if !store.may_cache(total_bytes) {
-            return Ok(None);
-        }
-        Ok(Some(Self {
-            _guards: guards,
-            missing,
-        }))
+        let store = store.clone();
+        let find_missing = move || {
+            let mut missing = Vec::new();
+            for block in blocks {
+                if store.block(block.hash)?.is_none() {
+                    missing.push(block);
+                }
+            }
+            Ok(Some(Self {
+                _guards: guards,
+                missing,
+            }))
+        };
+        spawn_blocking(find_missing)
+            .await
+            .map_err(|_| Error::Stopped)?
     }
+}
+
+/// Lists the blocks of those objects, each in the form in which it can be fetched. Returns `None`
+/// if the cache has no room for them all. This blocks on the disk.
+fn list_blocks(store: &Store, blobs: Vec<BlobId>) -> Result<Option<Vec<Missing>>, Error> {
+    let mut blocks = Vec::new();
+    let mut total_bytes = 0_u64;
+    for blob in blobs {
+        let record = store.blob(blob)?.ok_or(Error::UnknownBlob)?;
+        // A deleted file is skipped, because waiting would not bring it back.
+        let Some(payload) = record.winner().and_then(|winner| winner.content.payload()) else {
+            continue;
+        };
+        total_bytes = total_bytes.saturating_add(payload.size);
+        for block in payload.blocks() {
+            blocks.push(Missing::new(block, store.key(blob)));
+        }
+    }
+    Ok(store.may_cache(total_bytes).then_some(blocks))
 }
 
 impl Service {
@@ -202,10 +223,7 @@ impl Service {
         keys: impl Iterator<Item = String>,
     ) -> Result<Option<KeptFiles>, Error> {
         let blobs = keys.map(|key| self.buckets.id(bucket, &key)).collect();
-        let store = self.store.clone();
-        spawn_blocking(move || KeptFiles::guard(&store, blobs))
-            .await
-            .map_err(|_| Error::Stopped)?
+        KeptFiles::guard(&self.store, blobs).await
     }
 
     /// Fetches the blocks of `files` that this node lacks. While no live node has one of them, it

@@ -14,7 +14,7 @@ use redb::Error;
 
 use super::{missing_blocks, predecessor, stored_blocks};
 use crate::view::View;
-use crate::{BlockGuard, INLINE_MAX, Identity, Store, Usage, reading, tables};
+use crate::{BlockGuard, INLINE_MAX, Identity, Pause, Store, Usage, reading, tables};
 
 /// The tables that a dump leaves out: the small blocks, the locations of files, the suspects, and
 /// the state of the remote tier.
@@ -63,14 +63,15 @@ impl Store {
     ///
     /// The blocks are protected from garbage collection, except those for which `is_saved` returns
     /// true. Blocks the thread.
+    ///
+    /// Without the pause, a file could be deleted after the view has begun and before the file is
+    /// guarded. The pause ends when this returns.
     pub fn snapshot(
         &self,
+        _pause: Pause,
         owner: OwnerId,
         is_saved: impl Fn(ContentHash) -> bool,
     ) -> Result<(Snapshot, Vec<Needed>), StoreError> {
-        // Without the pause, a file could be deleted after the view has begun and before the file
-        // is guarded.
-        let _pause = self.shared.pause_gc();
         reading(|| {
             let view = self.shared.view()?;
 

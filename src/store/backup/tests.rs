@@ -61,7 +61,10 @@ async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
     let blocks = [noise(100, 1), noise(1_500_000, 2)];
     let records = fill(&fixture, &blocks, 2).await;
     let [small, large] = blocks.each_ref().map(|block| ContentHash::of(block));
-    let (snapshot, needed) = fixture.store.snapshot(OwnerId::FOUNDER, |_| false).unwrap();
+    let (snapshot, needed) = fixture
+        .store
+        .snapshot(fixture.store.pause_gc().await, OwnerId::FOUNDER, |_| false)
+        .unwrap();
     for (number, record) in records.iter().enumerate() {
         fixture
             .persist(&[(
@@ -106,7 +109,7 @@ async fn a_block_that_is_released_during_a_pause_is_collected_after_it() {
     let fixture = Fixture::new();
     let blocks = [noise(100_000, 1)];
     let records = fill(&fixture, &blocks, 1).await;
-    let pause = fixture.store.shared.pause_gc();
+    let pause = fixture.store.pause_gc().await;
     fixture
         .persist(&[(blob(0), &write(&records[0], 1, 6, Content::Tombstone))])
         .await;
@@ -130,7 +133,7 @@ async fn damaged_blocks_become_missing_and_those_of_other_nodes_are_taken_on_req
     let dump = dump_of(
         &fixture
             .store
-            .snapshot(OwnerId::FOUNDER, |_| false)
+            .snapshot(fixture.store.pause_gc().await, OwnerId::FOUNDER, |_| false)
             .unwrap()
             .0,
     );

@@ -25,11 +25,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::covered::Covered;
-use crate::{Booking, Shared};
+use crate::{Booking, Shared, Store};
 
 /// Most blocks that wait for their records. Further ones are queued at once. As many as the
 /// writer's queue has places.
@@ -76,7 +77,8 @@ impl GuardState {
 #[derive(Default)]
 pub(crate) struct Guards {
     state: Mutex<GuardState>,
-    changed: Condvar,
+    /// Wakes the tasks that wait for the end of a deletion.
+    deletion_ended: Notify,
 }
 
 impl Guards {
@@ -203,19 +205,20 @@ impl Guards {
     }
 
     /// Marks these blocks as no longer being deleted, whether the deletion succeeded or not, and
-    /// wakes the threads that wait for that.
+    /// wakes the tasks that wait for that.
     pub(crate) fn end_deletions(&self, hashes: &[ContentHash]) {
         let mut state = self.state.lock();
         for hash in hashes {
             state.condemned.remove(hash);
         }
-        self.changed.notify_all();
+        drop(state);
+        self.deletion_ended.notify_waiters();
     }
 
     /// Marks all blocks as no longer being deleted.
     pub(crate) fn end_all_deletions(&self) {
         self.state.lock().condemned.clear();
-        self.changed.notify_all();
+        self.deletion_ended.notify_waiters();
     }
 
     /// Takes the unreferenced blocks that have lost their protection since the last call.
@@ -234,32 +237,52 @@ impl Guards {
         state.released = unguarded;
     }
 
-    /// Blocks the thread while garbage collection is deleting the block, at most for a commit and
-    /// an unlink. The caller must hold a guard of the block, so that no new deletion begins.
-    pub(crate) fn wait_for_deletion(&self, hash: ContentHash) {
-        let mut state = self.state.lock();
-        while state.condemned.contains(&hash) {
-            self.changed.wait(&mut state);
+    /// Waits while garbage collection is deleting the block, at most for a commit and an unlink.
+    /// The caller must hold a guard of the block, so that no new deletion begins.
+    pub(crate) async fn wait_for_deletion(&self, hash: ContentHash) {
+        self.wait_until(|state| !state.condemned.contains(&hash))
+            .await;
+    }
+
+    /// Waits until `is_done` returns true. It is called again after each deletion.
+    async fn wait_until(&self, is_done: impl Fn(&GuardState) -> bool) {
+        loop {
+            // This also notices a deletion that ends between the test and the wait.
+            let deletion_ended = self.deletion_ended.notified();
+            if is_done(&self.state.lock()) {
+                return;
+            }
+            deletion_ended.await;
         }
     }
 }
 
 /// Protects all blocks from garbage collection and eviction until it is dropped.
-pub(crate) struct Pause<'a>(&'a Shared);
+pub struct Pause(Arc<Shared>);
 
 impl Shared {
-    /// Pauses garbage collection, and blocks the thread until the deletions under way have ended.
-    pub(crate) fn pause_gc(&self) -> Pause<'_> {
-        let mut state = self.guards.state.lock();
-        state.pauses += 1;
-        self.guards
-            .changed
-            .wait_while(&mut state, |state| !state.condemned.is_empty());
-        Pause(self)
+    /// Guards a block, and waits for a deletion of it that is under way. From then on, a file with
+    /// the block's name stays for as long as the guard lives.
+    pub(crate) async fn guard(self: &Arc<Self>, hash: ContentHash) -> BlockGuard {
+        let guard = BlockGuard::new(self, hash);
+        self.guards.wait_for_deletion(hash).await;
+        guard
     }
 }
 
-impl Drop for Pause<'_> {
+impl Store {
+    /// Pauses garbage collection, and waits until the deletions under way have ended.
+    pub async fn pause_gc(&self) -> Pause {
+        let guards = &self.shared.guards;
+        guards.state.lock().pauses += 1;
+        // A caller that gives up drops this value, which ends the pause.
+        let pause = Pause(Arc::clone(&self.shared));
+        guards.wait_until(|state| state.condemned.is_empty()).await;
+        pause
+    }
+}
+
+impl Drop for Pause {
     /// Ends the pause, and has the writer check the blocks that only the pause has protected.
     fn drop(&mut self) {
         let Self(shared) = self;
@@ -359,6 +382,7 @@ impl std::fmt::Debug for BlockGuard {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use gossip_cdn_protocol::{Content, Record};
 
     use super::*;
@@ -478,12 +502,10 @@ mod tests {
         let hash = ContentHash::of(b"x");
         assert!(guards.condemn(hash));
         let guard = BlockGuard::new(&fixture.store.shared, hash);
-        std::thread::scope(|scope| {
-            let placing = scope.spawn(|| guards.wait_for_deletion(hash));
-            assert!(!placing.is_finished());
-            guards.end_deletions(&[hash]);
-            placing.join().unwrap();
-        });
+        let mut placing = std::pin::pin!(guards.wait_for_deletion(hash));
+        assert!(placing.as_mut().now_or_never().is_none());
+        guards.end_deletions(&[hash]);
+        placing.await;
         assert!(
             !guards.condemn(hash),
             "pinned, it cannot be condemned again"

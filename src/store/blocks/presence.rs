@@ -173,7 +173,9 @@ pub(crate) fn adopt_file(
 ) -> io::Result<Option<BlockRow>> {
     // No deletion of the file may be pending when it is opened, or begin afterwards.
     let _guard = BlockGuard::new(shared, hash);
-    shared.guards.wait_for_deletion(hash);
+    if shared.guards.is_condemned(hash) {
+        tokio::runtime::Handle::current().block_on(shared.guards.wait_for_deletion(hash));
+    }
     disk.await_deletions()?;
 
     let Some(file) = disk.open(disk.block(hash))? else {

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::{ObjectName, RemoteChange, RemoteLink, RemoteTier};
 use crate::scrub::inspection::Inspection;
 use crate::view::View;
-use crate::{BlockGuard, BlockReader, Booking, FileReader, Store, reading, tables};
+use crate::{BlockReader, Booking, FileReader, Store, reading, tables};
 
 /// The pause when there is nothing to do.
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
@@ -203,7 +203,7 @@ impl Offloader {
     /// Downloads an offloaded block into a local file, unless it has one or is too large for the
     /// cache.
     pub(super) async fn recall(&self, name: ObjectName, size: u64) -> io::Result<()> {
-        let _guard = BlockGuard::new(&self.store.shared, name.hash);
+        let _guard = self.store.guard(name.hash).await;
         let block = self.store.block(name.hash).map_err(io::Error::other)?;
         let Some(BlockReader::File(reader)) = block else {
             return Ok(());
@@ -241,7 +241,6 @@ impl Offloader {
             let chunk = read_verified(reader, offset..size.min(offset + STEP as u64))?;
             temporary.file.write_around_cache(offset, &chunk)?;
         }
-        shared.guards.wait_for_deletion(hash);
         // The Merkle tree has stayed on the disk.
         shared.folder.disk.place(hash, &temporary, None)
     }

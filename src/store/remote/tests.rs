@@ -204,7 +204,11 @@ async fn a_restored_store_keeps_an_offloaded_block_on_its_own_disk() {
     let (snapshot, needed) = scene
         .fixture
         .store
-        .snapshot(OwnerId::FOUNDER, |_| false)
+        .snapshot(
+            scene.fixture.store.pause_gc().await,
+            OwnerId::FOUNDER,
+            |_| false,
+        )
         .unwrap();
     assert!(matches!(needed[..], [Needed { is_here: true, .. }]) && scene.reads());
     snapshot.dump(&mut dump).unwrap();

@@ -98,7 +98,9 @@ impl Shared {
         // The row guards the block, so no new garbage collection can begin. One that is under way
         // must end first, or it would unlink the new file.
         let row = BlockRow::of_file(self, hash, size, self.disks.locate(data.disk()));
-        self.guards.wait_for_deletion(hash);
+        if self.guards.is_condemned(hash) {
+            tokio::runtime::Handle::current().block_on(self.guards.wait_for_deletion(hash));
+        }
         data.disk().place(hash, data, tree)?;
         Ok(BlockRow {
             _unlisted: Some(Arc::clone(&data.unlisted)),

@@ -268,8 +268,8 @@ mod tests {
         let hash = ContentHash::of(BYTES);
         let stored = fixture.upload(BYTES).await;
         name(&fixture, 1).await;
-        let _lasting = fixture.store.guard_as_cache(hash);
-        drop(fixture.store.guard_as_cache(hash));
+        let _lasting = fixture.store.guard_as_cache(hash).await;
+        drop(fixture.store.guard_as_cache(hash).await);
         change(&fixture, letting_go(&fixture)).await;
         assert!(is_kept(&fixture), "the upload has pinned it too");
         drop(stored);
