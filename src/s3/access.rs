@@ -5,8 +5,9 @@
 //! verified in these steps:
 //!
 //! 1. [`crate::validation`] makes three checks. A SigV4 signature must cover `Host` and the
-//!    `x-amz-*` headers. A presigned URL must be valid for at most a week. With a SigV2
-//!    `Authorization` header, the request's date must be within 15 minutes of the node's clock.
+//!    `x-amz-*` headers. A presigned URL must be valid for at most a week. By the network's
+//!    time, a presigned URL must not have expired, and the date of any other request must be at
+//!    most 15 minutes off.
 //! 2. The `s3s` crate calls [`AccessCheck::secret_of`] to look up the secret of the request's
 //!    access key.
 //! 3. `s3s` recomputes the signature (an HMAC of the canonical request) with that secret, and

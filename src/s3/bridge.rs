@@ -38,6 +38,9 @@ use super::{caching, validation};
 static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {
     let mut config = S3Config::default();
     config.xml_max_body_size = MAX_XML;
+    // `s3s` would compare a request's date with the machine's clock. `validation::check_time` uses
+    // the network's time instead.
+    config.presigned_url_max_skew_time_secs = u32::MAX;
     Arc::new(StaticConfigProvider::new(Arc::new(config)))
 });
 
@@ -165,6 +168,7 @@ async fn handle(access: &Rc<AccessCheck>) -> Result<Response, ApiError> {
 /// Lets `s3s` verify and parse the request, and run its operation.
 async fn run_s3s(access: &AccessCheck, hooks: Hooks) -> Result<Response, ApiError> {
     let path = sigv2::verify(access).await?;
+    validation::check_time(&access.request)?;
     let request = incoming::convert(&hooks, path)?;
 
     let result = if two_passes::are_needed(&request) {

@@ -118,7 +118,7 @@ pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
         check_form_url(request)?;
     }
     check_signature(request)?;
-    check_time_if_clock_is_wrong(request)
+    check_own_clock(request)
 }
 
 /// Refuses a repeated header that may have only one value, and an `x-amz-` header that is not
@@ -224,10 +224,12 @@ fn is_presigned_v4(request: &Request) -> bool {
     request.parameter("X-Amz-Signature").is_some()
 }
 
+/// Returns whether `s3s` may take the `Authorization` header for a SigV4 signature. The name of the
+/// algorithm does not decide that, because the signature does not cover it.
 fn has_v4_authorization(request: &Request) -> bool {
     request
         .header("authorization")
-        .is_some_and(|text| text.starts_with("AWS4"))
+        .is_some_and(|text| !text.starts_with("AWS ") && text.contains("SignedHeaders="))
 }
 
 /// Checks that a request has at most one signature, and that this signature covers enough and does
@@ -389,26 +391,44 @@ fn has_year_since_1970(date: &str) -> bool {
     matches!(year.parse::<u16>(), Ok(1970..))
 }
 
-/// Checks the time of a signature against the network's time if this node's own clock is wrong,
-/// because `s3s` knows only that clock. A valid request that `s3s` would refuse gets 503.
-fn check_time_if_clock_is_wrong(request: &Request) -> Result<(), ApiError> {
+/// Checks the time of a presigned URL, or of a SigV4 `Authorization` header, against the network's
+/// time. [`check_v2_date`] does that for a SigV2 header, and a form has its policy.
+pub(super) fn check_time(request: &Request) -> Result<(), ApiError> {
+    let is_presigned = is_presigned_v2(request) || is_presigned_v4(request);
+    if !is_presigned && !has_v4_authorization(request) {
+        return Ok(());
+    }
+    let WallTime(now) = request.service.now();
+    let Some(period) = validity_period(request, now) else {
+        return Err(api_error!(
+            InvalidRequest,
+            "A signed request needs a valid X-Amz-Date, such as 20261229T172600Z."
+        ));
+    };
+
+    if period.contains(&now) {
+        Ok(())
+    } else if is_presigned && now > *period.end() {
+        Err(api_error!(AccessDenied, "Request has expired"))
+    } else {
+        Err(too_skewed())
+    }
+}
+
+/// Answers 503 if a signature is valid by the network's time, but not by this node's own clock. The
+/// client should then use another node, because `s3s` reads that clock for presigned URLs, and the
+/// SDKs would adopt the `Date` of this node's refusals.
+fn check_own_clock(request: &Request) -> Result<(), ApiError> {
     const RETRY_SECONDS: u32 = 5;
 
     let Some(WallTime(own_time)) = request.service.wrong_clock() else {
         return Ok(());
     };
     let WallTime(network_time) = request.service.now();
-    let Some(period) = validity_period(request, network_time) else {
-        return Ok(());
-    };
-
-    if !period.contains(&network_time) {
-        if has_v4_authorization(request) {
-            return Err(too_skewed());
-        }
-        return Err(api_error!(AccessDenied, "Request has expired"));
-    }
-    if !period.contains(&own_time) {
+    if let Some(period) = validity_period(request, network_time)
+        && period.contains(&network_time)
+        && !period.contains(&own_time)
+    {
         let message =
             "The clock of this node is wrong, so it cannot check signatures. Use another node.";
         return Err(Error::Busy(RETRY_SECONDS, message.to_owned()).into());
