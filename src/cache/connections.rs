@@ -10,7 +10,7 @@
 //! 5. A write gets a connection that is new or has barely been idle, because it cannot be repeated
 //!    if that is closed.
 
-mod resolver;
+mod dialer;
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -18,12 +18,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use gossip_cdn_platform::tls;
+use gossip_cdn_platform::{threads, tls};
 use http_body_util::combinators::UnsyncBoxBody;
 use http1::Uri;
 use hyper_rustls::{DefaultServerNameResolver, HttpsConnector, ResolveServerName};
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioTimer;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -33,10 +32,9 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio::time::Instant;
 
-use self::resolver::Resolver;
+use self::dialer::Dialer;
 use crate::origins::Origin;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an idle connection is kept. Apache and Node.js close theirs after five seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long an idle connection is kept for writes. gunicorn closes its own after two seconds.
@@ -51,7 +49,7 @@ const BUFFER: usize = 64 << 10;
 
 /// The body of a request to an origin.
 pub(crate) type Outgoing = UnsyncBoxBody<Bytes, io::Error>;
-type Connector = HttpsConnector<HttpConnector<Resolver>>;
+type Connector = HttpsConnector<Dialer>;
 type Client = hyper_util::client::legacy::Client<Connector, Outgoing>;
 
 /// The connections of one thread.
@@ -92,6 +90,16 @@ struct Clients {
     any: Client,
     barely_idle: Client,
     never: Client,
+}
+
+/// Runs the tasks of hyper's connections.
+#[derive(Clone)]
+struct Executor;
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, task: F) {
+        threads::spawn(task);
+    }
 }
 
 /// Accepts a certificate from a trusted authority for the name that was sent, or for one of
@@ -170,20 +178,20 @@ impl Connections {
         }
     }
 
-    /// Builds the connector for an origin: TCP through [`Resolver`], and TLS with the server name
+    /// Builds the connector for an origin: TCP through [`Dialer`], and TLS with the server name
     /// in `names`.
     fn connector(&self, origin: &Origin, names: &Names) -> Connector {
-        let mut tcp = HttpConnector::new_with_resolver(Resolver);
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-
         let sent_name: Arc<dyn ResolveServerName + Send + Sync> = match names.tls.clone() {
             Some(name) => Arc::new(move |_: &Uri| ServerName::try_from(name.clone())),
             None => Arc::new(DefaultServerNameResolver::default()),
         };
         let force_https = false;
-        HttpsConnector::new(tcp, self.tls_config(origin, names), force_https, sent_name)
+        HttpsConnector::new(
+            Dialer,
+            self.tls_config(origin, names),
+            force_https,
+            sent_name,
+        )
     }
 
     /// Builds the TLS settings for an origin. They trust the origin's own authorities if it has
@@ -230,7 +238,7 @@ fn accepted_names(origin: &Origin, public_name: &str) -> Vec<ServerName<'static>
 impl Clients {
     /// Builds one client, with a pool of its own, for each kind of [`ConnectionReuse`].
     fn new(origin: &Arc<Origin>, connector: &Connector) -> Self {
-        let mut builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
+        let mut builder = hyper_util::client::legacy::Client::builder(Executor);
         builder
             .pool_timer(TokioTimer::new())
             .http1_title_case_headers(true)
