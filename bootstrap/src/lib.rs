@@ -20,12 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::App;
-use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
 use clap::Args;
 use gossip_cdn_platform::clock::{self, Clock};
-use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_platform::threads::{self, spawn_blocking};
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{self, Guards, Hosts, Origins};
 use gossip_cdn_server::{endpoints, problem, request, serve};
@@ -122,9 +121,9 @@ impl StartError {
 pub struct Running {
     /// The address it listens on.
     pub address: SocketAddr,
-    server: ServerHandle,
+    server: serve::Server,
     streams: Streams,
-    task: JoinHandle<io::Result<()>>,
+    task: JoinHandle<()>,
     network: Arc<Network>,
 }
 
@@ -132,7 +131,7 @@ impl Running {
     /// Finishes the requests in flight, stops the server, and saves the registry.
     pub async fn stop(self) {
         self.streams.end();
-        self.server.stop(true).await;
+        self.server.stop(serve::Stop::Gracefully).await;
         log_if_failed(self.task.await);
         self.network.close();
     }
@@ -143,9 +142,9 @@ impl Running {
     }
 }
 
-fn log_if_failed(result: Result<io::Result<()>, JoinError>) {
-    if let Err(error) = result.map_err(io::Error::other).flatten() {
-        tracing::error!("the HTTP server stopped: {error}");
+fn log_if_failed(result: Result<(), JoinError>) {
+    if let Err(error) = result {
+        tracing::error!("the sweep of the member registry stopped: {error}");
     }
 }
 
@@ -198,24 +197,19 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         ..serve::Settings::default()
     };
     let server = serve::serve(listener, settings, build_app, |_, _| ())?;
-    let handle = server.handle();
 
     // The sweep never ends by itself, so it runs as long as the server does.
     let sweeping = sweep(Arc::clone(&network));
-    let serving = async {
+    let serving = server.clone();
+    let task = threads::spawn(async move {
         tokio::select! {
-            result = server => result,
-            () = sweeping => Ok(()),
+            () = serving.ended() => {}
+            () = sweeping => {}
         }
-    };
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the one task of a bootstrap node, which `Running` waits for"
-    )]
-    let task = tokio::spawn(serving);
+    });
     Ok(Running {
         address,
-        server: handle,
+        server,
         streams,
         task,
         network,

@@ -132,7 +132,7 @@ impl AcmeError {
 }
 
 /// Keeps the certificates of all names valid, with one task for each name. `site_names` returns the
-/// current names besides the node's own. Never returns, and must run on an arbiter's thread.
+/// current names besides the node's own. Never returns, and must run in an event loop.
 pub(crate) async fn run(
     certificates: Arc<Certificates>,
     service: Service,

@@ -11,12 +11,12 @@
 //!    may need that.
 
 use std::io;
-use std::net::{
-    IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket,
-};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use awc::http::Uri;
+use gossip_cdn_platform::host;
+use gossip_cdn_platform::net::{Listener, resolve_blocking};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::MemberState;
 use gossip_cdn_server::serve;
@@ -91,8 +91,8 @@ impl Contacts {
     pub(super) async fn make_reachable(
         &self,
         config: &NodeConfig,
-        listener: TcpListener,
-    ) -> Result<TcpListener, StartError> {
+        listener: Listener,
+    ) -> Result<Listener, StartError> {
         let listening = listener.local_addr()?;
         // Only a node that requires access keys moves to all interfaces by itself, and only if the
         // operator has not set `--listen`.
@@ -135,7 +135,7 @@ fn may_need_ipv6(peers: &[String]) -> bool {
     } else {
         addresses.iter().all(SocketAddr::is_ipv6)
     };
-    lacks_ipv4 && UdpSocket::bind("[::]:0").is_ok()
+    lacks_ipv4 && Listener::bind((Ipv6Addr::UNSPECIFIED, 0).into()).is_ok()
 }
 
 /// Returns the IP address on which the node must listen so that the nodes at `urls` can reach it.
@@ -313,7 +313,7 @@ fn route_to(hosts: &[impl AsRef<str>], ipv4_only: bool) -> Option<IpAddr> {
         if ipv4_only && destination.is_ipv6() {
             continue;
         }
-        let Some(ip) = local_ip_towards(destination) else {
+        let Some(ip) = host::current().local_ip_towards(destination) else {
             continue;
         };
         if !ip.is_loopback() {
@@ -335,30 +335,15 @@ pub(crate) fn resolve(url: &str) -> Vec<SocketAddr> {
         .rsplit_once(':')
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let resolved = if has_port {
-        authority.to_socket_addrs()
+        resolve_blocking(authority)
     } else {
-        format!("{authority}:80").to_socket_addrs()
+        resolve_blocking(&format!("{authority}:80"))
     };
-    resolved.map(Iterator::collect).unwrap_or_default()
-}
-
-/// Returns the local address from which this machine reaches `destination`, or `None` if it has no
-/// route there.
-fn local_ip_towards(destination: SocketAddr) -> Option<IpAddr> {
-    let wildcard = if destination.is_ipv4() {
-        "0.0.0.0:0"
-    } else {
-        "[::]:0"
-    };
-    // Connecting a datagram socket sends nothing, but makes the system choose the local address for
-    // that destination.
-    let socket = UdpSocket::bind(wildcard).ok()?;
-    socket.connect(destination).ok()?;
-    Some(socket.local_addr().ok()?.ip().to_canonical())
+    resolved.unwrap_or_default()
 }
 
 fn has_route(destination: &SocketAddr) -> bool {
-    local_ip_towards(*destination).is_some()
+    host::current().local_ip_towards(*destination).is_some()
 }
 
 /// Returns whether a host with these `addresses` is another machine. A name that does not resolve
@@ -373,5 +358,7 @@ fn is_on_this_machine(address: &SocketAddr) -> bool {
         return true;
     }
     // The system reaches an address of its own from that same address, or from loopback.
-    local_ip_towards(*address).is_some_and(|local| local == ip || local.is_loopback())
+    host::current()
+        .local_ip_towards(*address)
+        .is_some_and(|local| local == ip || local.is_loopback())
 }

@@ -52,7 +52,9 @@ impl Announcer {
         // `systemctl start` returns only now, so the next command finds the node. Without systemd,
         // this does nothing.
         #[cfg(target_os = "linux")]
-        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        if !gossip_cdn_platform::host::is_simulated()
+            && let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready])
+        {
             tracing::warn!(%error, "cannot tell systemd that the node has started");
         }
     }

@@ -27,6 +27,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use gossip_cdn_platform::http::ClientSettings;
+use gossip_cdn_platform::net;
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
 use gossip_cdn_schema::site::admin::RolloutResponse;
 use gossip_cdn_server::serve;
@@ -68,6 +70,7 @@ pub fn run(
 
 /// Starts the demo's nodes and its console, serves the console's requests, and then stops them all.
 async fn run_unboxed(config: DemoConfig, announce: &dyn Fn(&Addresses)) -> Result<(), RunError> {
+    net::require_real_network().map_err(StartError::System)?;
     let shutdown = gossip_cdn_server::signals::shutdown().map_err(StartError::System)?;
     let listener = serve::listen(config.console_address()).map_err(StartError::Ports)?;
     let console_address = listener.local_addr().map_err(StartError::Ports)?;
@@ -89,7 +92,7 @@ async fn run_unboxed(config: DemoConfig, announce: &dyn Fn(&Addresses)) -> Resul
         Err(error) => Err(error.into()),
     };
 
-    console.stop(false).await;
+    console.stop(serve::Stop::AtOnce).await;
     network.stop().await;
     result
 }
@@ -144,7 +147,11 @@ async fn create_site(
     site: &SiteSettings,
     node_count: usize,
 ) -> Result<(), StartError> {
-    let client = awc::Client::builder().disable_timeout().finish();
+    let settings = ClientSettings {
+        response_timeout: None,
+        ..ClientSettings::default()
+    };
+    let client = settings.build();
     let url = format!("http://{node}/-/sites/cache");
     for _ in 0..SITE_ATTEMPTS {
         if let Ok(mut response) = client.put(&url).send_json(site).await

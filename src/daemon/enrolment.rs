@@ -21,10 +21,10 @@ pub(crate) mod second_network;
 pub(crate) mod state_file;
 mod waiting_room;
 
-use std::net::TcpListener;
 use std::path::Path;
 
 use gossip_cdn_platform::clock;
+use gossip_cdn_platform::net::Listener;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Configured, Enrolment, OwnerKey};
@@ -41,7 +41,7 @@ struct Opening<'a> {
     config: &'a NodeConfig,
     dir: &'a Path,
     state_file: &'a StateFile,
-    listener: &'a TcpListener,
+    listener: &'a Listener,
     announcer: &'a mut Announcer,
     /// The node's key, if it needs a new one.
     fresh_key: [u8; 32],
@@ -53,7 +53,7 @@ pub(super) async fn open(
     config: &NodeConfig,
     dir: &Path,
     state_file: &StateFile,
-    listener: &TcpListener,
+    listener: &Listener,
     announcer: &mut Announcer,
 ) -> Result<(Store, Writer), StartError> {
     if !dir.exists() {

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::dev::ServerHandle;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::uri::Authority;
 use actix_web::{App, HttpRequest, HttpResponse, web};
@@ -86,7 +85,7 @@ fn redirect(request: &HttpRequest, name: &str, port: u16) -> HttpResponse {
 }
 
 /// Starts a server on `address` that redirects every request to HTTPS at `port`.
-pub(super) fn start_redirector(address: SocketAddr, port: u16) -> std::io::Result<ServerHandle> {
+pub(super) fn start_redirector(address: SocketAddr, port: u16) -> std::io::Result<serve::Server> {
     let handler = move |request: HttpRequest| async move {
         match host_name(request.head()) {
             Some(name) => redirect(&request, &name, port),
@@ -100,8 +99,5 @@ pub(super) fn start_redirector(address: SocketAddr, port: u16) -> std::io::Resul
         ..serve::Settings::default()
     };
 
-    let server = serve::serve(serve::listen(address)?, settings, app, |_, _| ())?;
-    let handle = server.handle();
-    actix_rt::spawn(server);
-    Ok(handle)
+    serve::serve(serve::listen(address)?, settings, app, |_, _| ())
 }

@@ -6,32 +6,32 @@
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 
-use actix_rt::ArbiterHandle;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
+use gossip_cdn_platform::threads::EventLoop;
 use gossip_cdn_schema::status::JobState;
 use gossip_cdn_service::jobs::JobStates;
 
 /// The thread of the jobs, and their states.
 #[derive(Debug, Clone)]
 pub(crate) struct Jobs {
-    arbiter: ArbiterHandle,
+    event_loop: EventLoop,
     pub(crate) states: JobStates,
 }
 
 impl Jobs {
-    pub(crate) fn new(arbiter: ArbiterHandle) -> Self {
+    pub(crate) fn new(event_loop: EventLoop) -> Self {
         Self {
-            arbiter,
+            event_loop,
             states: JobStates::default(),
         }
     }
 
     /// Returns a handle that starts jobs on another thread, and records their states in the same
     /// table.
-    pub(crate) fn on_thread(&self, arbiter: ArbiterHandle) -> Self {
+    pub(crate) fn on_thread(&self, event_loop: EventLoop) -> Self {
         Self {
-            arbiter,
+            event_loop,
             states: self.states.clone(),
         }
     }
@@ -68,30 +68,24 @@ impl Jobs {
                 states.set(name, JobState::Failed);
             }
         };
-        let is_spawned = self
-            .arbiter
-            .spawn_fn(move || drop(actix_rt::spawn(supervise())));
-        debug_assert!(
-            is_spawned,
-            "the thread of the jobs ends only when the node has stopped"
-        );
+        self.event_loop.spawn(supervise);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use actix_rt::Arbiter;
     use tokio::sync::oneshot;
 
     use super::*;
 
     #[actix_web::test]
     async fn a_job_that_panics_has_failed_and_the_others_go_on() {
-        let jobs = Jobs::new(Arbiter::current());
+        let jobs = Jobs::new(EventLoop::start("jobs").unwrap());
         let (send, received) = oneshot::channel();
         jobs.spawn("endless", std::future::pending);
         jobs.spawn("broken", async || panic!("as a test of panics"));
-        jobs.spawn("brief", async || send.send(()).unwrap());
+        jobs.spawn("brief", async || ());
+        jobs.spawn("last", async || send.send(()).unwrap());
         received.await.unwrap();
         let states = jobs.states.all();
         assert_eq!(

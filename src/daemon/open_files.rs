@@ -1,6 +1,8 @@
 //! Raises the process's limit on open files (`RLIMIT_NOFILE`). Each connection uses a file
 //! descriptor, as does each stored file being read.
 
+use gossip_cdn_platform::host;
+
 /// Raises the soft limit to the hard limit and returns it; `None` if it is unknown or unlimited.
 ///
 /// Shells and service managers start programs with a limit of 1024, for those that use `select(2)`.
@@ -8,6 +10,9 @@
 pub(super) fn raise() -> Option<u64> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+    if host::is_simulated() {
+        return None;
+    }
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
         return limit.current;
@@ -26,8 +31,11 @@ pub(super) fn raise() -> Option<u64> {
     }
 }
 
-/// Returns the current limit, or `None` if there is none.
+/// Returns the current limit, or `None` if there is none, as on a simulated host.
 pub(super) fn limit() -> Option<u64> {
+    if host::is_simulated() {
+        return None;
+    }
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 

@@ -15,13 +15,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_rt::Arbiter;
-use actix_web::dev::ServerHandle;
 use futures_util::future::join_all;
+use gossip_cdn_platform::threads::EventLoop;
 use gossip_cdn_protocol::{NetworkId, NodeId, StoreError};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_server::events::Streams;
-use gossip_cdn_server::signals;
+use gossip_cdn_server::{serve, signals};
 use gossip_cdn_service::Service;
 use gossip_cdn_store::Store;
 use gossip_cdn_traffic::Traffic;
@@ -41,9 +40,9 @@ pub struct RunningNode {
     pub id: NodeId,
     /// The address on which it listens.
     pub address: SocketAddr,
-    pub(crate) server: ServerHandle,
+    pub(crate) server: serve::Server,
     /// The server of `--redirect-from`.
-    pub(crate) redirector: Option<ServerHandle>,
+    pub(crate) redirector: Option<serve::Server>,
     pub(crate) streams: Streams,
     pub(crate) service: Rc<Service>,
     pub(crate) traffic: Arc<Traffic>,
@@ -52,7 +51,7 @@ pub struct RunningNode {
     /// The work that requests have started, and that continues without their clients.
     pub(crate) tasks: TaskTracker,
     /// The threads of the jobs, the driver and the name server.
-    pub(crate) arbiters: Vec<Arbiter>,
+    pub(crate) event_loops: Vec<EventLoop>,
     pub(crate) store: Store,
     pub(crate) writer: RunningWriter,
     pub(crate) state_file: StateFile,
@@ -109,7 +108,7 @@ impl RunningNode {
         // bytes in flight. This fails only if the driver has ended, and then no client waits.
         self.driver.conclude().await.ok();
         let servers = self.redirector.iter().chain([&self.server]);
-        join_all(servers.map(|server| server.stop(true))).await;
+        join_all(servers.map(|server| server.stop(serve::Stop::Gracefully))).await;
         // Wait for the tasks that outlive their requests, before and after leaving the network.
         self.tasks.close();
         drop(timeout(COMMIT_TIMEOUT, self.tasks.wait()).await);
@@ -127,8 +126,8 @@ impl RunningNode {
             tracing::error!("the store's writer thread did not stop cleanly");
         }
 
-        for arbiter in self.arbiters {
-            arbiter.stop();
+        for event_loop in self.event_loops {
+            event_loop.stop();
         }
     }
 }

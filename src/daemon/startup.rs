@@ -17,8 +17,8 @@ mod sockets;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actix_web::dev::ServerHandle;
 use gossip_cdn_dns::{Dns, NameServer};
+use gossip_cdn_platform::threads;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::serve;
 use gossip_cdn_server::tasks::Tasks;
@@ -94,8 +94,8 @@ pub(crate) async fn start(
     jobs.spawn_maintenance();
     jobs.spawn_for_edge(&edge, server.sites);
     if let Some(name_server) = name_server {
-        let arbiter = jobs.spawn_name_server(name_server, edge.dns, address);
-        backend.arbiters.push(arbiter);
+        let event_loop = jobs.spawn_name_server(name_server, edge.dns, address)?;
+        backend.event_loops.push(event_loop);
     }
     if let Some(setup) = config.setup.clone() {
         jobs.spawn("setup", move |service| crate::setup::run(service, setup));
@@ -114,7 +114,7 @@ pub(crate) async fn start(
         driver: backend.driver,
         driver_ended: backend.driver_ended,
         tasks: tracker,
-        arbiters: backend.arbiters,
+        event_loops: backend.event_loops,
         store: backend.store,
         writer: backend.writer,
         state_file,
@@ -136,7 +136,7 @@ fn open_certificate(config: &NodeConfig) -> Result<Option<Arc<Certificate>>, Sta
 fn start_redirector(
     config: &NodeConfig,
     https_port: u16,
-) -> Result<Option<ServerHandle>, StartError> {
+) -> Result<Option<serve::Server>, StartError> {
     let Some(address) = config.redirect_from else {
         return Ok(None);
     };
@@ -147,5 +147,5 @@ fn start_redirector(
 
 /// Returns a spawner whose tasks are registered with `tracker`, so that a stop can wait for them.
 fn tracked_tasks(tracker: TaskTracker) -> Tasks {
-    Tasks::new(move |task| drop(tracker.spawn(task)))
+    Tasks::new(move |task| drop(threads::spawn(tracker.track_future(task))))
 }

@@ -5,8 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use actix_rt::ArbiterHandle;
-use gossip_cdn_platform::threads::spawn_dedicated;
+use gossip_cdn_platform::threads::{EventLoop, spawn_dedicated};
 use gossip_cdn_protocol::StoreError;
 use gossip_cdn_runtime::driver::Driver;
 use gossip_cdn_store::Degraded;
@@ -77,10 +76,10 @@ pub(crate) fn spawn_writer(
     })
 }
 
-/// Builds a driver on the thread of `arbiter`, and runs it there. Returns as soon as the driver is
+/// Builds a driver in `event_loop`, and runs it there. Returns as soon as the driver is
 /// built, with a receiver that resolves when it has ended.
 pub(crate) async fn spawn_driver(
-    arbiter: &ArbiterHandle,
+    event_loop: &EventLoop,
     build: impl FnOnce() -> Result<Driver, StoreError> + Send + 'static,
     guard: HealthGuard,
 ) -> Result<oneshot::Receiver<()>, StartError> {
@@ -102,8 +101,7 @@ pub(crate) async fn spawn_driver(
         drop(guard);
         send_ended.send(()).ok();
     };
-    let is_spawned = arbiter.spawn_fn(move || drop(actix_rt::spawn(run())));
-    debug_assert!(is_spawned, "a newly created arbiter accepts tasks");
+    event_loop.spawn(run);
 
     if let Ok(Err(error)) = built.await {
         return Err(StartError::Unreadable(error));

@@ -3,8 +3,8 @@
 use std::cell::LazyCell;
 use std::time::Duration;
 
-use awc::http::header;
-use awc::{Client, Connector};
+use awc::Client;
+use gossip_cdn_platform::http::ClientSettings;
 use gossip_cdn_platform::tls;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::webhooks::{WebhookMessage, deliver_events};
@@ -27,17 +27,15 @@ pub(crate) async fn run(service: Service) {
 }
 
 fn new_client() -> Client {
-    let connector = Connector::new()
-        .rustls_0_23(tls::trusted_here())
-        .conn_keep_alive(KEEP_ALIVE)
-        .limit(MAX_CONNECTIONS);
-    let user_agent = concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"));
-    Client::builder()
-        .connector(connector)
-        .timeout(TIMEOUT)
-        .disable_redirects()
-        .add_default_header((header::USER_AGENT, user_agent))
-        .finish()
+    let settings = ClientSettings {
+        tls: Some(tls::trusted_here()),
+        response_timeout: Some(TIMEOUT),
+        idle_timeout: KEEP_ALIVE,
+        max_connections: MAX_CONNECTIONS,
+        user_agent: Some(concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"))),
+        ..ClientSettings::default()
+    };
+    settings.build()
 }
 
 /// Posts one message to its webhook. Fails with a short reason unless the status is 2xx.

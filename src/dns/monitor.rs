@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use gossip_cdn_platform::http::ClientSettings;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_service::readiness::joining::Duty;
@@ -131,7 +132,8 @@ impl Dns {
         // A node that is stopping waits until the name servers have probed it. This probe by its
         // own name server counts too.
         service.shutdown.on_probe();
-        let request = awc::Client::new()
+        let request = ClientSettings::default()
+            .build()
             .get(format!("http://{address}/readyz"))
             .timeout(PROBE_TIMEOUT)
             .force_close();

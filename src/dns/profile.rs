@@ -2,12 +2,13 @@
 //! answers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use awc::http::{Method, Uri};
 use futures_util::future::{join, join_all};
 use gossip_cdn_platform::address::is_private;
+use gossip_cdn_platform::net;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_runtime::owner_calls::OwnerCall;
@@ -15,7 +16,6 @@ use gossip_cdn_schema::site::dns::{DnsNode, DnsResponse};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::{Error, Service};
 use serde::{Deserialize, Serialize};
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::{Dns, Location};
@@ -104,10 +104,9 @@ impl Dns {
     /// addresses from the last successful lookup.
     async fn infer_addresses(&self, advertised: &str) -> Vec<IpAddr> {
         let url: Uri = advertised.parse().unwrap_or_default();
-        // An IPv6 address in a URL is in brackets.
-        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-        if let Ok(Ok(addresses)) = timeout(LOCAL_TIMEOUT, lookup_host((host, 0))).await {
-            *self.inferred_addresses.lock() = addresses.map(|address| address.ip()).collect();
+        let authority = format!("{}:0", url.host().unwrap_or_default());
+        if let Ok(Ok(addresses)) = timeout(LOCAL_TIMEOUT, net::resolve(&authority)).await {
+            *self.inferred_addresses.lock() = addresses.iter().map(SocketAddr::ip).collect();
         }
         self.inferred_addresses.lock().clone()
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use gossip_cdn_platform::net;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use tokio::net::{TcpStream, UdpSocket};
@@ -86,6 +87,7 @@ pub(crate) async fn ask_any(
 /// Sends a query to one server over UDP, and again over TCP if the response is truncated or
 /// malformed.
 async fn ask(server: IpAddr, query: &Message) -> Option<Message> {
+    net::require_real_network().ok()?;
     let packet = query.to_vec().ok()?;
     let local_address: IpAddr = if server.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()

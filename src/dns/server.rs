@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{LocalBoxFuture, join_all};
+use gossip_cdn_platform::net;
 use gossip_cdn_service::Service;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
@@ -86,7 +87,8 @@ impl NameServer {
     }
 
     /// Probes the nodes, and answers queries. `http` is where the node's HTTP server listens. Never
-    /// returns. Call it on an arbiter of its own, while [`Dns::follow_settings`] runs on another.
+    /// returns. Call it in an event loop of its own, while [`Dns::follow_settings`] runs in
+    /// another.
     pub fn run(self, service: Service, http: SocketAddr) -> LocalBoxFuture<'static, ()> {
         Box::pin(self.run_unboxed(service, http))
     }
@@ -114,6 +116,7 @@ impl NameServer {
 impl Sockets {
     /// Binds a TCP listener and a UDP socket to the same port.
     fn open(address: SocketAddr) -> io::Result<Self> {
+        net::require_real_network()?;
         // For port 0, the system picks a free TCP port, which may be taken for UDP.
         let mut attempts_left = if address.port() == 0 {
             PORT_ATTEMPTS

@@ -87,7 +87,27 @@ pub async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![address]);
     }
     let authority = authority.to_owned();
-    spawn_blocking(move || host::current().resolve(&authority)).await?
+    spawn_blocking(move || resolve_blocking(&authority)).await?
+}
+
+/// Returns the addresses of `authority`, which is `host:port`. Blocks.
+pub fn resolve_blocking(authority: &str) -> io::Result<Vec<SocketAddr>> {
+    match authority.parse() {
+        Ok(address) => Ok(vec![address]),
+        Err(_) => host::current().resolve(authority),
+    }
+}
+
+/// Fails on a simulated host. Call this before opening a socket that bypasses the host, such as one
+/// for UDP.
+pub fn require_real_network() -> io::Result<()> {
+    if host::is_simulated() {
+        return Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "this needs the real network, which a simulated machine does not have",
+        ));
+    }
+    Ok(())
 }
 
 /// Returns whether `authority`, which is `host:port`, resolves to an address of this machine.

@@ -8,11 +8,14 @@
     reason = "this is the place that starts threads and tasks"
 )]
 
+mod event_loop;
+
 use std::io;
 
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
+pub use self::event_loop::EventLoop;
 use crate::host;
 
 /// Returns how many threads can run at once, or `None` if the host has no threads.
@@ -47,6 +50,20 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> 
     } else {
         spawn_local(task)
     }
+}
+
+/// Runs `main` with a set of local tasks of its own. When `main` ends, the local tasks that it has
+/// started are cancelled, and so are those that they have started.
+pub async fn with_own_tasks(main: impl Future<Output = ()>) {
+    let tasks = LocalSet::new();
+    // A test must notice the panic of any task, so the set passes it on to the caller.
+    #[cfg(tokio_unstable)]
+    let mut tasks = tasks;
+    #[cfg(tokio_unstable)]
+    if host::is_simulated() {
+        tasks.unhandled_panic(tokio::runtime::UnhandledPanic::ShutdownRuntime);
+    }
+    tasks.run_until(main).await;
 }
 
 /// Lets other tasks run for the time that blocking work takes on a host without threads. A

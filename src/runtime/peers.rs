@@ -108,7 +108,7 @@ pub struct Peers {
 
 impl Peers {
     /// Creates the connection pools of the node with the key `own`. They must be created and used
-    /// on a thread with a local task set, such as an actix arbiter.
+    /// on a thread with a local task set, such as an `EventLoop`.
     pub fn new(own: &OwnKey, routes: Routes) -> Self {
         Self {
             nodes: Clients::new(own, routes.clone(), MAX_CONNECTIONS),
@@ -564,7 +564,7 @@ mod tests {
             tls: Some(tls),
             ..serve::Settings::default()
         };
-        actix_web::rt::spawn(serve::serve(listener, settings, app, |_, _| ()).unwrap());
+        serve::serve(listener, settings, app, |_, _| ()).unwrap();
         address
     }
 

@@ -19,8 +19,6 @@ pub mod tap;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use actix_web::body::{BodySize, BoxBody, EitherBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
@@ -29,11 +27,11 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse};
 use gossip_cdn_schema::site::traffic::Subject;
-use rand::TryRng;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use self::log::Outcome;
+pub(crate) use self::log::RateLimit;
 pub use self::log::{AUDIT, Action};
 use self::metrics::{Recorder, RequestKind, SentBytes};
 use self::proxies::TrustedProxies;
@@ -41,7 +39,7 @@ pub use self::response_body::ResponseBody;
 use self::tap::{CacheResult, Finished, Tap, Tapped};
 use crate::pool::{Client, Permit};
 use crate::problem::Problem;
-use crate::serve::Connection;
+use crate::serve::{Connection, ServerState};
 
 /// The header that carries the id.
 pub const HEADER: HeaderName = HeaderName::from_static("x-request-id");
@@ -182,21 +180,6 @@ fn is_valid_id(id: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// Generates a request id from a random number for this process and a counter. That is cheap, and
-/// unique enough to find a line in the log.
-fn fresh_id() -> String {
-    // Without entropy, ids are unique only within this process. That is no reason to refuse
-    // requests.
-    static PROCESS: LazyLock<u32> =
-        LazyLock::new(|| rand::rngs::SysRng.try_next_u32().unwrap_or_default());
-    static REQUESTS: AtomicU32 = AtomicU32::new(0);
-    format!(
-        "{:08x}-{:08x}",
-        *PROCESS,
-        REQUESTS.fetch_add(1, Ordering::Relaxed)
-    )
-}
-
 /// Returns the id for a request: the client's `X-Request-Id` if that is valid, and otherwise a new
 /// one. Requests of peers get none.
 fn choose_id(request: &ServiceRequest) -> Option<String> {
@@ -209,7 +192,11 @@ fn choose_id(request: &ServiceRequest) -> Option<String> {
     {
         return Some(id.to_owned());
     }
-    Some(fresh_id())
+    match request.conn_data::<Rc<Connection>>() {
+        Some(connection) => Some(connection.server.next_request_id()),
+        // An application can also be called without a server.
+        None => Some(ServerState::new().next_request_id()),
+    }
 }
 
 /// The outermost middleware: gives the request its id, logs and counts it, and converts all errors

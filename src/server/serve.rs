@@ -18,12 +18,13 @@ pub mod http2;
 mod long_targets;
 mod pipeline;
 mod read_ahead;
+mod server;
+mod state;
 mod tunnels;
 
 use std::error::Error;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
-use std::num::NonZero;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,16 +33,16 @@ use std::time::Duration;
 
 use actix_http::error::DispatchError;
 use actix_http::{Extensions, HttpService, Protocol, Request, Response};
-use actix_server::{GracefulShutdownSignal, Server};
 use actix_service::boxed::{self, BoxServiceFactory};
 use actix_service::{
     IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, apply_fn_factory,
-    fn_factory, fn_service, map_config,
+    map_config,
 };
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::AppConfig;
-use gossip_cdn_platform::net::Socket;
+use gossip_cdn_platform::net::{Listener, Socket};
 use gossip_cdn_platform::stream::Stream;
+use gossip_cdn_platform::threads;
 use rustls::ServerConfig;
 use rustls::server::{Acceptor, ClientHello};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -55,6 +56,9 @@ use self::departure::Phase;
 use self::http2::Frames;
 use self::long_targets::Refusal;
 use self::pipeline::Pipeline;
+use self::server::{Serve, StartWorker};
+pub use self::server::{Server, Stop};
+pub(crate) use self::state::ServerState;
 pub use self::tunnels::{Relayed, Tunnels};
 use crate::pool::Client;
 
@@ -76,10 +80,6 @@ const TLS_BUFFER: usize = 80 << 10;
 /// The first byte of a TLS connection (RFC 8446 section 5.1). No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// How many connections the system keeps until they are accepted. The standard library asks
-/// for 128. If more clients come at once, the system drops some, and they try again after a second.
-const BACKLOG: i32 = 4096;
-
 /// The settings of a server.
 #[derive(Clone, Default)]
 pub struct Settings {
@@ -100,12 +100,8 @@ pub struct Settings {
 
 /// Opens a socket that listens on `address`. An error names the address, and explains the common
 /// causes.
-pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address).map_err(|error| cannot_listen(address, &error))?;
-    // A second call of `listen` changes the backlog.
-    rustix::net::listen(&listener, BACKLOG)
-        .map_err(|error| cannot_listen(address, &error.into()))?;
-    Ok(listener)
+pub fn listen(address: SocketAddr) -> io::Result<Listener> {
+    Listener::bind(address).map_err(|error| cannot_listen(address, &error))
 }
 
 /// Rewords the error of [`listen`] for the operator, and keeps its kind.
@@ -128,7 +124,7 @@ fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {
 pub type ChooseTls =
     Arc<dyn Fn(&ClientHello<'_>, Option<SocketAddr>) -> Option<Arc<ServerConfig>> + Send + Sync>;
 
-/// Returns a server for `listener`, which runs when it is polled or spawned. Each worker thread
+/// Starts a server on `listener`. Each worker thread
 /// calls `make_app` for its own application. `on_connect` sees each connection before its first
 /// request.
 ///
@@ -136,7 +132,7 @@ pub type ChooseTls =
 /// port. Nagle's algorithm is off: it costs 40 ms for a body in two writes. We handle signals
 /// ourselves ([`crate::signals`]), because actix-web stops at once on Ctrl-C.
 pub fn serve<F, I, S, B>(
-    listener: TcpListener,
+    listener: Listener,
     settings: Settings,
     make_app: F,
     on_connect: impl Fn(&Stream, &mut Extensions) + Send + Sync + 'static,
@@ -183,22 +179,20 @@ type OnConnect = Arc<dyn Fn(&Stream, &mut Extensions) + Send + Sync>;
 /// Does the work of `serve` for an application whose type is erased, so that this code is compiled
 /// only once.
 fn serve_boxed(
-    listener: TcpListener,
+    listener: Listener,
     settings: Settings,
     make_app: Arc<dyn Fn() -> BoxedApp + Send + Sync>,
     on_connect: OnConnect,
 ) -> io::Result<Server> {
-    let processors = || std::thread::available_parallelism().map_or(2, NonZero::get);
-    let workers = settings.workers.unwrap_or_else(processors).max(1);
-    let server = Server::build()
-        .disable_signals()
-        .shutdown_timeout(settings.drain.as_secs())
-        .workers(workers);
-    let stopping = server.graceful_shutdown_signal();
+    let workers = match threads::processors() {
+        Some(processors) => settings.workers.unwrap_or(processors).max(1),
+        None => 1,
+    };
+    let drain = settings.drain;
+    let state = ServerState::new();
 
     // Each worker thread calls this once.
-    let make_service = move || {
-        let stopping = stopping.clone();
+    let start_worker: StartWorker = Arc::new(move |stopping| {
         let on_connect = Arc::clone(&on_connect);
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
@@ -206,7 +200,7 @@ fn serve_boxed(
             .client_disconnect_timeout(DISCONNECT_TIMEOUT)
             .h2_max_concurrent_streams(http2::MAX_STREAMS)
             .h2_max_header_list_size(http2::MAX_HEADERS)
-            .graceful_shutdown_signal(move || notified(stopping.clone()))
+            .graceful_shutdown_signal(move || stopping.clone().draining())
             .on_connect_ext(move |accepted: &Accepted, data: &mut Extensions| {
                 accepted.share_with_requests(data);
                 on_connect(&accepted.stream, data);
@@ -215,31 +209,23 @@ fn serve_boxed(
         // Wrap the application, so that an HTTP/1 connection knows when each request begins and
         // ends.
         let pipelined_app = apply_fn_factory(make_app(), pipeline::call);
-        let http = Rc::new(http.finish(map_config(pipelined_app, |()| AppConfig::default())));
+        let http = http
+            .finish(map_config(pipelined_app, |()| AppConfig::default()))
+            .new_service(());
 
         let settings = settings.clone();
         let connections = settings
             .max_waiting
             .map(|max_waiting| Connections::new(max_waiting / workers));
-        // actix's server takes a factory, which creates the service that handles each accepted
-        // socket.
-        fn_factory(move || {
-            let http = http.new_service(());
-            let settings = settings.clone();
-            let connections = connections.clone();
-            async move {
-                let worker = Worker::start(http.await?, settings, connections);
-                Ok::<_, ()>(fn_service(move |tcp| {
-                    Rc::clone(&worker).serve(Socket::Tcp(tcp), Arrival::Direct)
-                }))
-            }
+        let state = Arc::clone(&state);
+        Box::pin(async move {
+            let worker = Worker::start(http.await?, settings, connections, state);
+            let serve: Serve =
+                Rc::new(move |socket| Box::pin(Rc::clone(&worker).serve(socket, Arrival::Direct)));
+            Ok(serve)
         })
-    };
-    Ok(server.listen("http", listener, make_service)?.run())
-}
-
-async fn notified(stopping: GracefulShutdownSignal) {
-    stopping.notified().await;
+    });
+    Server::start(listener, workers, drain, start_worker)
 }
 
 /// How a connection has reached this server.
@@ -257,6 +243,7 @@ struct Worker<H> {
     tls: Option<ChooseTls>,
     tunnels: Option<Tunnels>,
     connections: Option<Rc<Connections>>,
+    state: Arc<ServerState>,
     max_stall: Duration,
 }
 
@@ -267,12 +254,18 @@ where
 {
     /// Creates the worker of this thread, and spawns the task that serves its share of the relayed
     /// connections.
-    fn start(http: H, settings: Settings, connections: Option<Rc<Connections>>) -> Rc<Self> {
+    fn start(
+        http: H,
+        settings: Settings,
+        connections: Option<Rc<Connections>>,
+        state: Arc<ServerState>,
+    ) -> Rc<Self> {
         let worker = Rc::new(Self {
             http,
             tls: settings.tls,
             tunnels: settings.tunnels,
             connections,
+            state,
             max_stall: settings.max_stall,
         });
         if let Some(tunnels) = worker.tunnels.clone() {
@@ -292,7 +285,7 @@ where
     async fn serve(self: Rc<Self>, socket: Socket, arrival: Arrival) -> Result<(), DispatchError> {
         let peer = socket.peer_addr().ok();
         let client = peer.map_or(Client::Everybody, |peer| Client::at(peer.ip()));
-        let connection = Connection::new(self.connections.clone(), client);
+        let connection = Connection::new(&self.state, self.connections.clone(), client);
 
         let serving = Box::pin(self.dispatch(socket, peer, arrival, &connection));
         let result = tokio::select! {
@@ -514,6 +507,8 @@ mod tests {
     use std::io::Write as _;
     use std::net::TcpStream;
 
+    use actix_service::fn_service;
+
     use super::*;
 
     #[test]
@@ -541,6 +536,7 @@ mod tests {
             tls: Some(Arc::new(|_, _| None)),
             tunnels: None,
             connections: None,
+            state: ServerState::new(),
             max_stall: Duration::ZERO,
         };
         let mut accepting = std::pin::pin!(worker.accept(Socket::Tcp(tcp), None, Arrival::Direct));

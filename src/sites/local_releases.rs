@@ -84,7 +84,7 @@ impl LocalReleases {
 
 impl Sites {
     /// Checks each site soon after it changes, and runs one task for each site with releases, which
-    /// fetches its live release. Never returns. Call it on an arbiter.
+    /// fetches its live release. Never returns. Call it in an event loop.
     pub async fn run(self: Arc<Self>, service: Service) {
         let service = Rc::new(service);
         let mut tasks = BTreeMap::<String, JoinHandle<()>>::new();

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use gossip_cdn_platform::http::ClientSettings;
 use gossip_cdn_platform::tls;
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 
 /// How long connecting, the head of an answer, and its body may each take. A guess.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,14 +49,13 @@ impl HttpClient for AcmeClient {
 pub(super) async fn with_client<F: Future>(
     work: impl FnOnce(Box<dyn HttpClient>) -> F,
 ) -> F::Output {
-    let connector = awc::Connector::new()
-        .timeout(TIMEOUT)
-        .rustls_0_23(tls::trusted_here());
-    let client = awc::Client::builder()
-        .connector(connector)
-        .timeout(TIMEOUT)
-        .disable_redirects()
-        .finish();
+    let settings = ClientSettings {
+        tls: Some(tls::trusted_here()),
+        connect_timeout: TIMEOUT,
+        response_timeout: Some(TIMEOUT),
+        ..ClientSettings::default()
+    };
+    let client = settings.build();
 
     let (calls, mut receiver) = mpsc::channel(1);
     let working = work(Box::new(AcmeClient { calls }));
@@ -85,12 +86,10 @@ async fn send(client: &awc::Client, request: AcmeRequest) -> Result<BytesRespons
     let mut response = request
         .send_body(body.to_bytes())
         .await
-        .map_err(|why| failed(&why))?
-        .timeout(TIMEOUT);
-    let response_body = response
-        .body()
-        .limit(MAX_ANSWER)
+        .map_err(|why| failed(&why))?;
+    let response_body = timeout(TIMEOUT, response.body().limit(MAX_ANSWER))
         .await
+        .map_err(|why| failed(&why))?
         .map_err(|why| failed(&why))?;
 
     let mut converted = http1::Response::builder().status(response.status().as_u16());

@@ -18,15 +18,16 @@
 //!    or a flag.
 
 use std::io;
-use std::net::TcpListener;
 
 use actix_web::body::BoxBody;
-use actix_web::dev::{ServerHandle, ServiceRequest, ServiceResponse};
+use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::web::{self, Data, Path, Payload};
 use actix_web::{App, HttpRequest, HttpResponse};
 use futures_util::StreamExt as _;
+use gossip_cdn_platform::http::ClientSettings;
+use gossip_cdn_platform::net::Listener;
 use gossip_cdn_server::assets::{self, Assets};
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::page::Page;
@@ -103,10 +104,10 @@ fn unavailable() -> Problem {
 
 /// Starts the server on its own thread.
 pub(super) fn start(
-    listener: TcpListener,
+    listener: Listener,
     controls: mpsc::Sender<ControlRequest>,
     views: mpsc::Sender<ViewRequest>,
-) -> io::Result<ServerHandle> {
+) -> io::Result<serve::Server> {
     let demo = Data::new(Demo { controls, views });
     let app = move || {
         let routes = [
@@ -135,10 +136,7 @@ pub(super) fn start(
         ..serve::Settings::default()
     };
 
-    let server = serve::serve(listener, settings, app, |_, _| ())?;
-    let handle = server.handle();
-    actix_rt::spawn(server);
-    Ok(handle)
+    serve::serve(listener, settings, app, |_, _| ())
 }
 
 /// Middleware that applies [`check`] to every request.
@@ -242,10 +240,11 @@ async fn forward(
     request: &HttpRequest,
     body: Payload,
 ) -> Result<HttpResponse, Problem> {
-    let client = awc::Client::builder()
-        .disable_timeout()
-        .disable_redirects()
-        .finish();
+    let settings = ClientSettings {
+        response_timeout: None,
+        ..ClientSettings::default()
+    };
+    let client = settings.build();
     let mut forwarded = client
         .request(method, url)
         .no_decompress()

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
+use gossip_cdn_platform::http::ClientSettings;
 use gossip_cdn_protocol::{BlobId, NodeId, Record, VersionId};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::blobs::conflicts::explain;
@@ -122,9 +123,11 @@ pub(super) struct Observer {
 impl Observer {
     /// Returns an observer of the nodes in `roster`.
     pub(super) fn new(roster: Roster) -> Self {
-        let client = awc::Client::builder()
-            .timeout(std::time::Duration::from_secs(1))
-            .finish();
+        let settings = ClientSettings {
+            response_timeout: Some(std::time::Duration::from_secs(1)),
+            ..ClientSettings::default()
+        };
+        let client = settings.build();
         Self {
             roster,
             client,

@@ -4,8 +4,7 @@
 //! then on, also after a restart, and keeps all its data. With another secret, its network is no
 //! longer the second one and runs again.
 
-use std::net::TcpListener;
-
+use gossip_cdn_platform::net::Listener;
 use gossip_cdn_runtime::greeting::Standing;
 use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_service::readiness::joining::Meeting;
@@ -29,7 +28,7 @@ pub(crate) fn has_same_secret(meeting: Meeting, identity: &Identity) -> bool {
 pub(crate) async fn refuse_requests(
     meeting: Meeting,
     config: &NodeConfig,
-    listener: &TcpListener,
+    listener: &Listener,
     identity: &Identity,
 ) -> StartError {
     let secret = identity

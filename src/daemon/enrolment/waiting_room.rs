@@ -4,13 +4,12 @@
 //! It answers greetings and `/healthz`. Every other request gets 503 with the reason, so no client
 //! sees an empty store.
 
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::dev::ServerHandle;
 use actix_web::web::{self, Data, Payload};
 use actix_web::{App, HttpRequest, HttpResponse};
+use gossip_cdn_platform::net::Listener;
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_runtime::gossip;
@@ -33,7 +32,7 @@ const PUBLIC_REASON: &str = "This node serves no network at the moment. Its log,
 
 /// A running server.
 pub(super) struct WaitingRoom {
-    server: ServerHandle,
+    server: serve::Server,
     state: Data<State>,
 }
 
@@ -52,7 +51,7 @@ impl WaitingRoom {
     /// node's `key` in TLS, and their greetings are answered only if there is a `secret`.
     pub(super) fn open(
         config: &NodeConfig,
-        listener: &TcpListener,
+        listener: &Listener,
         key: [u8; 32],
         secret: Option<NetworkSecret>,
         unreadiness: Unreadiness,
@@ -86,12 +85,7 @@ impl WaitingRoom {
             transport::on_connect(connection, data);
             gossip::on_connect(connection, data);
         })?;
-        let handle = server.handle();
-        actix_rt::spawn(server);
-        Ok(Self {
-            server: handle,
-            state,
-        })
+        Ok(Self { server, state })
     }
 
     /// Sets the answer to the peers' greetings.
@@ -106,7 +100,7 @@ impl WaitingRoom {
     }
 
     pub(super) async fn close(self) {
-        self.server.stop(false).await;
+        self.server.stop(serve::Stop::AtOnce).await;
     }
 }
 

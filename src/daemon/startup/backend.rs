@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use actix_rt::Arbiter;
 use gossip_cdn_platform::clock::{self, Clock};
+use gossip_cdn_platform::threads::EventLoop;
 use gossip_cdn_protocol::model::admission::{Credentials, NodeCredentials};
 use gossip_cdn_protocol::{NetworkId, Node, PublicKey, StoreError, node};
 use gossip_cdn_runtime::driver::{self, Driver, Handle, Inbox};
@@ -32,7 +32,7 @@ pub(super) struct Backend {
     pub(super) jobs: Jobs,
     pub(super) scrub: Scrub,
     /// The threads that have to be stopped with the node.
-    pub(super) arbiters: Vec<Arbiter>,
+    pub(super) event_loops: Vec<EventLoop>,
     /// Takes the id of an older network with the same secret, if the node meets one.
     pub(super) older_network: watch::Sender<Option<NetworkId>>,
 }
@@ -63,10 +63,10 @@ impl Backend {
             config.cluster.clone(),
             driver.routes().clone(),
         );
-        let jobs_thread = Arbiter::new();
-        let driver_thread = Arbiter::new();
+        let jobs_thread = EventLoop::start("jobs")?;
+        let driver_thread = EventLoop::start("driver")?;
 
-        let jobs = Jobs::new(jobs_thread.handle());
+        let jobs = Jobs::new(jobs_thread.clone());
         remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
         jobs.spawn("transfers", move || transfer_worker.run());
         let scrub = spawn_store_jobs(&jobs, &store, &driver, config)?;
@@ -80,7 +80,7 @@ impl Backend {
         let driver_store = store.clone();
         let join_state = state_file.clone();
         let build = move || build_driver(core, join_state, driver_store, transfers, lan, inbox);
-        let driver_ended = spawn_driver(&driver_thread.handle(), build, health.guard()).await?;
+        let driver_ended = spawn_driver(&driver_thread, build, health.guard()).await?;
 
         let archiving = archive::run(store.clone(), dir.to_owned(), driver.joined());
         jobs.spawn("message-archive", move || archiving);
@@ -93,7 +93,7 @@ impl Backend {
             health,
             jobs,
             scrub,
-            arbiters: vec![jobs_thread, driver_thread],
+            event_loops: vec![jobs_thread, driver_thread],
             older_network: watch::Sender::new(None),
         })
     }

@@ -1,12 +1,13 @@
 //! Starts the background jobs that need a running protocol core.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use actix_rt::Arbiter;
 use actix_web::web::Data;
 use gossip_cdn_cache::Worker;
 use gossip_cdn_dns::{Dns, NameServer};
+use gossip_cdn_platform::threads::EventLoop;
 use gossip_cdn_runtime::peers::{Greeter, head, own_key};
 use gossip_cdn_service::Service;
 use gossip_cdn_service::jobs::expire;
@@ -121,15 +122,15 @@ impl<M: Fn() -> Service + Clone + Send + 'static> ServiceJobs<M> {
         server: NameServer,
         dns: Arc<Dns>,
         address: SocketAddr,
-    ) -> Arbiter {
+    ) -> io::Result<EventLoop> {
         self.spawn("dns-settings", async move |service: Service| {
             dns.follow_settings(&service).await
         });
 
-        let arbiter = Arbiter::new();
+        let event_loop = EventLoop::start("name-server")?;
         let make_service = self.make_service.clone();
-        let jobs = self.jobs.on_thread(arbiter.handle());
+        let jobs = self.jobs.on_thread(event_loop.clone());
         jobs.spawn("name-server", move || server.run(make_service(), address));
-        arbiter
+        Ok(event_loop)
     }
 }

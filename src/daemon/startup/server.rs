@@ -1,15 +1,14 @@
 //! Starts the HTTP server, which serves clients, visitors and other nodes on one port.
 
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::App;
-use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data, ServiceConfig};
 use gossip_cdn_cache::Worker;
 use gossip_cdn_http as http;
+use gossip_cdn_platform::net::Listener;
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::peers::own_key;
 use gossip_cdn_runtime::relays::{Relay, keep_standbys};
@@ -34,7 +33,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 
 /// A running HTTP server.
 pub(super) struct Server {
-    pub(super) handle: ServerHandle,
+    pub(super) handle: serve::Server,
     /// The open event streams of clients.
     pub(super) streams: Streams,
     pub(super) sites: Arc<Sites>,
@@ -44,7 +43,7 @@ pub(super) struct Server {
 /// cannot be shared between threads.
 pub(super) fn start(
     config: &NodeConfig,
-    listener: TcpListener,
+    listener: Listener,
     backend: &Backend,
     edge: &Edge,
     tasks: Tasks,
@@ -89,13 +88,10 @@ pub(super) fn start(
             .wrap(from_fn(request::observe))
     };
     let on_connect = http::on_connect(config.client_timeout.idle);
-    let server = serve::serve(listener, settings, app, move |connection, data| {
+    let handle = serve::serve(listener, settings, app, move |connection, data| {
         on_connect(connection, data);
         gossip::on_connect(connection, data);
     })?;
-
-    let handle = server.handle();
-    actix_rt::spawn(server);
     Ok(Server {
         handle,
         streams,

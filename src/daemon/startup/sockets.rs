@@ -1,9 +1,10 @@
 //! Opens the store and the sockets of a node. Which of them comes first depends on the node.
 
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, SocketAddrV4, TcpListener};
+use std::net::{SocketAddr, SocketAddrV4};
 use std::path::Path;
 
+use gossip_cdn_platform::net::Listener;
 use gossip_cdn_runtime::peers::lan::{Lan, Segment};
 use gossip_cdn_store::{Store, Writer};
 
@@ -16,7 +17,7 @@ use crate::enrolment::{self, second_network};
 
 /// The sockets of a node, and the address at which other nodes reach it.
 pub(super) struct Sockets {
-    pub(super) listener: TcpListener,
+    pub(super) listener: Listener,
     pub(super) advertised: Advertised,
     pub(super) lan: Option<Lan>,
 }
@@ -26,7 +27,7 @@ impl Sockets {
     /// `store` is `None` if the data folder is new.
     async fn open(
         config: &NodeConfig,
-        listener: TcpListener,
+        listener: Listener,
         store: Option<&Store>,
     ) -> Result<Self, StartError> {
         let contacts = Contacts::gather(config, store)?;
@@ -50,7 +51,7 @@ impl Sockets {
 /// Does not return if the node has stopped serving because of an older network with its secret.
 pub(super) async fn open_with_store(
     config: &NodeConfig,
-    mut listener: TcpListener,
+    mut listener: Listener,
     dir: &Path,
     state_file: &StateFile,
     announcer: &mut Announcer,

@@ -16,7 +16,7 @@ use super::{Clients, MAX_CONNECTIONS, json, malformed, post};
 use crate::greeting::{Credential, Greeting, ROUTE, SignedStanding, Standing};
 use crate::relays::Routes;
 
-/// Greets peers. Use it on a thread with a local task set, such as an actix arbiter.
+/// Greets peers. Use it on a thread with a local task set, such as an `EventLoop`.
 pub struct Greeter {
     clients: Rc<Clients>,
     head: Envelope<()>,

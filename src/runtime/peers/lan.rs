@@ -12,6 +12,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
+use gossip_cdn_platform::net;
 use gossip_cdn_protocol::wire::{Heartbeat, MAX_DATAGRAM};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, ipproto, socket_with, sockopt};
 use tokio::net::UdpSocket;
@@ -59,6 +60,7 @@ pub struct Lan {
 impl Lan {
     /// Opens the sockets that receive and send heartbeats on `segment`.
     pub fn open(segment: Segment) -> io::Result<Self> {
+        net::require_real_network()?;
         let Segment { address, interface } = segment;
         let receiving = datagram_socket()?;
         sockopt::set_socket_reuseaddr(&receiving, true)?;

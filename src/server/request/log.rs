@@ -9,15 +9,16 @@
 //!    out, and so is the query, except as the change of an administrative action. Text from the
 //!    client is quoted and escaped.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use actix_web::HttpRequest;
 use actix_web::http::{Method, header};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::Level;
 
 use super::Details;
+use crate::serve::Connection;
 
 /// The log target of administrative actions and refusals.
 pub const AUDIT: &str = "audit";
@@ -98,7 +99,7 @@ pub(super) fn write(request: &HttpRequest, details: &Details, outcome: &Outcome)
 
     log_access(&entry);
     if is_refusal(request, &entry) {
-        log_refusal(&entry);
+        log_refusal(request, &entry);
     } else if let Some(action) = details.action {
         log_action(&entry, action);
     }
@@ -148,13 +149,12 @@ fn is_refusal(request: &HttpRequest, entry: &Entry<'_>) -> bool {
 }
 
 /// Writes a refusal to the audit log, unless [`MAX_REFUSALS`] have been written in this second.
-fn log_refusal(entry: &Entry<'_>) {
-    static REFUSALS: Mutex<RateLimit> = Mutex::new(RateLimit {
-        since: None,
-        logged: 0,
-        suppressed: 0,
-    });
-    let Some(suppressed) = REFUSALS.lock().admit() else {
+fn log_refusal(request: &HttpRequest, entry: &Entry<'_>) {
+    let admitted = match request.conn_data::<Rc<Connection>>() {
+        Some(connection) => connection.server.refusals.lock().admit(),
+        None => Some(0),
+    };
+    let Some(suppressed) = admitted else {
         return;
     };
     // A field that is `None` is left out of the line.
@@ -188,7 +188,8 @@ fn log_action(entry: &Entry<'_>, action: Action) {
 }
 
 /// Counts the lines of the current second.
-struct RateLimit {
+#[derive(Default)]
+pub(crate) struct RateLimit {
     since: Option<Instant>,
     logged: u32,
     /// The lines that were left out since the last one that was logged.
@@ -221,11 +222,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn refusals_beyond_the_rate_are_counted_in_the_next_line() {
-        let mut limit = RateLimit {
-            since: None,
-            logged: 0,
-            suppressed: 0,
-        };
+        let mut limit = RateLimit::default();
         assert_eq!(
             (0..100).filter_map(|_| limit.admit()).collect::<Vec<_>>(),
             [0; 10]

@@ -19,6 +19,7 @@ use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -27,7 +28,7 @@ use tokio::time::{Instant, sleep_until};
 use super::departure::{Departure, Phase};
 use super::http2::{MAX_REQUESTS, Stalls};
 use super::read_ahead::ReadAhead;
-use super::{HEAD_TIMEOUT, KEEP_ALIVE};
+use super::{HEAD_TIMEOUT, KEEP_ALIVE, ServerState};
 use crate::pool::{Client, Permit};
 
 /// How long a connection may be outside a request. The timers of actix-web normally expire earlier,
@@ -54,6 +55,7 @@ pub(super) struct Connections {
 
 /// The state of one connection.
 pub(crate) struct Connection {
+    pub(crate) server: Arc<ServerState>,
     /// `None` if the server does not limit waiting connections.
     connections: Option<Rc<Connections>>,
     /// The client of the current or last request.
@@ -161,12 +163,17 @@ impl Connections {
 
 impl Connection {
     /// Tracks a connection that has just been accepted.
-    pub(super) fn new(connections: Option<Rc<Connections>>, client: Client) -> Rc<Self> {
+    pub(super) fn new(
+        server: &Arc<ServerState>,
+        connections: Option<Rc<Connections>>,
+        client: Client,
+    ) -> Rc<Self> {
         let connection = Rc::new(Self {
+            server: Arc::clone(server),
             connections,
             client: Cell::new(client),
             permits: RefCell::default(),
-            read_ahead: Rc::default(),
+            read_ahead: ReadAhead::new(&server.open_bodies),
             body_bytes: Cell::new(0),
             requests: Cell::new(0),
             stalls: Stalls::new(),
@@ -320,7 +327,8 @@ mod tests {
     ) -> Vec<Rc<Connection>> {
         let mut open = Vec::new();
         for client in clients {
-            let connection = Connection::new(Some(Rc::clone(connections)), client);
+            let connection =
+                Connection::new(&ServerState::new(), Some(Rc::clone(connections)), client);
             connection.on_read(head_bytes);
             open.push(connection);
             open.retain(|connection| is_open(connection));
@@ -367,7 +375,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_expires_outside_a_request_whatever_it_sends() {
-        let connection = Connection::new(Some(Connections::new(64)), address(1));
+        let connection =
+            Connection::new(&ServerState::new(), Some(Connections::new(64)), address(1));
         let request = connection.begin_request();
         assert!(
             tokio::time::timeout(MAX_IDLE * 10, connection.expired())

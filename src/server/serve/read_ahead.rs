@@ -5,7 +5,7 @@
 //! read buffer as long as the connection. That makes a few uploads fast, but hundreds of them take
 //! too much memory.
 //!
-//! 1. While more than [`FEW_BODIES`] bodies are open in this process, a connection reads [`WINDOW`]
+//! 1. While more than [`FEW_BODIES`] bodies are open in this server, a connection reads [`WINDOW`]
 //!    bytes at a time. The rest waits in the socket, so TCP slows the client down.
 //! 2. If its own body is open, it continues when the handler has taken those bytes and waits for
 //!    more. Otherwise it continues at once, after actix-web has parsed them.
@@ -14,6 +14,7 @@ use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 
@@ -26,12 +27,10 @@ const FEW_BODIES: usize = 32;
 /// The bytes that a connection reads at a time beyond that.
 const WINDOW: usize = 32 << 10;
 
-/// The number of [`OpenBody`] values.
-static OPEN_BODIES: AtomicUsize = AtomicUsize::new(0);
-
 /// How far one connection has read ahead.
-#[derive(Default)]
 pub(crate) struct ReadAhead {
+    /// The number of [`OpenBody`] values in the connection's server.
+    open_bodies: Arc<AtomicUsize>,
     /// The bytes read in the current window.
     bytes: Cell<usize>,
     has_open_body: Cell<bool>,
@@ -40,6 +39,16 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
+    /// Creates the state of a new connection, whose server counts its bodies in `open_bodies`.
+    pub(super) fn new(open_bodies: &Arc<AtomicUsize>) -> Rc<Self> {
+        Rc::new(Self {
+            open_bodies: Arc::clone(open_bodies),
+            bytes: Cell::new(0),
+            has_open_body: Cell::new(false),
+            paused: Cell::new(None),
+        })
+    }
+
     /// Reads as much from the connection's stream as it may now.
     pub(super) fn poll_read(
         &self,
@@ -62,10 +71,10 @@ impl ReadAhead {
     }
 
     /// Returns the most bytes that the connection may read now, or `None` if so few request bodies
-    /// are open in this process that there is no limit. Under the limit, a connection reads one
+    /// are open in this server that there is no limit. Under the limit, a connection reads one
     /// `WINDOW` of bytes, and this is then pending until the handler has taken them.
     fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
-        if OPEN_BODIES.load(Ordering::Relaxed) <= FEW_BODIES {
+        if self.open_bodies.load(Ordering::Relaxed) <= FEW_BODIES {
             return Poll::Ready(None);
         }
         if self.bytes.get() < WINDOW {
@@ -89,7 +98,7 @@ impl ReadAhead {
 
     /// Marks the body of the current request as open, until the result is dropped.
     pub(crate) fn open_body(self: &Rc<Self>) -> OpenBody {
-        OPEN_BODIES.fetch_add(1, Ordering::Relaxed);
+        self.open_bodies.fetch_add(1, Ordering::Relaxed);
         self.has_open_body.set(true);
         OpenBody(Rc::clone(self))
     }
@@ -121,7 +130,7 @@ impl OpenBody {
 
 impl Drop for OpenBody {
     fn drop(&mut self) {
-        OPEN_BODIES.fetch_sub(1, Ordering::Relaxed);
+        self.0.open_bodies.fetch_sub(1, Ordering::Relaxed);
         self.0.close_body();
     }
 }
@@ -132,10 +141,11 @@ mod tests {
 
     #[test]
     fn among_many_bodies_a_connection_reads_one_window_ahead_of_its_handler() {
+        let open_bodies = Arc::default();
         let _crowd: Vec<_> = (0..=FEW_BODIES)
-            .map(|_| Rc::<ReadAhead>::default().open_body())
+            .map(|_| ReadAhead::new(&open_bodies).open_body())
             .collect();
-        let connection = Rc::<ReadAhead>::default();
+        let connection = ReadAhead::new(&open_bodies);
         let limit = || connection.poll_limit(&Context::from_waker(Waker::noop()));
         connection.on_read(WINDOW);
         assert_eq!(

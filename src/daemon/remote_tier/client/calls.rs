@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_platform::http::ClientSettings;
 use gossip_cdn_platform::tls;
 use http_body_util::BodyExt as _;
 use object_store::client::{
@@ -87,13 +88,12 @@ impl RemoteCalls {
     /// Sends the requests, up to [`AT_ONCE`] concurrently, until the remote tier is dropped. Trusts
     /// the certificate authorities of this machine.
     pub(crate) async fn run(mut self) {
-        let connector = awc::Connector::new()
-            .timeout(TIMEOUT)
-            .rustls_0_23(tls::trusted_here());
-        let client = &awc::Client::builder()
-            .connector(connector)
-            .disable_redirects()
-            .finish();
+        let settings = ClientSettings {
+            tls: Some(tls::trusted_here()),
+            connect_timeout: TIMEOUT,
+            ..ClientSettings::default()
+        };
+        let client = &settings.build();
 
         let handle_call = |(request, reply): RemoteCall| async move {
             let result = send(client, request).await;
@@ -118,13 +118,14 @@ async fn send(client: &awc::Client, request: HttpRequest) -> Result<HttpResponse
     let body = body.collect().await?.to_bytes();
     let timeout = if body.is_empty() { TIMEOUT } else { TRANSFER };
     let sending = request.timeout(timeout).send_body(body);
-    let mut response = sending.await.map_err(retryable)?.timeout(TRANSFER);
+    let mut response = sending.await.map_err(retryable)?;
 
     // The response to HEAD has no body, although its length is that of the object.
     let response_body = if head.method == http1::Method::HEAD {
         bytes::Bytes::new()
     } else {
-        response.body().limit(MAX_ANSWER).await.map_err(retryable)?
+        let reading = tokio::time::timeout(TRANSFER, response.body().limit(MAX_ANSWER));
+        reading.await.map_err(retryable)?.map_err(retryable)?
     };
 
     let mut converted = http1::Response::builder().status(response.status().as_u16());

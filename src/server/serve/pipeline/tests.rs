@@ -151,18 +151,11 @@ where
     let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let address = listener.local_addr().unwrap();
     let app = move || App::new().default_service(web::to(handler.clone()));
-    actix_rt::spawn(
-        serve(
-            listener,
-            Settings {
-                workers: Some(1),
-                ..Settings::default()
-            },
-            app,
-            |_, _| (),
-        )
-        .unwrap(),
-    );
+    let settings = Settings {
+        workers: Some(1),
+        ..Settings::default()
+    };
+    serve(listener, settings, app, |_, _| ()).unwrap();
     TcpStream::connect(address).await.unwrap()
 }
 
