@@ -6,8 +6,7 @@
 //! 2. A part is acknowledged when it is on two disks, like an object.
 //! 3. An upload is open while its record is live, and its bucket is the one in which it began. Its
 //!    parts are removed only after it was closed.
-//! 4. The write that completes an upload also closes it. Only a plain upload that the log
-//!    completes needs a second write, because the log does not write the records of plain uploads.
+//! 4. The write that completes an upload also closes it.
 //! 5. An unfinished upload and its parts count towards the quotas of the bucket and the key.
 //!
 //! | file | contents |
@@ -517,8 +516,7 @@ impl MultipartUploads {
             .bucket(bucket)?
             .is_some_and(|bucket| bucket.incarnation == Some(upload.incarnation));
 
-        // Gossip may bring the object before the tombstone of its upload. And if the log has
-        // completed a plain upload, that tombstone is written only after the object.
+        // Gossip may bring the object before the tombstone of its upload.
         let object_record = self
             .store
             .blob(self.buckets.id(bucket, key))?

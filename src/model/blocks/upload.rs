@@ -7,7 +7,8 @@
 //!
 //! 1. The parts of an **ordered** upload are written and removed through the log, by any node.
 //! 2. Those of a **plain** upload are written and removed only by the node where it began, unless
-//!    that node is forgotten. The tombstone of such a part names an [`Heir`].
+//!    that node is forgotten. The tombstone of such a part names an [`Heir`]. The log writes no
+//!    record of a plain upload, except the tombstone of an [`Upload`] that it completes.
 //! 3. The GUID of a hidden record tells that it is one, and whether it is ordered. So its tombstone
 //!    is hidden too.
 

@@ -22,7 +22,8 @@ pub struct Write {
     /// not be here then, and get no pin. A write without sources brings its bytes, which must be
     /// one block.
     ///
-    /// If these are plain parts, the write must be plain too. Otherwise the log orders it.
+    /// A write that takes over plain parts must be plain too. If any source does not belong to a
+    /// plain upload, the log orders the write.
     ///
     /// If the record of the new object's multipart upload is among them, the write also deletes
     /// that record, in the same slot or the same persist. It fails if that record is not live.
@@ -63,11 +64,17 @@ impl Write {
         }
     }
 
-    /// Returns whether the write takes over the blocks of plain parts.
-    pub fn has_plain_sources(&self) -> bool {
+    /// Returns whether this write of `blob` takes over the blocks of plain parts. The record of the
+    /// upload that it completes has no blocks, so that source does not count.
+    pub fn takes_over_plain_parts(&self, blob: BlobId) -> bool {
+        let upload = if let Change::Put(payload) = &self.change {
+            payload.completed_upload(blob, &self.sources)
+        } else {
+            None
+        };
         self.sources
             .iter()
-            .any(|source| source.is_of_plain_upload())
+            .any(|source| source.is_of_plain_upload() && Some(*source) != upload)
     }
 
     /// Returns the name of the blob's bucket, if the change or the request names it.

@@ -143,7 +143,7 @@ impl<S: Store> Node<S> {
             WritePath::Plain => self.perform_plain_write(now, call, blob, &write, out),
             // The write reuses parts that were uploaded without the log. The leader cannot tell
             // whether they will still exist when it decides.
-            WritePath::Ordered { .. } if write.has_plain_sources() => {
+            WritePath::Ordered { .. } if write.takes_over_plain_parts(blob) => {
                 Ok(Err(Rejection::SourceGone.into()))
             }
             WritePath::Ordered { settings } => self.with_writes(now, out, |writes, cx| {

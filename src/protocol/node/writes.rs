@@ -218,7 +218,10 @@ impl<S: Store> Node<S> {
             return Ok(WritePath::Ordered { settings });
         }
 
-        let has_ordered_sources = !write.sources.is_empty() && !write.has_plain_sources();
+        let has_ordered_sources = write
+            .sources
+            .iter()
+            .any(|source| !source.is_of_plain_upload());
         if has_ordered_sources || write.condition.needs_order() {
             Ok(WritePath::Ordered { settings: None })
         } else {

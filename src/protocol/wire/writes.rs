@@ -61,8 +61,8 @@ pub struct WriteRequest {
     /// The settings of the blob's bucket, if they must be live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BlobId>,
-    /// The requester's versions of the blob and of these settings that this log did not write.
-    /// Gossip may not have brought them to the leader yet.
+    /// The requester's versions that this log did not write: of the blob, of these settings, and of
+    /// the upload that the request completes. Gossip may not have brought them to the leader yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen: Vec<RecordEntry>,
     /// The change, if it is an edit. The content is a tombstone then, and has no meaning.
@@ -78,7 +78,8 @@ fn is_unconditional(condition: &Condition) -> bool {
 }
 
 impl WriteRequest {
-    /// Returns the GUID of the ordered multipart upload that this request completes, if any.
+    /// Returns the GUID of the multipart upload that this request completes, if any. It has the
+    /// same owner as the blob, so whoever may write the blob may also close the upload.
     pub fn completed_upload(&self) -> Option<BlobId> {
         let payload = self.content.payload()?;
         payload.completed_upload(self.id.blob, &self.sources)
@@ -277,8 +278,8 @@ impl Rules for Submission {
             horizon.counts([request.period])?;
             at_most(request.weight_without_lists(), MAX_REQUEST_BYTES)?;
             at_most(request.sources.len(), MAX_BLOCKS + 1)?;
-            // These are the records of the blob, and of its bucket's settings.
-            validate_entries(&request.seen, 2, horizon)?;
+            // These are the records of the blob, of its bucket's settings, and of its upload.
+            validate_entries(&request.seen, 3, horizon)?;
             request.content.validate()?;
             request
                 .content

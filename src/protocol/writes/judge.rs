@@ -18,9 +18,12 @@
 //! 7. A rejection waits while a plain write of its key is not durable here. A crash could undo the
 //!    reason otherwise.
 //! 8. The slot that completes a multipart upload also closes it, so no crash can come in between.
+//!    That includes a plain upload, whose record comes with the request.
 
 mod imports;
 mod outbox;
+#[cfg(test)]
+mod tests;
 mod versioning;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -399,6 +402,9 @@ impl Judge {
 
     /// If a request completes a multipart upload, returns the upload's GUID and an unsigned
     /// tombstone that closes it.
+    ///
+    /// The tombstone of a plain upload covers a version of that upload's node. No floor stands for
+    /// such a version, so garbage collection never removes this tombstone.
     fn close_upload(
         &self,
         cx: &mut Context<'_, impl Store>,

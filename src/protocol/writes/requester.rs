@@ -721,8 +721,9 @@ fn why_late(cx: &Context<'_, impl Store>) -> Unavailable {
     }
 }
 
-/// Returns the durable versions of a request's blob and of its bucket's settings that this log did
-/// not write. The request carries them, because gossip may not have brought them to the leader yet.
+/// Returns the durable versions that this log did not write: of a request's blob, of its bucket's
+/// settings, and of the upload that it completes. The request carries them, because gossip may not
+/// have brought them to the leader yet.
 fn versions_from_outside_log(
     cx: &Context<'_, impl Store>,
     request: &WriteRequest,
@@ -733,7 +734,12 @@ fn versions_from_outside_log(
         return Ok(entries);
     }
     let log = cx.log_writer_id();
-    for id in std::iter::once(request.id.blob).chain(request.bucket) {
+    let blobs = [
+        Some(request.id.blob),
+        request.bucket,
+        request.completed_upload(),
+    ];
+    for id in blobs.into_iter().flatten() {
         let Some(record) = cx.records.store().record(cx.records.key(id))? else {
             continue;
         };

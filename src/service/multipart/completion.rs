@@ -1,14 +1,14 @@
 //! Completes a multipart upload: one write takes over the blocks of its parts. No byte moves.
 //!
-//! 1. The leader makes the object only while the upload's record and all its parts are live,
-//!    and deletes that record in the same slot. For a plain upload, the lock of its node keeps the
-//!    parts from changing, and the persist of the object deletes the record.
+//! 1. The leader makes the object only while the upload's record and all its parts are live, and
+//!    deletes that record in the same slot. In a plain write, the lock of the upload's node keeps
+//!    the parts from changing, and the persist of the object deletes the record.
 //! 2. A completion continues if the client disconnects.
 //! 3. Completion is idempotent. The object records the id of its upload, so a retry succeeds at any
 //!    node as long as that object is the current version of its key.
 //! 4. Some parts cannot be taken over where they are: an earlier log has written them, or they are
-//!    plain and the write has a condition. Their blocks are then stored under new parts, as for a
-//!    copy. If the log then completes a plain upload, a second write deletes its record.
+//!    plain and the log must order the write. Their blocks are then stored under new parts, as for
+//!    a copy.
 
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
@@ -271,13 +271,18 @@ impl MultipartUploads {
             .target(Some(blob), Some(&object.bucket), options)?;
         target.is_ordered |= upload.id.is_ordered();
         let content = self.blobs.blocks.keep_in_parts(&extent, target).await?;
-        self.put_object(author, upload, object, content, options)
-            .await
+        let result = self
+            .put_object(author, upload, object, content, options)
+            .await;
+        if matches!(result, Err(Error::SourceGone)) {
+            // The log may have decided an earlier attempt meanwhile, which has closed the upload.
+            self.check_open(upload)?;
+        }
+        result
     }
 
     /// Writes `object` into the bucket in which `upload` began. The write also deletes the
-    /// upload's record, and fails if that is already gone, unless it takes ordered parts over for a
-    /// plain upload.
+    /// upload's record, and fails if that is already gone.
     async fn put_object(
         &self,
         author: &Principal,
@@ -286,14 +291,8 @@ impl MultipartUploads {
         content: Kept,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        // The log refuses a write that has a record of a plain upload among its sources.
-        let has_plain_parts = content
-            .sources()
-            .iter()
-            .any(|part| part.is_of_plain_upload());
-        let can_close = upload.id.is_ordered() || has_plain_parts;
-        let record_to_delete = can_close.then(|| upload.id.record(self.buckets.owner));
-        let bucket = RequiredBucket::Incarnation(upload.incarnation, record_to_delete);
+        let record = upload.id.record(self.buckets.owner);
+        let bucket = RequiredBucket::Incarnation(upload.incarnation, Some(record));
         let arrived = Arrived::of_object(
             content,
             upload.media_type.clone(),
@@ -320,23 +319,10 @@ impl MultipartUploads {
         Ok(())
     }
 
-    /// Makes sure that an upload that has become an object is closed. The write of the object has
-    /// already deleted its record, unless the log has completed a plain upload.
-    async fn ensure_closed(&self, id: UploadId) -> Result<(), Error> {
-        if !id.is_ordered() && self.live_upload(id)?.is_some() {
-            return self.close(id).await;
-        }
-        self.on_closed(id).await;
-        Ok(())
-    }
-
     /// Cleans up after an upload that has become an object, and removes its parts in the
     /// background. If that fails, the sweep does it later.
     async fn clean_up(&self, id: UploadId, bucket: &str) {
-        if let Err(error) = self.ensure_closed(id).await {
-            tracing::debug!(upload = %id, ?error, "cannot close a completed multipart upload yet");
-            return;
-        }
+        self.on_closed(id).await;
 
         let uploads = self.clone();
         let removal = self

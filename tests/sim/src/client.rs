@@ -205,6 +205,16 @@ impl ClientRequest {
         self
     }
 
+    /// Adds a precondition that holds for all simulated files, so that the log orders the write.
+    pub fn conditional(mut self) -> Self {
+        let unused = Tag::Content([0; 16]);
+        self.write
+            .condition
+            .0
+            .push(Precondition::LacksTag(vec![unused]));
+        self
+    }
+
     /// As an attempt of the ordered request with that name.
     pub fn named(mut self, name: &str) -> Self {
         self.write.name = Some(name.to_owned());

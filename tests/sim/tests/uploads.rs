@@ -10,7 +10,9 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::report::{Coverage, summary, swarm};
 use gossip_cdn_sim::traps::three_voters;
-use gossip_cdn_sim::traps::uploads::{ready_to_complete, ready_to_complete_plain};
+use gossip_cdn_sim::traps::uploads::{
+    ready_to_complete, ready_to_complete_conditionally, ready_to_complete_plain,
+};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{ClientRequest, KEYS, STRONG, Settings, World};
 
@@ -52,18 +54,22 @@ fn seeds_pass_and_take_blocks_over_in_every_way() {
     );
 }
 
-/// The consistency of the bucket in which an upload is completed.
+/// The consistency of the write that completes an upload.
 #[derive(Debug, Clone, Copy)]
 enum Consistency {
     Strong,
     Eventual,
+    /// The bucket is eventual, but the write has a precondition, so the log orders it.
+    Conditional,
 }
 
 impl Consistency {
-    /// Returns the host that completes the upload. Host 0 leads, and has begun the upload.
+    const ALL: [Self; 3] = [Self::Strong, Self::Eventual, Self::Conditional];
+
+    /// Returns the host that completes the upload. Host 0 leads.
     fn completing_host(self) -> usize {
         match self {
-            Self::Strong => 1,
+            Self::Strong | Self::Conditional => 1,
             Self::Eventual => 0,
         }
     }
@@ -72,7 +78,8 @@ impl Consistency {
     fn repeating_host(self) -> usize {
         match self {
             Self::Strong => 2,
-            Self::Eventual => 0,
+            // Only the host where a plain upload began can complete it.
+            Self::Eventual | Self::Conditional => self.completing_host(),
         }
     }
 
@@ -85,6 +92,10 @@ impl Consistency {
                 let (upload, completion) = ready_to_complete_plain(world);
                 (upload, completion.copies(3, SECOND))
             }
+            Self::Conditional => {
+                three_voters(world, Retention::default());
+                ready_to_complete_conditionally(world)
+            }
         }
     }
 
@@ -93,6 +104,7 @@ impl Consistency {
         match self {
             Self::Strong => STRONG[0].put(0, 30),
             Self::Eventual => ClientRequest::put_key(KEYS[0], 30, 1000),
+            Self::Conditional => Self::Eventual.overwrite().conditional(),
         }
     }
 }
@@ -140,7 +152,7 @@ fn crash_during_completion(
 
 #[test]
 fn a_completed_upload_stays_closed_after_a_crash_and_an_overwrite() {
-    for bucket in [Consistency::Strong, Consistency::Eventual] {
+    for bucket in Consistency::ALL {
         let victim = bucket.completing_host();
         assert!(crash_during_completion(
             bucket,
@@ -153,7 +165,7 @@ fn a_completed_upload_stays_closed_after_a_crash_and_an_overwrite() {
 
 #[cfg_attr(feature = "long", test)]
 fn a_crash_at_any_event_of_a_completion_leaves_either_the_object_or_the_upload() {
-    for bucket in [Consistency::Strong, Consistency::Eventual] {
+    for bucket in Consistency::ALL {
         for victim in 0..3 {
             for unsynced in [Unsynced::Keep(0), Unsynced::KeepAll] {
                 let events = (0..10_000)
@@ -162,6 +174,24 @@ fn a_crash_at_any_event_of_a_completion_leaves_either_the_object_or_the_upload()
             }
         }
     }
+}
+
+#[test]
+fn the_log_closes_a_plain_upload_that_its_leader_has_not_heard_of() {
+    let mut world = World::calm(1, false);
+    three_voters(&mut world, Retention::default());
+    world.deafen(0);
+    let (upload, completion) = ready_to_complete_conditionally(&mut world);
+    let record = upload.record(OwnerId::FOUNDER);
+    assert!(world.record(0, record).winner().is_none());
+
+    assert!(matches!(world.write_and_wait(1, completion), Some(Ok(_))));
+    world.run_for(2 * SECOND);
+    for host in 0..3 {
+        let record = world.record(host, record);
+        assert!(record.versions().len() == 1 && !record.is_live(), "n{host}");
+    }
+    assert_eq!(world.failure(), None);
 }
 
 /// Host 1 never had the part, so it takes the tombstone without the file, and has nothing to sweep.

@@ -1,4 +1,4 @@
-//! Tests the plain write that completes a multipart upload.
+//! Tests the write that completes a plain multipart upload, at the node where that upload began.
 
 use crate::calls::{ClientCall, PersistId};
 use crate::io::{Command, Input, Output, Persist, Reply, Write, WriteError};
@@ -138,6 +138,31 @@ fn a_completion_whose_precondition_fails_leaves_the_upload_open() {
     write.condition.0.push(Precondition::Unchanged(Stamp(1)));
     assert!(submit(&mut node, write).is_err());
     assert!(is_live(&node, upload_record()));
+}
+
+#[test]
+fn the_log_cannot_take_over_plain_parts() {
+    let mut node = node_with_upload();
+    let mut write = completion();
+    write.condition.0.push(Precondition::Absent);
+    let refusal = submit(&mut node, write).err();
+    assert_eq!(refusal, Some(Rejection::SourceGone.into()));
+    assert!(is_live(&node, upload_record()));
+}
+
+#[test]
+fn a_completion_with_ordered_parts_waits_for_the_log() {
+    let mut node = node_with_upload();
+    let staging = UploadId::new(fixture::node(1), true, WallTime(0), [1; 10]);
+    let write = Write {
+        sources: vec![staging.part(OWNER, 1), upload_record()],
+        ..completion()
+    };
+    let call = ClientCall(2);
+    let input = Input::Command(call, Command::Write(write));
+    node.handle(Now::default(), input, &mut Vec::new());
+    assert!(node.request_of(call).is_some());
+    assert!(is_live(&node, upload_record()) && !is_live(&node, target()));
 }
 
 #[test]

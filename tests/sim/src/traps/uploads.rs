@@ -73,6 +73,31 @@ pub(super) fn a_plain_upload_is_completed(world: &mut World) {
     write(world, completion);
 }
 
+/// Begins a plain multipart upload with two parts at host 1, for the first key of the eventual
+/// bucket, and writes their blocks again as ordered parts. Returns the upload with the conditional
+/// write that would complete it. The world must already have its voters.
+pub fn ready_to_complete_conditionally(world: &mut World) -> (UploadId, ClientRequest) {
+    write(world, ClientRequest::make_bucket());
+    let upload = world.new_upload(1, false);
+    let staging = world.new_upload(1, true);
+    world.write_and_wait(1, ClientRequest::begin(upload));
+
+    let target = key(KEYS[0]);
+    let mut ordered_parts = Vec::new();
+    for number in [1, 2] {
+        let bytes = ClientRequest::put(None, 10 + u64::from(number), 1000);
+        world.write_in_upload(1, bytes.clone().into_part(upload, number, target));
+        world.run_for(SECOND);
+        let part = bytes.into_part(staging, number, target);
+        world.write_and_wait(1, part.clone());
+        ordered_parts.push(part);
+    }
+    world.run_for(SECOND);
+
+    let file = ClientRequest::put_key(KEYS[0], 0, 0).conditional();
+    (upload, file.joining(&ordered_parts).completing(upload))
+}
+
 pub(super) fn the_second_part_is_replaced_during_a_completion(world: &mut World) {
     let (upload, completion) = ready_to_complete(world);
     write(
