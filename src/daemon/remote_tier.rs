@@ -76,7 +76,8 @@ mod tests {
 
     use awc::body::{BodyStream, MessageBody};
     use bytes::Bytes;
-    use gossip_cdn_store::RemoteTier;
+    use futures_util::future::BoxFuture;
+    use gossip_cdn_store::{ObjectSource, RemoteTier};
 
     use crate::config::NodeConfig;
 
@@ -84,32 +85,44 @@ mod tests {
     struct MemoryTier(Mutex<BTreeMap<String, Bytes>>);
 
     impl RemoteTier for MemoryTier {
-        fn size(&self, name: &str) -> io::Result<Option<u64>> {
-            Ok(self
-                .0
-                .lock()
-                .unwrap()
-                .get(name)
-                .map(|bytes| bytes.len() as u64))
+        fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Option<u64>>> {
+            Box::pin(async move {
+                Ok(self
+                    .0
+                    .lock()
+                    .unwrap()
+                    .get(name)
+                    .map(|bytes| bytes.len() as u64))
+            })
         }
 
-        fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
-            Ok(self.0.lock().unwrap()[name]
-                .slice(usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap()))
+        fn read<'a>(
+            &'a self,
+            name: &'a str,
+            range: Range<u64>,
+        ) -> BoxFuture<'a, io::Result<Bytes>> {
+            let range = usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap();
+            Box::pin(async move { Ok(self.0.lock().unwrap()[name].slice(range)) })
         }
 
-        fn write(
-            &self,
-            name: &str,
+        fn write<'a>(
+            &'a self,
+            name: &'a str,
             size: u64,
-            source: &dyn Fn(Range<u64>) -> io::Result<Bytes>,
-        ) -> io::Result<()> {
-            source(0..size).map(|bytes| drop(self.0.lock().unwrap().insert(name.to_owned(), bytes)))
+            source: ObjectSource<'a>,
+        ) -> BoxFuture<'a, io::Result<()>> {
+            Box::pin(async move {
+                let bytes = source(0..size).await?;
+                self.0.lock().unwrap().insert(name.to_owned(), bytes);
+                Ok(())
+            })
         }
 
-        fn delete(&self, name: &str) -> io::Result<()> {
-            self.0.lock().unwrap().remove(name);
-            Ok(())
+        fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
+            Box::pin(async move {
+                self.0.lock().unwrap().remove(name);
+                Ok(())
+            })
         }
     }
 

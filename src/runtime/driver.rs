@@ -39,7 +39,6 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_platform::clock::{self, Clock};
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::calls::{OwnCall, Target};
 use gossip_cdn_protocol::io::{Fetch, Inquirer};
 use gossip_cdn_protocol::wire::{Envelope, Join, Program, Request};
@@ -381,17 +380,16 @@ impl Driver {
         });
     }
 
-    /// Starts to check, on the blocking pool, which of these blocks are intact at this node.
+    /// Starts to check which of these blocks are intact at this node.
     fn start_inspection(&self, inquirer: Inquirer, hashes: Vec<ContentHash>) {
         let store = self.store.clone();
-        let inspection = spawn_blocking(move || {
-            hashes
-                .into_iter()
-                .filter(|hash| store.is_whole(*hash))
-                .collect()
-        });
         self.add_action(async move {
-            let intact = inspection.await.unwrap_or_default();
+            let mut intact = Vec::new();
+            for hash in hashes {
+                if store.is_whole(hash).await {
+                    intact.push(hash);
+                }
+            }
             Input::Inspected(inquirer, intact)
         });
     }

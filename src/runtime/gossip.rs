@@ -8,10 +8,10 @@
 //! 2. A message that is malformed, is for another cluster or has an incompatible version changes
 //!    nothing. It is counted as misbehavior of its sender.
 //! 3. Request bodies share a memory budget, which is enforced while they arrive (see `bodies`).
-//! 4. Block bytes go from the store to the network without passing through the protocol core. A
-//!    thread of the blocking pool reads them, at most `MAX_BUFFERED_CHUNKS` chunks ahead of the
-//!    receiver (backpressure). A receiver that falls below the minimum rate ([`Pace`]) is
-//!    disconnected, which frees the thread and the buffers for other transfers.
+//! 4. Block bytes go from the store to the network without passing through the protocol core. They
+//!    are read at most `MAX_BUFFERED_CHUNKS` chunks ahead of the receiver (backpressure), and no
+//!    thread waits for it. A receiver that falls below the minimum rate ([`Pace`]) is disconnected,
+//!    which frees the buffers for other transfers.
 //! 5. The daemon answers the calls in [`crate::owner_calls`], but only after [`PeerContext::admit`]
 //!    has checked them.
 
@@ -33,9 +33,9 @@ use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ContentType, TRANSFE
 use actix_web::web::{self, Bytes, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, Route};
 use bodies::{Bodies, Share};
-use futures_util::{Stream, stream};
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_platform::stream::Stream as Connection;
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_platform::tls;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
@@ -55,7 +55,6 @@ use handshakes::Handshakes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 
 pub use self::greeting::on_greeting_while_waiting;
@@ -633,21 +632,11 @@ async fn on_block(
         return Err(errors::no_range(offset, end, size));
     }
 
-    // A blocking thread encodes the block, and a task passes its chunks to the response body.
-    let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-    let encoding = spawn_blocking(move || {
-        let mut sink = ChunkSender {
-            sender,
-            buffer: Vec::with_capacity(CHUNK),
-        };
-        let result = encoder.encode(offset..end, &mut sink);
-        io::Write::flush(&mut sink)?;
-        result.map_err(io::Error::other)
-    });
+    let encoding = encoder.stream(offset..end);
     let (body_sender, body_events) = mpsc::channel(1);
     drop(context.tasks.spawn(async move {
         let _permit = permit;
-        pump(chunks, encoding, body_sender).await;
+        pump(encoding, body_sender).await;
     }));
 
     Ok(HttpResponse::Ok()
@@ -674,31 +663,36 @@ enum BodyEvent {
     End,
 }
 
-/// Passes encoded `chunks` to the `body` of a response, until the peer has them all, is gone, or
-/// falls below the minimum rate. The encoder then ends too, because its channel closes.
+/// Passes `encoding` in chunks to the `body` of a response, until the peer has them all, is gone,
+/// or falls below the minimum rate. The next bytes are encoded while the last ones are being sent.
 ///
 /// This runs outside the connection, because the server does not poll a body while the peer reads
 /// nothing.
-async fn pump(
-    mut chunks: mpsc::Receiver<Bytes>,
-    encoding: JoinHandle<io::Result<()>>,
-    body: mpsc::Sender<BodyEvent>,
-) {
+async fn pump(mut encoding: BoxStream<'static, io::Result<Bytes>>, body: mpsc::Sender<BodyEvent>) {
     let mut pace = Pace::start();
-    while let Some(chunk) = chunks.recv().await {
-        let length = chunk.len();
-        match timeout_at(pace.deadline, body.send(BodyEvent::Chunk(chunk))).await {
-            Ok(Ok(())) => pace.passed(length),
-            // The peer is gone, or too slow.
-            Ok(Err(_)) | Err(_) => return,
+    let last_event = loop {
+        let mut encoded = match encoding.next().await {
+            Some(Ok(encoded)) => encoded,
+            Some(Err(error)) => break BodyEvent::Failed(error),
+            None => break BodyEvent::End,
+        };
+        while !encoded.is_empty() {
+            // A short rest joins the last chunk.
+            let length = if encoded.len() < 2 * CHUNK {
+                encoded.len()
+            } else {
+                CHUNK
+            };
+            let chunk = BodyEvent::Chunk(encoded.split_to(length));
+            match timeout_at(pace.deadline, body.send(chunk)).await {
+                Ok(Ok(())) => pace.passed(length),
+                // The peer is gone, or too slow.
+                Ok(Err(_)) | Err(_) => return,
+            }
         }
-    }
-
-    let last_event = match encoding.await {
-        Ok(Ok(())) => BodyEvent::End,
-        Ok(Err(error)) => BodyEvent::Failed(error),
-        Err(error) => BodyEvent::Failed(io::Error::other(error)),
     };
+    drop(encoding);
+
     let finish_body = async {
         // This fails only if the peer is gone.
         drop(body.send(last_event).await);
@@ -724,37 +718,9 @@ fn body_of(events: mpsc::Receiver<BodyEvent>) -> impl Stream<Item = io::Result<B
     })
 }
 
-/// Collects the encoder's output into chunks and sends them on.
-struct ChunkSender {
-    sender: mpsc::Sender<Bytes>,
-    buffer: Vec<u8>,
-}
-
-impl io::Write for ChunkSender {
-    /// Buffers `bytes`, and sends the buffer once it holds a full chunk.
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() >= CHUNK {
-            self.flush()?;
-        }
-        Ok(bytes.len())
-    }
-
-    /// Sends the buffered bytes as one chunk. Blocks while the channel is full.
-    fn flush(&mut self) -> io::Result<()> {
-        if self.buffer.is_empty() {
-            return Ok(());
-        }
-        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK));
-        self.sender
-            .blocking_send(Bytes::from(chunk))
-            .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use futures_util::{StreamExt as _, TryStreamExt as _};
+    use futures_util::TryStreamExt as _;
     use tokio::time::Instant;
 
     use super::*;
@@ -767,17 +733,12 @@ mod tests {
         impl Future<Output = ()>,
         impl Stream<Item = io::Result<Bytes>>,
     ) {
-        let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-        let encoding = spawn_blocking(move || {
-            for _ in 0..count {
-                sender
-                    .blocking_send(Bytes::from(vec![1; CHUNK]))
-                    .map_err(|_| io::ErrorKind::BrokenPipe)?;
-            }
-            result
-        });
+        let mut items: Vec<_> = (0..count)
+            .map(|_| Ok(Bytes::from(vec![1; CHUNK])))
+            .collect();
+        items.extend(result.err().map(Err));
         let (wire, body) = mpsc::channel(1);
-        (pump(receiver, encoding, wire), body_of(body))
+        (pump(stream::iter(items).boxed(), wire), body_of(body))
     }
 
     #[tokio::test]
@@ -805,14 +766,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_reader_that_takes_nothing_is_cut_off_and_keeps_no_encoder() {
-        let (sender, receiver) = mpsc::channel(10);
-        let encoding = spawn_blocking(|| Ok(()));
+        let (sender, mut receiver) = mpsc::channel(10);
+        let encoding = stream::poll_fn(move |context| receiver.poll_recv(context));
         for _ in 0..10 {
             sender.try_send(Bytes::from(vec![1; CHUNK])).unwrap();
         }
         let (wire, body) = mpsc::channel(1);
         let start = Instant::now();
-        pump(receiver, encoding, wire).await;
+        pump(encoding.map(Ok).boxed(), wire).await;
         assert_eq!(
             start.elapsed().as_secs(),
             34,

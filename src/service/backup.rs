@@ -271,14 +271,10 @@ impl Source {
         match self {
             Self::Peers(remote) => remote.read(range).await,
             Self::Combined(combiner) => combiner.read(range).await,
-            Self::Local(reader) => {
-                let reader = reader.clone();
-                let read = move || match reader {
-                    // A small block fits into one frame, so the range is the whole block.
-                    BlockReader::Inline(bytes) => Ok(bytes),
-                    BlockReader::File(file) => file.read(offset, length).map_err(io::Error::other),
-                };
-                spawn_blocking(read).await?
+            // A small block fits into one frame, so the range is the whole block.
+            Self::Local(BlockReader::Inline(bytes)) => Ok(bytes.clone()),
+            Self::Local(BlockReader::File(file)) => {
+                file.read(offset, length).await.map_err(io::Error::other)
             }
         }
     }

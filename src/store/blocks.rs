@@ -14,6 +14,7 @@ pub(super) mod checksums;
 mod copies;
 pub(super) mod covered;
 pub(super) mod damage;
+pub(super) mod encoder;
 pub(super) mod file_reader;
 pub(super) mod guards;
 pub(super) mod hot;
@@ -21,22 +22,19 @@ pub(super) mod medium;
 pub(super) mod presence;
 pub(super) mod tree;
 
-use std::io::{self, Write};
-use std::ops::Range;
+use std::io;
 use std::sync::Arc;
 
-use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
 use damage::Evidence;
 use file_reader::{FileReader, Files};
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use medium::{Medium, cause_of};
 use redb::Error;
-use tree::{GROUP, Tree};
 
 use super::disks::Location;
 use super::view::View;
-use super::{Shared, Store, reading, tables};
+use super::{Shared, reading, tables};
 
 /// An open block that this node stores.
 #[derive(Debug, Clone)]
@@ -230,114 +228,20 @@ fn look_up(view: &View, hash: ContentHash) -> Result<Option<BlockPlace>, Error> 
     }))
 }
 
-/// A block that is open for a peer. Garbage collection does not affect it any more.
-pub struct Encoder {
-    shared: Arc<Shared>,
-    hash: ContentHash,
-    block: BlockReader,
-}
-
-impl Store {
-    /// Opens a block and its tree for a peer; `None` if the block is not here.
-    pub fn encoder(&self, hash: ContentHash) -> io::Result<Option<Encoder>> {
-        let block = self.block(hash).map_err(io::Error::other)?;
-        Ok(block.map(|block| Encoder {
-            shared: Arc::clone(&self.shared),
-            hash,
-            block,
-        }))
-    }
-
-    /// Opens a block and encodes a range of it ([`Encoder::encode`]). Returns false if this node
-    /// does not store the block.
-    pub fn encode(
-        &self,
-        hash: ContentHash,
-        range: Range<u64>,
-        sink: impl Write,
-    ) -> io::Result<bool> {
-        let Some(encoder) = self.encoder(hash)? else {
-            return Ok(false);
-        };
-        encoder.encode(range, sink)?;
-        Ok(true)
-    }
-}
-
-impl Encoder {
-    /// Length of the block in bytes.
-    pub fn size(&self) -> u64 {
-        self.block.size()
-    }
-
-    /// Writes a range of the block to `sink` in Bao encoding, that is, with its Merkle proof. The
-    /// range must consist of whole groups of 16 KiB. Blocks the thread.
-    ///
-    /// Every group is checked before it is written, so a damaged copy ends the stream with
-    /// [`io::ErrorKind::InvalidData`].
-    pub fn encode(&self, range: Range<u64>, sink: impl Write) -> io::Result<()> {
-        let hash = self.hash;
-        let size = self.size();
-        if !is_whole_groups(&range, size) {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "the byte range is outside the block or not aligned to 16 KiB",
-            ));
-        }
-        if range.is_empty() {
-            return Ok(());
-        }
-
-        let files = match &self.block {
-            BlockReader::Inline(bytes) => return tree::encode_whole(hash, bytes, &range, sink),
-            BlockReader::File(file) => file.files().map_err(io::Error::other)?,
-        };
-        let result = if let Some(outboard) = &files.tree {
-            let tree = Tree {
-                hash,
-                size,
-                outboard,
-            };
-            tree.encode(&files.medium, &range, sink)
-                .map_err(io::Error::from)
-        } else {
-            let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
-            files
-                .medium
-                .read_exact_at(0, &mut bytes)
-                .and_then(|()| tree::encode_whole(hash, &bytes, &range, sink))
-        };
-
-        // Not every error means damage: the reader of `sink` may be gone.
-        if let Err(error) = &result
-            && let Some(evidence) = files.medium.evidence_of_error(error)
-        {
-            self.shared.note_damage(hash, evidence);
-        }
-        result
-    }
-}
-
-/// Returns whether `range` consists of whole groups of a block of `size` bytes.
-fn is_whole_groups(range: &Range<u64>, size: u64) -> bool {
-    let is_boundary = |offset: u64| offset.is_multiple_of(GROUP as u64) || offset == size;
-    let is_inside = range.start <= range.end && range.end <= size;
-    is_inside && is_boundary(range.start) && is_boundary(range.end)
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;
 
     use std::os::unix::fs::FileExt;
 
+    use futures_util::TryStreamExt as _;
     use gossip_cdn_protocol::{Record, Store as _};
 
     use super::super::DamageCounts;
     use super::super::fixture::{Fixture, blob, content, flip, noise, write};
     use super::super::folder::Folder;
     use super::file_reader::ReadError;
-    use super::tree::TREELESS_MAX;
+    use super::tree::{GROUP, TREELESS_MAX};
     use super::*;
 
     async fn with_block(bytes: &[u8]) -> (Fixture, ContentHash) {
@@ -356,6 +260,7 @@ mod tests {
             !fixture
                 .store
                 .encode(ContentHash::of(b"other"), 0..group, Vec::new())
+                .await
                 .unwrap()
         );
         for (start, end) in [
@@ -370,6 +275,7 @@ mod tests {
             let refused = fixture
                 .store
                 .encode(hash, start..end, Vec::new())
+                .await
                 .unwrap_err();
             assert_eq!(
                 refused.kind(),
@@ -381,10 +287,11 @@ mod tests {
             fixture
                 .store
                 .encode(hash, 6 * group..100_000, Vec::new())
+                .await
                 .unwrap()
         );
         let (fixture, hash) = with_block(b"").await;
-        assert!(fixture.store.encode(hash, 0..0, Vec::new()).unwrap());
+        assert!(fixture.store.encode(hash, 0..0, Vec::new()).await.unwrap());
     }
 
     #[tokio::test]
@@ -402,9 +309,37 @@ mod tests {
         fixture.drain().await;
         assert!(fixture.files("blocks").is_empty());
         let size = encoder.size();
-        let mut sent = Vec::new();
-        encoder.encode(0..size, &mut sent).unwrap();
+        let chunks: Vec<Bytes> = encoder.stream(0..size).try_collect().await.unwrap();
+        let sent = chunks.concat();
         assert!(tree::decode(hash, size, &(0..size), &sent).unwrap() == bytes);
+    }
+
+    #[tokio::test]
+    async fn the_steps_of_a_stream_add_up_to_one_encoding_of_the_range() {
+        for size in [
+            64 * GROUP + 1,
+            96 * GROUP + 100,
+            129 * GROUP,
+            200 * GROUP - 1,
+        ] {
+            let bytes = noise(size, 1);
+            let (fixture, hash) = with_block(&bytes).await;
+            let size = size as u64;
+            let group = GROUP as u64;
+            for range in [
+                0..size,
+                group..size,
+                3 * group..64 * group,
+                32 * group..size,
+            ] {
+                let mut expected = Vec::new();
+                tree::encode_whole(hash, &bytes, &range, &mut expected).unwrap();
+                let encoder = fixture.store.encoder(hash).unwrap().unwrap();
+                let chunks: Vec<Bytes> = encoder.stream(range.clone()).try_collect().await.unwrap();
+                assert!(chunks.len() > 1, "{range:?} of {size}");
+                assert!(chunks.concat() == expected, "{range:?} of {size}");
+            }
+        }
     }
 
     #[tokio::test]
@@ -421,6 +356,7 @@ mod tests {
             let error = fixture
                 .store
                 .encode(hash, 0..bytes.len() as u64, &mut sent)
+                .await
                 .unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData);
             assert!(sent.len() < 6 * GROUP && !sent.windows(7).any(|window| window == b"damaged"));
@@ -495,17 +431,17 @@ mod tests {
             70 * GROUP..70 * GROUP + 5,
         ] {
             assert_eq!(
-                first.read(range.start as u64, range.len()).unwrap(),
+                first.read(range.start as u64, range.len()).await.unwrap(),
                 bytes[range]
             );
         }
         for (start, length) in [(0, 0), (0, bytes.len() + 1), (u64::MAX, 1)] {
             assert!(matches!(
-                first.read(start, length),
+                first.read(start, length).await,
                 Err(ReadError::Local(_))
             ));
         }
-        assert_eq!(first.read(0, bytes.len()).unwrap(), bytes);
+        assert_eq!(first.read(0, bytes.len()).await.unwrap(), bytes);
     }
 
     #[tokio::test]
@@ -521,7 +457,7 @@ mod tests {
             let (fixture, hash) = with_block(&bytes).await;
             let file = file_reader(&fixture, hash);
             if was_read {
-                assert_eq!(file.read(0, size).unwrap(), bytes);
+                assert_eq!(file.read(0, size).await.unwrap(), bytes);
                 // Some file systems cannot tell what is in memory.
                 assert!(
                     file.read_if_cached(5, GROUP)
@@ -534,7 +470,7 @@ mod tests {
             );
             assert_eq!(file.read_if_cached(6 * GROUP as u64 + 9, 1), None);
             assert!(matches!(
-                file.read(6 * GROUP as u64 + 9, 1),
+                file.read(6 * GROUP as u64 + 9, 1).await,
                 Err(ReadError::Damaged)
             ));
             assert_missing(&fixture, hash).await;
@@ -558,9 +494,9 @@ mod tests {
         };
         let (fixture, hash) = restarted(&bytes, spoil).await;
         let first = file_reader(&fixture, hash);
-        assert_eq!(first.read(0, 5 * GROUP).unwrap(), bytes[..5 * GROUP]);
+        assert_eq!(first.read(0, 5 * GROUP).await.unwrap(), bytes[..5 * GROUP]);
         assert!(matches!(
-            first.read(4 * GROUP as u64, 2 * GROUP),
+            first.read(4 * GROUP as u64, 2 * GROUP).await,
             Err(ReadError::Damaged)
         ));
         assert_missing(&fixture, hash).await;
@@ -579,6 +515,7 @@ mod tests {
             holder
                 .store
                 .encode(hash, part.range(), &mut encoded)
+                .await
                 .unwrap()
         );
         part.receive(&encoded[..]).unwrap();
@@ -643,7 +580,7 @@ mod tests {
             .await;
             assert!(
                 matches!(
-                    file_reader(&fixture, hash).read(0, bytes.len()),
+                    file_reader(&fixture, hash).read(0, bytes.len()).await,
                     Err(ReadError::Damaged)
                 ),
                 "without its tree nothing is sure"
@@ -659,6 +596,7 @@ mod tests {
         assert_eq!(
             file_reader(&fixture, hash)
                 .read(7 * GROUP as u64 + 3, 10)
+                .await
                 .unwrap(),
             bytes[7 * GROUP + 3..7 * GROUP + 13]
         );
@@ -672,7 +610,7 @@ mod tests {
             })
             .await;
             assert!(matches!(
-                file_reader(&fixture, hash).read(5 * GROUP as u64, 1),
+                file_reader(&fixture, hash).read(5 * GROUP as u64, 1).await,
                 Err(ReadError::Damaged)
             ));
             assert_missing(&fixture, hash).await;
@@ -728,7 +666,7 @@ mod tests {
         let (fixture, _) = restarted(&bytes, spoil).await;
         assert!(fixture.store.holds(hash).unwrap(), "nobody read it yet");
         let mut sent = Vec::new();
-        assert!(!fixture.store.encode(hash, 0..500, &mut sent).unwrap() && sent.is_empty());
+        assert!(!fixture.store.encode(hash, 0..500, &mut sent).await.unwrap() && sent.is_empty());
         assert_missing(&fixture, hash).await;
         fixture
             .store
@@ -768,7 +706,7 @@ mod tests {
         // A client uploads the same bytes before the damage is found. The damage concerns the old
         // file.
         let stored = fixture.upload(&bytes).await;
-        assert!(matches!(first.read(0, 1), Err(ReadError::Damaged)));
+        assert!(matches!(first.read(0, 1).await, Err(ReadError::Damaged)));
         fixture.drain().await;
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes) && fixture.store.usage().damaged == 0);
         drop(stored);
@@ -779,7 +717,7 @@ mod tests {
         .await;
         let guard = super::super::BlockGuard::new(&fixture.store.shared, hash);
         assert!(matches!(
-            file_reader(&fixture, hash).read(0, 1),
+            file_reader(&fixture, hash).read(0, 1).await,
             Err(ReadError::Damaged)
         ));
         assert_missing(&fixture, hash).await;

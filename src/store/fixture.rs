@@ -147,12 +147,21 @@ impl Store {
     }
 }
 
+/// Runs a read to its end on a thread of its own, for helpers of tests that cannot await.
+pub(super) fn finish<T: Send>(read: impl Future<Output = T> + Send) -> T {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        runtime.unwrap().block_on(read)
+    };
+    std::thread::scope(|scope| scope.spawn(run).join().unwrap())
+}
+
 /// A block, if it is here and whole.
 pub(super) fn bytes(store: &Store, hash: ContentHash) -> Option<Vec<u8>> {
     match store.block(hash).unwrap()? {
         super::BlockReader::Inline(bytes) => Some(bytes.to_vec()),
         super::BlockReader::File(file) => {
-            match file.read(0, usize::try_from(file.size()).unwrap()) {
+            match finish(file.read(0, usize::try_from(file.size()).unwrap())) {
                 Ok(bytes) => Some(bytes.to_vec()),
                 Err(super::ReadError::Damaged) => None,
                 Err(super::ReadError::Local(error)) => panic!("{error}"),

@@ -356,7 +356,7 @@ mod tests {
     use super::*;
 
     fn read(file: &crate::FileReader, length: u64) -> Vec<u8> {
-        file.read(0, usize::try_from(length).unwrap())
+        crate::fixture::finish(file.read(0, usize::try_from(length).unwrap()))
             .unwrap()
             .to_vec()
     }
@@ -390,7 +390,7 @@ mod tests {
 
     fn encoded(holder: &Fixture, hash: ContentHash, range: Range<u64>) -> Vec<u8> {
         let mut encoded = Vec::new();
-        assert!(holder.store.encode(hash, range, &mut encoded).unwrap());
+        assert!(crate::fixture::finish(holder.store.encode(hash, range, &mut encoded)).unwrap());
         encoded
     }
 
@@ -687,10 +687,10 @@ mod tests {
         incoming.arrival.data.file.write(0, &[!bytes[0]]).unwrap();
         let file = node.store.arriving(hash).unwrap().file();
         assert!(
-            matches!(file.read(0, 1), Err(crate::ReadError::Damaged))
+            matches!(file.read(0, 1).await, Err(crate::ReadError::Damaged))
                 && file.read_if_cached(0, 1).is_none()
         );
-        assert_eq!(file.read(GROUP, 1).unwrap()[0], bytes[16 << 10]);
+        assert_eq!(file.read(GROUP, 1).await.unwrap()[0], bytes[16 << 10]);
     }
 
     #[tokio::test]

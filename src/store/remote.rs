@@ -30,7 +30,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gossip_cdn_platform::threads::spawn_blocking;
+use futures_util::future::{BoxFuture, ready};
 use gossip_cdn_protocol::{ContentHash, NodeId};
 pub use offloader::Offloader;
 use parking_lot::Mutex;
@@ -49,21 +49,25 @@ const MAX_RECALLS: usize = 64;
 /// nearly everything.
 pub(crate) const ENDLESS: u64 = 1 << 50;
 
-/// A prefix in an object store. All calls block, on the blocking pool of a runtime.
+/// Supplies the bytes of an object that is being written, range by range.
+pub type ObjectSource<'a> =
+    &'a (dyn Fn(Range<u64>) -> BoxFuture<'static, io::Result<Bytes>> + Sync);
+
+/// A prefix in an object store.
 pub trait RemoteTier: Send + Sync {
     /// Returns the length of an object; `None` if there is none.
-    fn size(&self, name: &str) -> io::Result<Option<u64>>;
+    fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Option<u64>>>;
     /// Reads a range of an object.
-    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes>;
+    fn read<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, io::Result<Bytes>>;
     /// Writes an object whole or not at all. `source` gives its bytes.
-    fn write(
-        &self,
-        name: &str,
+    fn write<'a>(
+        &'a self,
+        name: &'a str,
         size: u64,
-        source: &dyn Fn(Range<u64>) -> io::Result<Bytes>,
-    ) -> io::Result<()>;
+        source: ObjectSource<'a>,
+    ) -> BoxFuture<'a, io::Result<()>>;
     /// Deletes an object, if it exists.
-    fn delete(&self, name: &str) -> io::Result<()>;
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>>;
 }
 
 /// Why a node cannot use its remote tier.
@@ -157,9 +161,9 @@ impl RemoteLink {
         )
     }
 
-    /// Checks that the marker object names this node, and remembers the result. Blocks the thread.
-    fn check_marker(&self, me: NodeId) -> Result<(), RemoteTierError> {
-        let result = self.read_marker(me);
+    /// Checks that the marker object names this node, and remembers the result.
+    async fn check_marker(&self, me: NodeId) -> Result<(), RemoteTierError> {
+        let result = self.read_marker(me).await;
         // Once the marker was found to be gone or to name another node, a request that merely fails
         // does not overwrite that finding.
         let stays_lost = self.is_lost() && matches!(result, Err(RemoteTierError::Failed(_)));
@@ -170,12 +174,13 @@ impl RemoteLink {
     }
 
     /// Reads the marker object, and fails unless it names the node `me`.
-    fn read_marker(&self, me: NodeId) -> Result<(), RemoteTierError> {
+    async fn read_marker(&self, me: NodeId) -> Result<(), RemoteTierError> {
         let size = self
             .objects
-            .size(MARKER)?
+            .size(MARKER)
+            .await?
             .ok_or(RemoteTierError::Unmarked)?;
-        let text = self.objects.read(MARKER, 0..size.min(MAX_MARKER))?;
+        let text = self.objects.read(MARKER, 0..size.min(MAX_MARKER)).await?;
         let owner = text.trim_ascii().escape_ascii().to_string();
         if owner != me.to_string() {
             return Err(RemoteTierError::Foreign(owner, me));
@@ -184,7 +189,7 @@ impl RemoteLink {
     }
 
     /// Returns the remote tier if the last check of the marker has succeeded and named `me`. So
-    /// during an outage readers fail at once, and hold no threads.
+    /// during an outage readers fail at once.
     fn usable(&self, me: NodeId) -> Result<&dyn RemoteTier, RemoteTierError> {
         let owner = self.marked.lock().clone()?;
         if owner != me {
@@ -194,16 +199,23 @@ impl RemoteLink {
     }
 
     /// Checks the marker object at a start. If the folder has never had a remote tier (`is_new`),
-    /// writes a marker where there is none. Blocks the thread.
+    /// writes a marker where there is none.
     ///
     /// The marker holds the id of the node that owns this prefix of the object store.
-    fn check_or_create_marker(&self, me: NodeId, is_new: bool) -> Result<(), RemoteTierError> {
-        match self.check_marker(me) {
+    async fn check_or_create_marker(
+        &self,
+        me: NodeId,
+        is_new: bool,
+    ) -> Result<(), RemoteTierError> {
+        match self.check_marker(me).await {
             Err(RemoteTierError::Unmarked) if is_new => {
                 let id = Bytes::from(me.to_string());
                 self.objects
-                    .write(MARKER, id.len() as u64, &|_| Ok(id.clone()))?;
-                self.check_marker(me)
+                    .write(MARKER, id.len() as u64, &|_| {
+                        Box::pin(ready(Ok(id.clone())))
+                    })
+                    .await?;
+                self.check_marker(me).await
             }
             // An outage does not keep a node that has used the tier before from starting.
             Err(RemoteTierError::Failed(_)) if !is_new => Ok(()),
@@ -226,12 +238,9 @@ impl Store {
             recalls: Mutex::default(),
         });
 
-        let task_link = Arc::clone(&link);
         let me = self.identity().id;
         let is_new = self.usage().remote.is_none();
-        spawn_blocking(move || task_link.check_or_create_marker(me, is_new))
-            .await
-            .map_err(io::Error::other)??;
+        link.check_or_create_marker(me, is_new).await?;
 
         // Random serials keep the new objects of a copied folder apart from those of its original.
         let random = blake3::derive_key(

@@ -196,7 +196,7 @@ impl Scrubber {
         self.save_progress().await?;
         tracing::info!("scrub started: checking all stored data for corruption");
         while let Some(hash) = self.store.next_block(self.scrub.state().behind)? {
-            self.check_block(hash).await?;
+            self.check_block(hash).await;
             {
                 let mut state = self.scrub.state.lock();
                 state.blocks += 1;
@@ -225,16 +225,12 @@ impl Scrubber {
     }
 
     /// Verifies one block, and counts its bytes or its damage.
-    async fn check_block(&mut self, hash: ContentHash) -> Result<(), StoreError> {
-        let store = self.store.clone();
-        let inspection = spawn_blocking(move || store.inspect(hash))
-            .await
-            .map_err(task_error)?;
-        match inspection {
+    async fn check_block(&mut self, hash: ContentHash) {
+        match self.store.inspect(hash).await {
             Ok(Inspection::Intact(bytes)) => self.on_bytes_checked(bytes).await,
             Ok(Inspection::Damaged) => self.scrub.state.lock().bad += 1,
             Ok(Inspection::Gone) => {}
-            Ok(Inspection::InSteps(steps)) => self.check_in_steps(steps).await?,
+            Ok(Inspection::InSteps(steps)) => self.check_in_steps(steps).await,
             // Perhaps the next scrub can open the file.
             Err(error) => tracing::warn!(
                 %hash,
@@ -242,33 +238,24 @@ impl Scrubber {
                 "the scrub (integrity check) skipped a block that it could not open"
             ),
         }
-        Ok(())
     }
 
     /// Verifies a large block step by step on the blocking pool, with pauses to keep the pace.
-    async fn check_in_steps(&mut self, mut steps: Steps) -> Result<(), StoreError> {
+    async fn check_in_steps(&mut self, mut steps: Steps) {
         loop {
-            // The task owns `steps` while it runs, and hands it back.
-            let task = spawn_blocking(move || {
-                let result = steps.step();
-                (steps, result)
-            });
-            let (remaining_steps, result) = task.await.map_err(task_error)?;
-            steps = remaining_steps;
-
-            match result {
-                Ok(0) => return Ok(()),
+            match steps.step().await {
+                Ok(0) => return,
                 Ok(bytes) => self.on_bytes_checked(bytes).await,
                 Err(ReadError::Damaged) => {
                     self.scrub.state.lock().bad += 1;
-                    return Ok(());
+                    return;
                 }
                 Err(ReadError::Local(error)) => {
                     tracing::warn!(
                         %error,
                         "the scrub (integrity check) skipped a block after a read error"
                     );
-                    return Ok(());
+                    return;
                 }
             }
         }

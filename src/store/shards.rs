@@ -19,6 +19,8 @@ use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use gossip_cdn_platform::memory_cache;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Shard;
@@ -28,11 +30,14 @@ use gossip_cdn_protocol::{Block, ContentHash, Store as _, StoreError};
 use quick_cache::sync::Cache;
 use redb::Error;
 
-use self::striping::{LABEL, Stripe, Striping};
+use self::striping::{LABEL, Striping};
 use crate::disks::file::DiskFile;
 use crate::view::View;
 use crate::writer::queue::Request;
-use crate::{BlockReader, Shared, Store, Stored, reading, tables};
+use crate::{BlockReader, Encoder, Shared, Store, Stored, reading, tables};
+
+/// How many stripes one job reads while the hashes of shards are computed.
+const STRIPES_AT_ONCE: u64 = 8;
 
 /// Says that the stored `file` is one shard of `block`.
 pub(crate) struct ShardRow {
@@ -133,8 +138,22 @@ impl Store {
 
     /// Returns the bytes that a shard has for some stripes of `block`. Reads them from the shard's
     /// file, or else computes them from a whole copy. Fails with [`io::ErrorKind::NotFound`] if
-    /// this node has neither. Blocks the thread.
-    pub fn read_shard(&self, block: Block, shard: Shard, stripes: Range<u64>) -> io::Result<Bytes> {
+    /// this node has neither.
+    pub fn read_shard(
+        &self,
+        block: Block,
+        shard: Shard,
+        stripes: Range<u64>,
+    ) -> BoxFuture<'_, io::Result<Bytes>> {
+        Box::pin(self.read_shard_unboxed(block, shard, stripes))
+    }
+
+    async fn read_shard_unboxed(
+        &self,
+        block: Block,
+        shard: Shard,
+        stripes: Range<u64>,
+    ) -> io::Result<Bytes> {
         let striping = Striping {
             block,
             code: shard.code(),
@@ -145,29 +164,32 @@ impl Store {
         if let Some(local) = local_shards.iter().find(|local| local.shard == shard) {
             let reader = self.block(local.file.hash).map_err(io::Error::other)?;
             if let Some(BlockReader::File(file)) = reader {
-                return file.read(offset, length).map_err(io::Error::other);
+                return file.read(offset, length).await.map_err(io::Error::other);
             }
         }
 
-        let mut units = Vec::with_capacity(length);
-        for stripe in self.stripes(striping, stripes)? {
-            units.extend_from_slice(&striping.unit(shard, stripe?)?);
-        }
-        Ok(units.into())
+        let stripes = self.whole_copy(block)?.stripes(striping, stripes).await?;
+        spawn_blocking(move || {
+            let mut units = Vec::with_capacity(length);
+            for stripe in stripes {
+                units.extend_from_slice(&striping.unit(shard, stripe)?);
+            }
+            Ok(units.into())
+        })
+        .await?
     }
 
     /// Returns the hashes of all shards of a block, computed from a whole copy. All replicas ask
     /// for them, so they are cached.
     pub async fn shard_hashes(&self, striping: Striping) -> io::Result<Vec<ContentHash>> {
-        let store = self.clone();
-        let compute = async move { spawn_blocking(move || store.compute_hashes(striping)).await? };
+        let compute = self.compute_hashes(striping).boxed();
         let RecentHashes(cache) = &self.shared.shard_hashes;
         cache.get_or_insert_async(&striping, compute).await
     }
 
     /// Computes the hash of each shard of a block from a whole copy. A shard's file consists of its
     /// share (unit) of every stripe, followed by a label that identifies it.
-    fn compute_hashes(&self, striping: Striping) -> io::Result<Vec<ContentHash>> {
+    async fn compute_hashes(&self, striping: Striping) -> io::Result<Vec<ContentHash>> {
         // The hashers are buffered, because BLAKE3 is fastest on long, aligned inputs, which units
         // are not.
         let mut hashers = Vec::new();
@@ -177,12 +199,24 @@ impl Store {
                 blake3::Hasher::new(),
             ));
         }
-        for stripe in self.stripes(striping, 0..striping.count())? {
-            let needs_parity = true;
-            let units = striping.split(stripe?, needs_parity)?;
-            for (hasher, unit) in hashers.iter_mut().zip(units) {
-                io::Write::write_all(hasher, &unit)?;
-            }
+
+        let encoder = self.whole_copy(striping.block)?;
+        let mut first = 0;
+        while first < striping.count() {
+            let end = striping.count().min(first + STRIPES_AT_ONCE);
+            let stripes = encoder.stripes(striping, first..end).await?;
+            let hashing = spawn_blocking(move || {
+                for stripe in stripes {
+                    let needs_parity = true;
+                    let units = striping.split(stripe, needs_parity)?;
+                    for (hasher, unit) in hashers.iter_mut().zip(units) {
+                        io::Write::write_all(hasher, &unit)?;
+                    }
+                }
+                io::Result::Ok(hashers)
+            });
+            hashers = hashing.await??;
+            first = end;
         }
 
         let mut hashes = Vec::new();
@@ -194,22 +228,13 @@ impl Store {
         Ok(hashes)
     }
 
-    /// Reads the stripes with these numbers from a whole copy, and verifies them. Fails with
-    /// [`io::ErrorKind::NotFound`] if this node has no copy of the stated size.
-    fn stripes(
-        &self,
-        striping: Striping,
-        numbers: Range<u64>,
-    ) -> io::Result<impl Iterator<Item = io::Result<Stripe>>> {
-        let encoder = match self.encoder(striping.block.hash)? {
-            Some(encoder) if encoder.size() == striping.block.size => encoder,
-            Some(_) | None => return Err(io::ErrorKind::NotFound.into()),
-        };
-        Ok(numbers.map(move |number| {
-            let mut stripe = striping.empty(number);
-            encoder.encode(stripe.range.clone(), &mut stripe.encoded)?;
-            Ok(stripe)
-        }))
+    /// Opens the whole copy of a block. Fails with [`io::ErrorKind::NotFound`] if this node has no
+    /// copy of the stated size.
+    fn whole_copy(&self, block: Block) -> io::Result<Encoder> {
+        match self.encoder(block.hash)? {
+            Some(encoder) if encoder.size() == block.size => Ok(encoder),
+            Some(_) | None => Err(io::ErrorKind::NotFound.into()),
+        }
     }
 
     /// Durably keeps the uploaded `file` as one shard of `block`. `hashes` are those of all shards

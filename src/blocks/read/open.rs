@@ -12,7 +12,6 @@
 
 use std::time::Duration;
 
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::StoreError;
 use gossip_cdn_protocol::placement::transfer::MAX_BATCH_BYTES;
 use gossip_cdn_protocol::store::Missing;
@@ -81,13 +80,10 @@ impl WantedBlock {
             return Ok(false);
         }
 
-        let is_from_remote = file.is_from_remote();
-        let file = file.clone();
-        let test_read = spawn_blocking(move || file.read(offset, 1)).await;
-        match test_read.unwrap_or(Err(ReadError::Damaged)) {
+        match file.read(offset, 1).await {
             Ok(_) => Ok(false),
             Err(ReadError::Damaged) => Ok(true),
-            Err(ReadError::Local(error)) if is_from_remote => {
+            Err(ReadError::Local(error)) if file.is_from_remote() => {
                 tracing::debug!(%error, "cannot read a block from the external object store");
                 Err(Error::RemoteTierUnavailable)
             }
@@ -438,7 +434,11 @@ pub(super) mod tests {
             let holder = tempfile::tempdir().unwrap();
             let (holder, writer, _inbox) = self::blocks(holder.path());
             let _guard = stored(&holder, writer, &vec![7; 100_000]).await;
-            holder.store.encode(hash, 0..size, &mut encoded).unwrap();
+            holder
+                .store
+                .encode(hash, 0..size, &mut encoded)
+                .await
+                .unwrap();
             let second = blocks.store.incoming(hash, size).unwrap();
             let Next::Fetch(part) = second.next() else {
                 panic!("nothing is here")

@@ -17,7 +17,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, stream};
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_runtime::peers::{Combiner, RemoteReader};
 use gossip_cdn_store::{Arriving, FileReader, ReadError};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -261,9 +260,7 @@ fn beyond_repair() -> io::Error {
 async fn read_file(file: FileReader, offset: u64, length: usize) -> Result<Bytes, ReadError> {
     match file.read_if_cached(offset, length.min(MAX_MEMORY_CHUNK)) {
         Some(bytes) => Ok(bytes),
-        None => spawn_blocking(move || file.read(offset, length))
-            .await
-            .map_err(io::Error::other)?,
+        None => file.read(offset, length).await,
     }
 }
 

@@ -6,10 +6,14 @@ mod calls;
 use std::io;
 use std::ops::Range;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gossip_cdn_store::RemoteTier;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_store::{ObjectSource, RemoteTier};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -17,7 +21,6 @@ use object_store::path::Path;
 use object_store::{
     ClientOptions, Error, MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig,
 };
-use tokio::runtime::Handle;
 
 pub(crate) use self::calls::RemoteCalls;
 use self::calls::RemoteClient;
@@ -30,7 +33,7 @@ const MAX_PARTS: u64 = 10_000;
 
 /// A remote tier whose objects are under one prefix in a bucket.
 pub(crate) struct BucketTier {
-    bucket: Box<dyn ObjectStore>,
+    bucket: Arc<dyn ObjectStore>,
     prefix: Path,
 }
 
@@ -55,7 +58,7 @@ impl BucketTier {
 fn open_bucket(
     config: &RemoteTierConfig,
     connector: RemoteClient,
-) -> Result<Box<dyn ObjectStore>, Error> {
+) -> Result<Arc<dyn ObjectStore>, Error> {
     // Few retries, because a reader may be waiting. The offloader tries again by itself.
     let retry = RetryConfig {
         max_retries: 3,
@@ -72,7 +75,7 @@ fn open_bucket(
                 .with_http_connector(connector)
                 .with_retry(retry)
                 .build()?;
-            Ok(Box::new(bucket))
+            Ok(Arc::new(bucket))
         }
         Provider::Google => {
             // Only this builder allows http:// by default, so its options are reset.
@@ -83,7 +86,7 @@ fn open_bucket(
                 .with_http_connector(connector)
                 .with_retry(retry)
                 .build()?;
-            Ok(Box::new(bucket))
+            Ok(Arc::new(bucket))
         }
         Provider::Azure => {
             let builder = MicrosoftAzureBuilder::new();
@@ -92,7 +95,7 @@ fn open_bucket(
                 .with_http_connector(connector)
                 .with_retry(retry)
                 .build()?;
-            Ok(Box::new(bucket))
+            Ok(Arc::new(bucket))
         }
     }
 }
@@ -113,79 +116,102 @@ fn apply_variables<B, K: FromStr>(
 }
 
 impl RemoteTier for BucketTier {
-    fn size(&self, name: &str) -> io::Result<Option<u64>> {
-        match wait(self.bucket.head(&self.path(name))) {
-            Ok(object) => Ok(Some(object.size)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+    fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Option<u64>>> {
+        Box::pin(async move {
+            match self.bucket.head(&self.path(name)).await {
+                Ok(object) => Ok(Some(object.size)),
+                Err(Error::NotFound { .. }) => Ok(None),
+                Err(error) => Err(to_io_error(error)),
+            }
+        })
     }
 
-    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
-        wait(self.bucket.get_range(&self.path(name), range))
+    fn read<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, io::Result<Bytes>> {
+        Box::pin(async move {
+            let result = self.bucket.get_range(&self.path(name), range).await;
+            result.map_err(to_io_error)
+        })
     }
 
-    fn write(
-        &self,
-        name: &str,
+    fn write<'a>(
+        &'a self,
+        name: &'a str,
         size: u64,
-        source: &dyn Fn(Range<u64>) -> io::Result<Bytes>,
-    ) -> io::Result<()> {
-        let path = self.path(name);
-        if size <= PART {
-            let bytes = source(0..size)?;
-            wait(self.bucket.put(&path, bytes.into()))?;
-            return Ok(());
-        }
+        source: ObjectSource<'a>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let path = self.path(name);
+            if size <= PART {
+                let bytes = source(0..size).await?;
+                let bucket = Arc::clone(&self.bucket);
+                let request = async move { bucket.put(&path, bytes.into()).await.map(drop) };
+                return send_with_body(Box::pin(request)).await;
+            }
 
-        let mut upload = wait(self.bucket.put_multipart(&path))?;
-        let result = upload_parts(upload.as_mut(), size, source);
-        if result.is_err()
-            && let Err(error) = wait(upload.abort())
-        {
-            tracing::warn!(
-                name,
-                %error,
-                "cannot remove the parts of a failed upload from the object store"
-            );
-        }
-        result
+            let mut upload = self
+                .bucket
+                .put_multipart(&path)
+                .await
+                .map_err(to_io_error)?;
+            let result = upload_parts(upload.as_mut(), size, source).await;
+            if result.is_err()
+                && let Err(error) = upload.abort().await.map_err(to_io_error)
+            {
+                tracing::warn!(
+                    name,
+                    %error,
+                    "cannot remove the parts of a failed upload from the object store"
+                );
+            }
+            result
+        })
     }
 
-    fn delete(&self, name: &str) -> io::Result<()> {
-        match wait(self.bucket.delete(&self.path(name))) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            match self.bucket.delete(&self.path(name)).await {
+                Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(to_io_error(error)),
+            }
+        })
     }
 }
 
 /// Sends the `size` bytes of `source` as the parts of `upload`, and completes the upload.
-fn upload_parts(
+async fn upload_parts(
     upload: &mut dyn MultipartUpload,
     size: u64,
-    source: &dyn Fn(Range<u64>) -> io::Result<Bytes>,
+    source: ObjectSource<'_>,
 ) -> io::Result<()> {
     let part_size = PART.max(size.div_ceil(MAX_PARTS));
     for index in 0..size.div_ceil(part_size) {
         let start = index * part_size;
         let end = size.min(start + part_size);
-        let bytes = source(start..end)?;
-        wait(upload.put_part(bytes.into()))?;
+        let bytes = source(start..end).await?;
+        send_with_body(upload.put_part(bytes.into())).await?;
     }
-    wait(upload.complete())?;
+    upload.complete().await.map_err(to_io_error)?;
     Ok(())
 }
 
-/// Blocks until a request has ended. The message of an error is reduced to one line, because it may
-/// quote the XML of a response.
-fn wait<T>(request: impl Future<Output = Result<T, Error>>) -> io::Result<T> {
-    Handle::current().block_on(request).map_err(|error| {
-        let kind = if matches!(error, Error::NotFound { .. }) {
-            io::ErrorKind::NotFound
-        } else {
-            io::ErrorKind::Other
-        };
-        io::Error::new(kind, error.to_string().replace(char::is_control, " "))
-    })
+/// Runs a request with a large body. Its first poll hashes the body for the signature, which would
+/// hold up the other tasks of this thread. So that poll happens on the blocking pool.
+async fn send_with_body(mut request: BoxFuture<'static, Result<(), Error>>) -> io::Result<()> {
+    let signing = spawn_blocking(move || match request.as_mut().now_or_never() {
+        Some(result) => ready(result).boxed(),
+        None => request,
+    });
+    let request = signing.await?;
+    request.await.map_err(to_io_error)
+}
+
+/// Converts the error of a request. Its message is reduced to one line, because it may quote the
+/// XML of a response.
+fn to_io_error(error: Error) -> io::Error {
+    let message = error.to_string().replace(char::is_control, " ");
+    if let Error::NotFound { .. } = error {
+        io::Error::new(io::ErrorKind::NotFound, message)
+    } else {
+        io::Error::other(message)
+    }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use actix_web::http::header::ContentType;
 use actix_web::web::{Bytes, Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{HashesRequest, MAX_STRIPES, StripesRequest, UnverifiedRequest};
@@ -40,6 +39,13 @@ impl AsRef<[u8]> for Unsent {
 }
 
 impl Unsent {
+    fn new(bytes: Bytes, permit: OwnedSemaphorePermit) -> Self {
+        Self {
+            bytes,
+            _permit: permit,
+        }
+    }
+
     /// Returns a response with these bytes as its body.
     fn into_response(self) -> HttpResponse {
         HttpResponse::Ok()
@@ -80,18 +86,10 @@ pub(super) async fn on_stripes(
         shard,
         stripes,
     } = query;
-    let store = context.store.clone();
-    store.on_peer_request(hash);
-    let reading = spawn_blocking(move || {
-        let result = store.read_shard(Block { hash, size }, shard, stripes);
-        result.map(|bytes| Unsent {
-            bytes,
-            _permit: permit,
-        })
-    });
-
-    match reading.await.map_err(Problem::internal)? {
-        Ok(unsent) => Ok(unsent.into_response()),
+    context.store.on_peer_request(hash);
+    let block = Block { hash, size };
+    match context.store.read_shard(block, shard, stripes).await {
+        Ok(bytes) => Ok(Unsent::new(bytes, permit).into_response()),
         Err(error) => {
             tracing::debug!(%hash, %shard, %error, "cannot send a shard");
             Err(errors::no_block(hash))
@@ -132,16 +130,12 @@ pub(super) async fn on_unverified(
         hash: query.hash,
         size: query.size,
     };
-    let store = context.store.clone();
-    let reading = spawn_blocking(move || {
-        let result = store.read_unverified(block, query.piece, query.stripe);
-        result.map(|bytes| Unsent {
-            bytes,
-            _permit: permit,
-        })
-    });
-    match reading.await.map_err(Problem::internal)? {
-        Ok(unsent) => Ok(unsent.into_response()),
+    match context
+        .store
+        .read_unverified(block, query.piece, query.stripe)
+        .await
+    {
+        Ok(bytes) => Ok(Unsent::new(bytes, permit).into_response()),
         Err(_) => Err(errors::no_block(block.hash)),
     }
 }

@@ -167,11 +167,8 @@ impl Combiner {
     /// Reads a `stripe` of a piece at this node, without verifying it.
     async fn read_local(&self, piece: Piece, stripe: u64) -> Option<(Piece, Bytes)> {
         let block = self.nodes.block;
-        let store = self.nodes.store.clone();
-        match spawn_blocking(move || store.read_unverified(block, piece, stripe)).await {
-            Ok(Ok(bytes)) => Some((piece, bytes)),
-            Ok(Err(_)) | Err(_) => None,
-        }
+        let result = self.nodes.store.read_unverified(block, piece, stripe).await;
+        Some((piece, result.ok()?))
     }
 
     /// Reads a `stripe` of a piece at another `node`, without verifying it.

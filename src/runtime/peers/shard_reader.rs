@@ -260,11 +260,7 @@ impl ShardReader {
     ) -> Option<Bytes> {
         let block @ Block { hash, size } = self.block;
         if node == self.head.sender {
-            let store = self.store.clone();
-            return spawn_blocking(move || store.read_shard(block, shard, stripes))
-                .await
-                .ok()?
-                .ok();
+            return self.store.read_shard(block, shard, stripes).await.ok();
         }
 
         let striping = Striping {

@@ -7,20 +7,23 @@
 //! 3. A copy that fails a read or its hash becomes a [suspect](crate::suspects), which this reader
 //!    no longer opens.
 //! 4. A file on a further disk is opened by the first read, because only reads may block.
+//! 5. The bytes of an object are fetched before the blocking work that verifies them begins.
 
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock, Weak};
 
-use bao_tree::io::sync::ReadAt as _;
+use bao_tree::io::sync::ReadAt;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::ContentHash;
 
 use super::BlockReader;
 use super::buffers::Buffer;
 use super::checksums::Checksums;
-use super::medium::Medium;
-use super::tree::{self, TREELESS_MAX, Tree};
+use super::medium::{Medium, Readable};
+use super::tree::{self, TREELESS_MAX};
 use crate::Shared;
 use crate::disks::Location;
 use crate::disks::disk::Disk;
@@ -140,7 +143,7 @@ impl FileReader {
     }
 
     /// Returns the block's files, and opens them first if necessary. Blocks the thread.
-    pub(super) fn files(&self) -> Result<&Files, ReadError> {
+    fn files(&self) -> Result<&Files, ReadError> {
         if let Some(files) = self.files.get() {
             return Ok(files);
         }
@@ -157,23 +160,73 @@ impl FileReader {
         Ok(self.files.get_or_init(|| files))
     }
 
-    /// Runs `work` on a thread that may access the block's disk, so that the many small reads of
-    /// `work` need not each change threads.
-    fn run_on_disk_thread<T: Send + 'static>(
+    /// Runs `work` on the blocking pool. It may read the bytes that are needed to verify `wanted`.
+    pub(super) async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static,
+        wanted: Range<u64>,
+        work: impl FnOnce(&Self, &Readable) -> Result<T, ReadError> + Clone + Send + 'static,
     ) -> Result<T, ReadError> {
-        let Medium::File(file, _) = &self.files()?.medium else {
-            return work(self);
+        if !self.is_from_remote() {
+            let reader = self.clone();
+            let work = work.clone();
+            let job = spawn_blocking(move || reader.run_on_file(work));
+            if let Some(output) = job.await.map_err(io::Error::other)?? {
+                return Ok(output);
+            }
+        }
+
+        let block = self
+            .fetch(&wanted)
+            .await
+            .map_err(|error| self.classify_error(error))?;
+        let reader = self.clone();
+        let job = spawn_blocking(move || work(&reader, &block));
+        job.await.map_err(io::Error::other)?
+    }
+
+    /// Runs `work` on a thread that may access the block's disk, so that the many small reads of
+    /// `work` need not each change threads. Returns `None` if the block turns out to have no file,
+    /// but an object. Blocks the thread.
+    fn run_on_file<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self, &Readable) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<Option<T>, ReadError> {
+        let files = self.files()?;
+        let Medium::File(file, _) = &files.medium else {
+            return Ok(None);
         };
+        let block = self.readable(files, Box::new(file.clone()));
         if file.disk().is_usable_from_this_thread() {
-            return work(self);
+            return work(self, &block).map(Some);
         }
 
         let reader = self.clone();
-        match file.disk().run(move || Ok(work(&reader))) {
-            Ok(result) => result,
+        match file.disk().run(move || Ok(work(&reader, &block))) {
+            Ok(result) => result.map(Some),
             Err(disk_error) => Err(self.classify_error(disk_error)),
+        }
+    }
+
+    /// Fetches from the block's object all that is needed to verify `wanted`.
+    async fn fetch(&self, wanted: &Range<u64>) -> io::Result<Readable> {
+        let (Some(files), Some(object)) = (self.files.get(), self.object()) else {
+            return Err(io::Error::other("the block is not in the object store"));
+        };
+        let excerpt = object.read(self.range_to_hash(wanted)).await?;
+        Ok(self.readable(files, Box::new(excerpt)))
+    }
+
+    /// Pairs the block's bytes, `data`, with its Merkle tree.
+    fn readable(&self, files: &Files, data: Box<dyn ReadAt + Send>) -> Readable {
+        let tree: Option<Box<dyn ReadAt + Send>> = match &files.tree {
+            Some(tree) => Some(Box::new(tree.clone())),
+            None => None,
+        };
+        Readable {
+            hash: self.hash,
+            size: self.size,
+            data,
+            tree,
         }
     }
 
@@ -195,26 +248,31 @@ impl FileReader {
         self.size
     }
 
-    /// Reads `length` bytes from `offset` on, and verifies them. Blocks the thread.
-    pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, ReadError> {
-        let wanted = self.range(offset, length)?;
-        self.run_on_disk_thread(move |reader| reader.read_range(wanted))
+    /// Reads `length` bytes from `offset` on, and verifies them.
+    pub fn read(&self, offset: u64, length: usize) -> BoxFuture<'_, Result<Bytes, ReadError>> {
+        Box::pin(async move {
+            let wanted = self.range(offset, length)?;
+            self.run(wanted.clone(), |reader, block| {
+                reader.read_range(block, wanted)
+            })
+            .await
+        })
     }
 
     /// Reads a range, and verifies it: by the remembered checksums if they are known and match, and
     /// otherwise by the block's hash.
-    fn read_range(&self, wanted: Range<u64>) -> Result<Bytes, ReadError> {
+    fn read_range(&self, block: &Readable, wanted: Range<u64>) -> Result<Bytes, ReadError> {
         // A CRC finds rot, but whoever can write to a remote tier could forge one.
         let groups = tree::groups(&wanted, self.size);
         if !self.is_from_remote() && self.checksums.knows(self.hash, groups.start) {
-            let bytes = self.load(&groups)?;
+            let bytes = self.load(block, &groups)?;
             if self.checksums.confirm(self.hash, groups.start, &bytes) {
                 return Ok(excerpt(&bytes, &groups, &wanted));
             }
         }
 
         let hashed = self.range_to_hash(&wanted);
-        let bytes = self.load_and_hash(&hashed)?;
+        let bytes = self.load_and_hash(block, &hashed)?;
         self.checksums.learn(self.hash, hashed.start, &bytes);
         Ok(excerpt(&bytes, &hashed, &wanted))
     }
@@ -246,13 +304,14 @@ impl FileReader {
     }
 
     /// Verifies `length` bytes from `offset` on by the block's hash, even if their checksums are
-    /// known. That checks the Merkle tree too. Blocks the thread.
-    pub(crate) fn verify(&self, offset: u64, length: usize) -> Result<(), ReadError> {
+    /// known. That checks the Merkle tree too.
+    pub(crate) async fn verify(&self, offset: u64, length: usize) -> Result<(), ReadError> {
         let wanted = self.range(offset, length)?;
-        self.run_on_disk_thread(move |reader| {
-            reader.load_and_hash(&reader.range_to_hash(&wanted))?;
+        self.run(wanted.clone(), move |reader, block| {
+            reader.load_and_hash(block, &reader.range_to_hash(&wanted))?;
             Ok(())
         })
+        .await
     }
 
     /// Converts an offset and a length into a range. Fails if that is empty or outside the block.
@@ -276,10 +335,10 @@ impl FileReader {
     }
 
     /// Reads groups without verifying them.
-    fn load(&self, groups: &Range<u64>) -> Result<Bytes, ReadError> {
+    fn load(&self, block: &Readable, groups: &Range<u64>) -> Result<Bytes, ReadError> {
         let mut buffer = Buffer::new(length_of(groups));
-        self.files()?
-            .medium
+        block
+            .data
             .read_exact_at(groups.start, buffer.room())
             .map_err(|error| self.classify_error(error))?;
         Ok(buffer.filled(length_of(groups)))
@@ -287,14 +346,9 @@ impl FileReader {
 
     /// Reads groups, and verifies them by the block's hash. If the block has no Merkle tree,
     /// `groups` must be the whole block.
-    fn load_and_hash(&self, groups: &Range<u64>) -> Result<Bytes, ReadError> {
-        let bytes = self.load(groups)?;
-        if let Some(outboard) = &self.files()?.tree {
-            let tree = Tree {
-                hash: self.hash,
-                size: self.size,
-                outboard,
-            };
+    fn load_and_hash(&self, block: &Readable, groups: &Range<u64>) -> Result<Bytes, ReadError> {
+        let bytes = self.load(block, groups)?;
+        if let Some(tree) = block.tree() {
             tree.check(groups.start, &bytes)
                 .map_err(|error| self.classify_error(error.into()))?;
         } else if ContentHash::of(&bytes) != self.hash {
@@ -305,7 +359,7 @@ impl FileReader {
 
     /// Converts an error of a read. If the error means that the copy is damaged, also reports the
     /// damage to the store.
-    fn classify_error(&self, error: io::Error) -> ReadError {
+    pub(super) fn classify_error(&self, error: io::Error) -> ReadError {
         if let Some(files) = self.files.get()
             && let Some(evidence) = files.medium.evidence_of_error(&error)
         {

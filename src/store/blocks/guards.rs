@@ -408,7 +408,7 @@ mod tests {
         fixture.drain().await;
         assert!(fixture.bytes(hash).is_none() && fixture.files("blocks").is_empty());
         assert!(
-            file.read(0, bytes.len()).unwrap() == bytes,
+            file.read(0, bytes.len()).await.unwrap() == bytes,
             "who has it open reads on"
         );
     }

@@ -108,7 +108,7 @@ mod tests {
             let BlockReader::File(file) = hot.keep(stored.hash, reader) else {
                 panic!("it was kept at once")
             };
-            file.read(0, size).unwrap();
+            file.read(0, size).await.unwrap();
             // If the folder is on a disk that cannot tell what is in memory, nothing is cached.
             let is_to_be_kept = size <= TREELESS_MAX && file.read_if_cached(0, size).is_some();
             hot.keep(stored.hash, BlockReader::File(file));

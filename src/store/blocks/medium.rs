@@ -2,13 +2,17 @@
 //! object store.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt;
+use bytes::Bytes;
+use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use rustix::io::Errno;
 
 use super::damage::Evidence;
+use super::tree::{self, Tree};
 use crate::disks::Location;
 use crate::disks::file::DiskFile;
 use crate::remote::object::RemoteObject;
@@ -18,6 +22,24 @@ use crate::remote::object::RemoteObject;
 pub(crate) enum Medium {
     File(DiskFile, Location),
     Object(Arc<RemoteObject>),
+}
+
+/// A block as blocking work sees it. No read of it waits for the network.
+pub(super) struct Readable {
+    pub(super) hash: ContentHash,
+    pub(super) size: u64,
+    /// The block's file, or those bytes of its object that the work needs.
+    pub(super) data: Box<dyn ReadAt + Send>,
+    /// The nodes of its Merkle tree. `None` if the block is too short to have one.
+    pub(super) tree: Option<Box<dyn ReadAt + Send>>,
+}
+
+/// Some consecutive bytes of a block, in memory.
+#[derive(Default)]
+pub(crate) struct Excerpt {
+    /// Their offset in the block.
+    pub(crate) start: u64,
+    pub(crate) bytes: Bytes,
 }
 
 impl Medium {
@@ -72,11 +94,44 @@ pub(crate) fn cause_of(error: &io::Error) -> Option<SuspectCause> {
     }
 }
 
-impl ReadAt for Medium {
+impl ReadAt for Excerpt {
+    /// Fails outside the excerpt, with an error that does not count as damage.
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::File(file, _) => file.read_at(position, buffer),
-            Self::Object(object) => object.read_at(position, buffer),
+        if !self.range().contains(&position) {
+            return Err(io::Error::other(
+                "these bytes of the block were not fetched",
+            ));
         }
+        let bytes: &[u8] = &self.bytes;
+        bytes.read_at(position - self.start, buffer)
+    }
+}
+
+impl Excerpt {
+    /// Returns which bytes of the block it has.
+    pub(crate) fn range(&self) -> Range<u64> {
+        self.start..self.start + self.bytes.len() as u64
+    }
+}
+
+impl Readable {
+    /// Returns the Merkle tree, unless the block is too short to have one.
+    pub(super) fn tree(&self) -> Option<Tree<'_>> {
+        Some(Tree {
+            hash: self.hash,
+            size: self.size,
+            outboard: self.tree.as_deref()?,
+        })
+    }
+
+    /// Appends the Bao encoding of `range` to `output`. Fails at the first group that does not
+    /// match the hash, without appending it. Blocks the thread.
+    pub(super) fn encode(&self, range: &Range<u64>, output: &mut Vec<u8>) -> io::Result<()> {
+        if let Some(tree) = self.tree() {
+            return Ok(tree.encode(&*self.data, range, output)?);
+        }
+        let mut bytes = vec![0; usize::try_from(self.size).map_err(io::Error::other)?];
+        self.data.read_exact_at(0, &mut bytes)?;
+        tree::encode_whole(self.hash, &bytes, range, output)
     }
 }

@@ -21,6 +21,7 @@ use std::ops::Range;
 use bao_tree::io::outboard::{PostOrderMemOutboard, PostOrderOutboard};
 use bao_tree::io::sync::{DecodeResponseIter, ReadAt, encode_ranges_validated};
 use bao_tree::io::{BaoContentItem, EncodeError};
+use bao_tree::iter::BaoChunk;
 use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges, TreeNode};
 use blake3::hazmat::{
     ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root,
@@ -212,6 +213,20 @@ pub(crate) fn chunks(range: &Range<u64>) -> ChunkRanges {
 pub(crate) fn bytes_below(node: TreeNode) -> Range<u64> {
     let chunks = node.chunk_range();
     chunks.start.to_bytes()..chunks.end.to_bytes()
+}
+
+/// Returns the length of the proof with which the encoding of `range` begins, as far as the
+/// encoding of the preceding bytes has it too. It consists of the tree nodes above both ranges.
+pub(crate) fn proof_shared_with_earlier_bytes(size: u64, range: &Range<u64>) -> usize {
+    let chunks = chunks(range);
+    let shared_nodes = BaoTree::new(size, BAO_GROUP)
+        .ranges_pre_order_chunks_iter_ref(&chunks, 0)
+        .take_while(|item| match item {
+            BaoChunk::Parent { node, .. } => bytes_below(*node).start < range.start,
+            BaoChunk::Leaf { .. } => false,
+        })
+        .count();
+    shared_nodes * TREE_NODE
 }
 
 /// A block and the outboard beside it.

@@ -360,6 +360,7 @@ async fn a_transfer_whose_disk_is_unmounted_begins_again_on_another() {
                 holder
                     .store()
                     .encode(hash, part.range(), &mut encoded)
+                    .await
                     .unwrap()
             );
             part.receive(&encoded[..]).unwrap();

@@ -287,7 +287,6 @@ async fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Re
     let Some(BlockReader::File(original)) = opening.await? else {
         return Ok(());
     };
-    let original = Arc::new(original);
     let size = original.size();
 
     let mut copy = shared
@@ -299,11 +298,11 @@ async fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Re
         }
         shared.make_room().await?;
         let remaining = usize::try_from(size - offset).unwrap_or(usize::MAX);
-        let original = Arc::clone(&original);
-        let step = shared.run_blocking(move |shared| {
-            let chunk = original.read(offset, remaining.min(TREELESS_MAX));
-            copy.absorb(shared, &chunk.map_err(io::Error::other)?)
-        });
+        let chunk = original
+            .read(offset, remaining.min(TREELESS_MAX))
+            .await
+            .map_err(io::Error::other)?;
+        let step = shared.run_blocking(move |shared| copy.absorb(shared, &chunk));
         copy = step.await?;
     }
 

@@ -1,22 +1,22 @@
-//! Reads an object in the external object store as if it were a file, using range requests with
-//! read-ahead. The caller verifies the bytes.
+//! Reads an object in the external object store, using range requests with read-ahead.
+//! The caller verifies the bytes.
 
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bao_tree::io::sync::ReadAt;
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
-use parking_lot::Mutex;
+use tokio::sync::Mutex;
 
 use super::{MAX_RECALLS, ObjectName, RemoteLink};
+use crate::blocks::medium::Excerpt;
 use crate::{Shared, reading, tables};
 
 /// Bytes of a reader's first request. Requests double while it reads on.
-const FIRST_WINDOW: usize = 256 << 10;
+const FIRST_WINDOW: u64 = 256 << 10;
 /// Most bytes of a request, and so of a reader's memory.
-const MAX_WINDOW: usize = 4 << 20;
+const MAX_WINDOW: u64 = 4 << 20;
 
 /// An object, open for one reader.
 pub(crate) struct RemoteObject {
@@ -24,15 +24,8 @@ pub(crate) struct RemoteObject {
     me: NodeId,
     pub(crate) name: ObjectName,
     size: u64,
-    window: Mutex<Window>,
-}
-
-/// The bytes that the last request has fetched.
-#[derive(Default)]
-struct Window {
-    /// Their offset in the object.
-    start: u64,
-    bytes: Bytes,
+    /// The bytes that the last request has fetched.
+    window: Mutex<Excerpt>,
 }
 
 impl Shared {
@@ -88,12 +81,58 @@ impl RemoteObject {
         }
     }
 
+    /// Reads a range of the object. Fails with [`io::ErrorKind::InvalidData`] only if the remote
+    /// tier says that the object is gone or has another length.
+    pub(crate) async fn read(&self, range: Range<u64>) -> io::Result<Excerpt> {
+        if range.end > self.size {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        let mut window = self.window.lock().await;
+        let mut slices = Vec::new();
+        let mut position = range.start;
+        while position < range.end {
+            if !window.range().contains(&position) {
+                *window = self.next_window(&window, position..range.end).await?;
+            }
+            let end = range.end.min(window.range().end);
+            let from = usize::try_from(position - window.start).map_err(io::Error::other)?;
+            let to = usize::try_from(end - window.start).map_err(io::Error::other)?;
+            slices.push(window.bytes.slice(from..to));
+            position = end;
+        }
+
+        let bytes = match &slices[..] {
+            [only] => only.clone(),
+            several => several.concat().into(),
+        };
+        Ok(Excerpt {
+            start: range.start,
+            bytes,
+        })
+    }
+
+    /// Fetches the window that begins with `wanted`. Windows double for as long as each one begins
+    /// at the end of the `last`.
+    async fn next_window(&self, last: &Excerpt, wanted: Range<u64>) -> io::Result<Excerpt> {
+        let start = wanted.start;
+        let read_ahead = if start == last.range().end {
+            2 * last.bytes.len() as u64
+        } else {
+            0
+        };
+        let length = read_ahead
+            .max(wanted.end - start)
+            .clamp(FIRST_WINDOW, MAX_WINDOW);
+        let bytes = self.fetch(start..self.size.min(start + length)).await?;
+        Ok(Excerpt { start, bytes })
+    }
+
     /// Requests a range of the object. Fails with [`io::ErrorKind::InvalidData`] only if the remote
     /// tier says that the object is gone or has another length.
-    fn fetch(&self, range: Range<u64>) -> io::Result<Bytes> {
+    async fn fetch(&self, range: Range<u64>) -> io::Result<Bytes> {
         let remote = self.link.usable(self.me).map_err(io::Error::other)?;
         let name = self.name.to_string();
-        let why = match remote.read(&name, range.clone()) {
+        let why = match remote.read(&name, range.clone()).await {
             Ok(bytes) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
             Ok(_) => "the object store returned the wrong number of bytes".to_owned(),
             Err(error) => error.to_string(),
@@ -102,34 +141,16 @@ impl RemoteObject {
         // A missing bucket or a confused proxy says "not found" too, but then it says so of every
         // object, including the marker that names this node. So the object counts as lost only if
         // it seems so both before and after the marker was read successfully.
-        let seems_lost = || remote.size(&name).is_ok_and(|size| size != Some(self.size));
-        if seems_lost() && self.link.check_marker(self.me).is_ok() && seems_lost() {
+        let seems_lost = || async {
+            remote
+                .size(&name)
+                .await
+                .is_ok_and(|size| size != Some(self.size))
+        };
+        if seems_lost().await && self.link.check_marker(self.me).await.is_ok() && seems_lost().await
+        {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         Err(io::Error::other(why))
-    }
-}
-
-impl ReadAt for RemoteObject {
-    /// Reads from the window, after fetching a new one if `position` is outside it.
-    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut window = self.window.lock();
-        let end = window.start + window.bytes.len() as u64;
-        if !(window.start..end).contains(&position) {
-            // The window doubles for as long as the reads are sequential.
-            let read_ahead = if position == end {
-                2 * window.bytes.len()
-            } else {
-                0
-            };
-            let length = read_ahead.max(buffer.len()).clamp(FIRST_WINDOW, MAX_WINDOW) as u64;
-            let bytes = self.fetch(position..self.size.min(position + length))?;
-            *window = Window {
-                start: position,
-                bytes,
-            };
-        }
-        let bytes: &[u8] = &window.bytes;
-        bytes.read_at(position - window.start, buffer)
     }
 }

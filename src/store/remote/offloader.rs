@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join3;
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::ContentHash;
 use tokio::time::sleep;
 
@@ -75,11 +74,8 @@ impl Offloader {
 
     /// Checks that the marker object names this node.
     pub(super) async fn check_marker(&self) -> io::Result<()> {
-        self.run_blocking(|offloader| {
-            let me = offloader.store.identity().id;
-            offloader.link.check_marker(me).map_err(io::Error::other)
-        })
-        .await
+        let me = self.store.identity().id;
+        self.link.check_marker(me).await.map_err(io::Error::other)
     }
 
     /// Sends and deletes objects in endless rounds, and publishes the error of the last round.
@@ -142,20 +138,29 @@ impl Offloader {
     }
 
     /// Uploads a block, and reads its last byte back to make sure that the object exists. Returns
-    /// false if the block is gone or damaged. Blocks the thread.
-    fn upload(&self, name: ObjectName) -> io::Result<bool> {
+    /// false if the block is gone or damaged.
+    async fn upload(&self, name: ObjectName) -> io::Result<bool> {
         let remote = self.remote()?;
-        let inspection = self.store.inspect(name.hash).map_err(io::Error::other)?;
+        let inspection = self
+            .store
+            .inspect(name.hash)
+            .await
+            .map_err(io::Error::other)?;
         let Inspection::InSteps(steps) = inspection else {
             return Ok(false);
         };
 
         let file = &steps.file;
         let key = name.to_string();
-        remote.write(&key, file.size(), &|range| read_verified(file, range))?;
+        remote
+            .write(&key, file.size(), &|range| {
+                Box::pin(read_verified(file.clone(), range))
+            })
+            .await?;
 
         let last_byte = file.size() - 1..file.size();
-        if remote.read(&key, last_byte.clone())? != read_verified(file, last_byte)? {
+        let stored = remote.read(&key, last_byte.clone()).await?;
+        if stored != read_verified(file.clone(), last_byte).await? {
             return Err(io::Error::other(
                 "the object store returned different data than was uploaded",
             ));
@@ -165,9 +170,7 @@ impl Offloader {
 
     /// Uploads a block, and commits that it is offloaded.
     async fn send(&self, name: ObjectName) -> io::Result<()> {
-        let is_sent = self
-            .run_blocking(move |offloader| offloader.upload(name))
-            .await?;
+        let is_sent = self.upload(name).await?;
         // If the block is gone or damaged instead, the writer takes it off the queue.
         if is_sent {
             self.store.change_remote(RemoteChange::Sent(name)).await?;
@@ -177,8 +180,7 @@ impl Offloader {
 
     /// Deletes an object, and commits that it is gone.
     async fn delete(&self, name: ObjectName) -> io::Result<()> {
-        self.run_blocking(move |offloader| offloader.remote()?.delete(&name.to_string()))
-            .await?;
+        self.remote()?.delete(&name.to_string()).await?;
         self.store.change_remote(RemoteChange::Deleted(name)).await
     }
 
@@ -214,17 +216,14 @@ impl Offloader {
 
         let mut booking = Booking::new(&self.store.shared);
         booking.extend(size).await?;
-        let download = self.run_blocking(move |offloader| {
-            offloader.download(&reader, name.hash, size, &mut booking)?;
-            Ok(booking)
-        });
         // The space stays booked until the commit counts the file.
-        let _booking = download.await?;
+        self.download(&reader, name.hash, size, &mut booking)
+            .await?;
         self.store.change_remote(RemoteChange::Recalled(name)).await
     }
 
-    /// Copies a block from `reader` into a durable file in the data folder. Blocks the thread.
-    fn download(
+    /// Copies a block from `reader` into a durable file in the data folder.
+    async fn download(
         &self,
         reader: &FileReader,
         hash: ContentHash,
@@ -232,34 +231,32 @@ impl Offloader {
         booking: &mut Booking,
     ) -> io::Result<()> {
         let shared = &self.store.shared;
-        let temporary = shared.folder.disk.temporary()?;
+        let mut temporary = shared
+            .run_blocking(|shared| shared.folder.disk.temporary())
+            .await?;
         for offset in (0..size).step_by(STEP) {
             // Extending the booking by 0 bytes only waits until excess cache is evicted. Without
             // --space, the excess arises step by step, as the download fills the disk.
-            tokio::runtime::Handle::current().block_on(booking.extend(0))?;
-            let _room = shared.reserve_room(STEP as u64)?;
-            let chunk = read_verified(reader, offset..size.min(offset + STEP as u64))?;
-            temporary.file.write_around_cache(offset, &chunk)?;
+            booking.extend(0).await?;
+            let range = offset..size.min(offset + STEP as u64);
+            let chunk = read_verified(reader.clone(), range).await?;
+            let write = shared.run_blocking(move |shared| {
+                let _room = shared.reserve_room(STEP as u64)?;
+                temporary.file.write_around_cache(offset, &chunk)?;
+                Ok(temporary)
+            });
+            temporary = write.await?;
         }
         // The Merkle tree has stayed on the disk.
-        shared.folder.disk.place(hash, &temporary, None)
+        shared
+            .run_blocking(move |shared| shared.folder.disk.place(hash, &temporary, None))
+            .await
     }
 
     fn remote(&self) -> io::Result<&dyn RemoteTier> {
         self.link
             .usable(self.store.identity().id)
             .map_err(io::Error::other)
-    }
-
-    /// Runs `work` on the blocking pool.
-    async fn run_blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let offloader = self.clone();
-        spawn_blocking(move || work(&offloader))
-            .await
-            .map_err(io::Error::other)?
     }
 }
 
@@ -292,7 +289,10 @@ fn undeleted_page(view: &View) -> Result<Vec<ObjectName>, redb::Error> {
     Ok(names)
 }
 
-fn read_verified(block: &FileReader, range: Range<u64>) -> io::Result<Bytes> {
+async fn read_verified(block: FileReader, range: Range<u64>) -> io::Result<Bytes> {
     let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
-    block.read(range.start, length).map_err(io::Error::other)
+    block
+        .read(range.start, length)
+        .await
+        .map_err(io::Error::other)
 }

@@ -40,33 +40,39 @@ impl MemoryTier {
 }
 
 impl RemoteTier for MemoryTier {
-    fn size(&self, name: &str) -> io::Result<Option<u64>> {
-        Ok(self.reach()?.get(name).map(|bytes| bytes.len() as u64))
+    fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Option<u64>>> {
+        Box::pin(async move { Ok(self.reach()?.get(name).map(|bytes| bytes.len() as u64)) })
     }
 
-    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+    fn read<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, io::Result<Bytes>> {
         let range = usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap();
-        Ok(Bytes::copy_from_slice(
-            self.reach()?
-                .get(name)
-                .and_then(|bytes| bytes.get(range))
-                .ok_or(io::ErrorKind::NotFound)?,
-        ))
+        Box::pin(async move {
+            let objects = self.reach()?;
+            let bytes = objects.get(name).and_then(|bytes| bytes.get(range));
+            Ok(Bytes::copy_from_slice(
+                bytes.ok_or(io::ErrorKind::NotFound)?,
+            ))
+        })
     }
 
-    fn write(
-        &self,
-        name: &str,
+    fn write<'a>(
+        &'a self,
+        name: &'a str,
         size: u64,
-        source: &dyn Fn(Range<u64>) -> io::Result<Bytes>,
-    ) -> io::Result<()> {
-        self.reach()?
-            .insert(name.to_owned(), source(0..size)?.to_vec());
-        Ok(())
+        source: ObjectSource<'a>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let bytes = source(0..size).await?;
+            self.reach()?.insert(name.to_owned(), bytes.to_vec());
+            Ok(())
+        })
     }
 
-    fn delete(&self, name: &str) -> io::Result<()> {
-        self.reach().map(|mut objects| drop(objects.remove(name)))
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            self.reach()?.remove(name);
+            Ok(())
+        })
     }
 }
 
@@ -176,7 +182,9 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
     assert!(scene.offloader.round(&mut None).await.is_err() && !scene.squeeze().await);
     scene.remote.is_away.store(false, Ordering::Relaxed);
     scene.carry().await;
-    assert!(scene.squeeze().await && scene.reads() && scene.fixture.store.is_whole(scene.hash));
+    assert!(
+        scene.squeeze().await && scene.reads() && scene.fixture.store.is_whole(scene.hash).await
+    );
     let mut encoded = Vec::new();
     let range = 16_384..SIZE as u64;
     assert!(
@@ -184,6 +192,7 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
             .fixture
             .store
             .encode(scene.hash, range.clone(), &mut encoded)
+            .await
             .unwrap()
     );
     assert!(decode(scene.hash, range.end, &range, &encoded).unwrap() == scene.bytes[16_384..]);
@@ -231,7 +240,7 @@ async fn a_remote_tier_that_is_away_or_seems_empty_confirms_nothing_and_loses_no
     let objects = std::mem::take(&mut *scene.remote.objects.lock());
     for is_away in [true, false] {
         scene.remote.is_away.store(is_away, Ordering::Relaxed);
-        assert!(!scene.fixture.store.is_whole(scene.hash));
+        assert!(!scene.fixture.store.is_whole(scene.hash).await);
         scene.fixture.drain().await;
     }
     assert_eq!(
@@ -268,15 +277,19 @@ async fn an_object_that_changes_after_a_good_read_is_not_served_and_not_deleted(
 async fn file_and_object_stand_in_for_each_other() {
     let scene = Scene::unsent().await;
     scene.carry().await;
-    scene.remote.delete(&scene.name().to_string()).unwrap();
-    assert!(!scene.fixture.store.is_whole(scene.hash));
+    scene
+        .remote
+        .delete(&scene.name().to_string())
+        .await
+        .unwrap();
+    assert!(!scene.fixture.store.is_whole(scene.hash).await);
     scene.carry().await;
     std::fs::write(
         scene.fixture.store.shared.folder.disk.block(scene.hash),
         vec![0; SIZE],
     )
     .unwrap();
-    assert!(!scene.fixture.store.is_whole(scene.hash));
+    assert!(!scene.fixture.store.is_whole(scene.hash).await);
     scene.fixture.drain().await;
     assert!(scene.reads());
 }
@@ -295,7 +308,7 @@ async fn late_news_of_an_old_object_does_not_touch_a_new_copy() {
         .unwrap();
     assert!(!scene.squeeze().await);
     scene.carry().await;
-    scene.remote.delete(&old.to_string()).unwrap();
+    scene.remote.delete(&old.to_string()).await.unwrap();
     assert!(scene.squeeze().await && scene.reads());
 }
 
@@ -381,7 +394,7 @@ async fn a_copy_that_is_let_go_leaves_the_remote_and_only_a_file_can_be_kept_aga
 async fn a_node_that_takes_another_id_neither_confirms_nor_deletes() {
     let scene = Scene::only_offloaded().await;
     scene.fixture.store.take_key([9; 32]).await.unwrap();
-    assert!(!scene.fixture.store.is_whole(scene.hash));
+    assert!(!scene.fixture.store.is_whole(scene.hash).await);
     scene.delete().await;
     assert!(scene.offloader.round(&mut None).await.is_err() && scene.remote.names().len() == 1);
 }
@@ -407,7 +420,7 @@ async fn an_object_outlasts_damage_to_its_tree_on_the_disk() {
     let store = &scene.fixture.store;
     let names = scene.remote.names();
     crate::fixture::flip(&store.shared.folder.disk.outboard(scene.hash), 3);
-    assert!(!store.is_whole(scene.hash));
+    assert!(!store.is_whole(scene.hash).await);
     scene.carry().await;
     let suspect = store.suspects_after(None, 9).unwrap().remove(0);
     let (block, piece) = suspect.piece().unwrap().unwrap();
@@ -415,7 +428,7 @@ async fn an_object_outlasts_damage_to_its_tree_on_the_disk() {
         Ok(crate::Stripe::combine(
             block,
             number,
-            &[(piece, store.read_unverified(block, piece, number)?)],
+            &[(piece, store.read_unverified(block, piece, number).await?)],
         )
         .unwrap())
     };

@@ -5,9 +5,11 @@
 //! 2. The saved progress survives a restart of the node.
 
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bao_tree::io::sync::ReadAt as _;
+use futures_util::future::BoxFuture;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -69,12 +71,11 @@ pub struct Steps {
 
 impl Steps {
     /// Verifies the next bytes of the block, and returns how many they were. Returns 0 at the end.
-    /// Blocks the thread.
-    pub fn step(&mut self) -> Result<u64, ReadError> {
+    pub async fn step(&mut self) -> Result<u64, ReadError> {
         let length = STEP.min(self.file.size() - self.offset);
         if length > 0 {
             let bytes = usize::try_from(length).map_err(std::io::Error::other)?;
-            self.file.verify(self.offset, bytes)?;
+            self.file.verify(self.offset, bytes).await?;
             self.offset += length;
         }
         Ok(length)
@@ -102,10 +103,12 @@ impl Store {
     }
 
     /// Opens a block for a check. A small block is verified at once, and a large one by the steps
-    /// in the result. Blocks the thread.
-    pub fn inspect(&self, hash: ContentHash) -> Result<Inspection, StoreError> {
+    /// in the result.
+    pub async fn inspect(&self, hash: ContentHash) -> Result<Inspection, StoreError> {
+        let shared = Arc::clone(&self.shared);
+        let opening = spawn_blocking(move || blocks::open_blocking(&shared, hash));
         let shared = &self.shared;
-        let file = match blocks::open_blocking(shared, hash)? {
+        let file = match opening.await.map_err(super::task_error)?? {
             None if shared.damages.is_noted(hash) => return Ok(Inspection::Damaged),
             None => return Ok(Inspection::Gone),
             Some(BlockReader::Inline(bytes)) => return Ok(Inspection::Intact(bytes.len() as u64)),
@@ -117,7 +120,7 @@ impl Store {
         if !file.is_from_remote()
             && let Some(object) = shared.object(hash, file.size())?
         {
-            match object.read_at(file.size() - 1, &mut [0]) {
+            match object.read(file.size() - 1..file.size()).await {
                 Ok(_) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                     shared.note_damage(hash, Evidence::Object(object.name));
@@ -133,21 +136,22 @@ impl Store {
         Ok(Inspection::InSteps(Steps { file, offset: 0 }))
     }
 
-    /// Reads every byte of a block, and returns whether this node has an intact copy. Blocks the
-    /// thread.
-    pub fn is_whole(&self, hash: ContentHash) -> bool {
-        let mut steps = match self.inspect(hash) {
-            Ok(Inspection::InSteps(steps)) => steps,
-            Ok(Inspection::Intact(_)) => return true,
-            Ok(Inspection::Gone | Inspection::Damaged) | Err(_) => return false,
-        };
-        loop {
-            match steps.step() {
-                Ok(0) => return true,
-                Ok(_) => {}
-                Err(_) => return false,
+    /// Reads every byte of a block, and returns whether this node has an intact copy.
+    pub fn is_whole(&self, hash: ContentHash) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let mut steps = match self.inspect(hash).await {
+                Ok(Inspection::InSteps(steps)) => steps,
+                Ok(Inspection::Intact(_)) => return true,
+                Ok(Inspection::Gone | Inspection::Damaged) | Err(_) => return false,
+            };
+            loop {
+                match steps.step().await {
+                    Ok(0) => return true,
+                    Ok(_) => {}
+                    Err(_) => return false,
+                }
             }
-        }
+        })
     }
 
     /// Checks all records, and the indexes against them. Blocks the thread.

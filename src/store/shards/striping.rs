@@ -88,7 +88,7 @@ impl Striping {
     }
 
     /// Returns the stripe with that number, with an empty buffer for its encoding.
-    pub(super) fn empty(self, number: u64) -> Stripe {
+    pub(crate) fn empty(self, number: u64) -> Stripe {
         Stripe {
             number,
             range: Stripe::range_in(self.block, number),

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::layout::retention::KeepingChange;
 use gossip_cdn_protocol::{Content, Persist, Record};
 
 use super::*;
-use crate::fixture::{Fixture, blob, content, copy_dir, files, noise, write};
+use crate::fixture::{Fixture, blob, content, copy_dir, files, finish, noise, write};
 
 /// A block with all its shards.
 pub(crate) struct Coded {
@@ -36,10 +36,12 @@ impl Coded {
         };
         let file = |shard| {
             [
-                &source
-                    .store
-                    .read_shard(striping.block, shard, 0..striping.count())
-                    .unwrap()[..],
+                &finish(
+                    source
+                        .store
+                        .read_shard(striping.block, shard, 0..striping.count()),
+                )
+                .unwrap()[..],
                 &striping.label(shard),
             ]
             .concat()
@@ -84,9 +86,11 @@ impl Coded {
     /// Whether a store has the first shard, and can read it.
     pub(crate) fn is_at(&self, fixture: &Fixture) -> bool {
         let (shard, file) = &self.shards[0];
-        let read = fixture
-            .store
-            .read_shard(self.striping.block, *shard, 0..self.striping.count());
+        let read = finish(fixture.store.read_shard(
+            self.striping.block,
+            *shard,
+            0..self.striping.count(),
+        ));
         fixture.store.usage().shards == 1
             && read.is_ok_and(|span| span == file[..file.len() - LABEL])
     }

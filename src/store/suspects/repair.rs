@@ -67,8 +67,29 @@ impl Suspect {
     /// the bytes match its hash, it counts as stored again. If they are gone, it is forgotten.
     /// After an error it is still a suspect.
     pub async fn check(&self) -> io::Result<()> {
+        if let Some(serial) = self.row.object
+            && self.is_object_gone(serial).await?
+        {
+            self.shared
+                .note_damage(self.hash, Evidence::NoFile(self.row.location));
+            return Ok(());
+        }
         let suspect = self.clone();
         spawn_blocking(move || suspect.check_now()).await?
+    }
+
+    /// Returns whether the remote tier says that the suspect's object is gone.
+    async fn is_object_gone(&self, serial: u64) -> io::Result<bool> {
+        let name = ObjectName {
+            hash: self.hash,
+            serial,
+        };
+        let object = self
+            .shared
+            .open_object(name, self.row.size)
+            .map_err(io::Error::other)?;
+        let first_byte = object.read(0..1).await;
+        Ok(first_byte.is_err_and(|error| error.kind() == io::ErrorKind::InvalidData))
     }
 
     /// Verifies the stored bytes of the suspect on the caller's thread, and makes them a good copy
@@ -110,18 +131,10 @@ impl Suspect {
             return Ok(Some(self.small_row(bytes)?));
         }
 
-        if let Some(serial) = self.row.object {
-            // An object in the remote tier is not verified here. Reading one byte shows only
-            // whether it is gone, which is reported as `InvalidData`.
-            let object = shared
-                .open_object(ObjectName { hash, serial }, self.row.size)
-                .map_err(io::Error::other)?;
-            return match object.read_at(0, &mut [0]) {
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
-                Ok(_) | Err(_) => Err(io::Error::other(
-                    "an object in the object store is verified only by rebuilding its file",
-                )),
-            };
+        if self.row.object.is_some() {
+            return Err(io::Error::other(
+                "an object in the object store is verified only by rebuilding its file",
+            ));
         }
 
         let id = self.row.location.disk;

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::{Block, Content, Persist, Record, Store as _};
 
 use super::*;
 use crate::blocks::tree::{GROUP, encode_whole};
-use crate::fixture::{Fixture, blob, content, flip, noise, options, write};
+use crate::fixture::{Fixture, blob, content, finish, flip, noise, options, write};
 use crate::folder::faults::Faults;
 use crate::shards::tests::Coded;
 use crate::{Next, OpenError, Options, Stripe};
@@ -89,7 +89,7 @@ impl Holder {
 
     /// Lets a scrub find the damage.
     async fn notice(&self) {
-        assert!(!self.fixture.store.is_whole(self.hash));
+        assert!(!self.fixture.store.is_whole(self.hash).await);
         self.fixture.drain().await;
     }
 
@@ -109,7 +109,7 @@ impl Holder {
 
     fn is_repaired(&self) -> bool {
         let usage = self.fixture.store.usage();
-        self.fixture.store.is_whole(self.hash)
+        finish(self.fixture.store.is_whole(self.hash))
             && [usage.suspects, usage.damaged, usage.lost_shards] == [0; 3]
     }
 
@@ -131,11 +131,13 @@ fn combine(holders: &[&Holder], number: u64) -> Option<Stripe> {
     let part = |holder: &&Holder| {
         (
             holder.piece,
-            holder
-                .fixture
-                .store
-                .read_unverified(holder.block, holder.piece, number)
-                .unwrap(),
+            finish(
+                holder
+                    .fixture
+                    .store
+                    .read_unverified(holder.block, holder.piece, number),
+            )
+            .unwrap(),
         )
     };
     let parts: Vec<_> = holders.iter().map(part).collect();
@@ -213,6 +215,7 @@ async fn every_group_of_a_suspect_but_the_damaged_one_can_be_read() {
             .fixture
             .store
             .read_unverified(holder.block, Piece::Whole, Stripe::covering(&range).start)
+            .await
             .unwrap();
         let read = Stripe::combine_range(holder.block, &range, &[(Piece::Whole, part)]);
         assert!(

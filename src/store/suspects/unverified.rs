@@ -18,13 +18,16 @@ use bao_tree::io::EncodeError;
 use bao_tree::io::outboard::PostOrderOutboard;
 use bao_tree::io::sync::{ReadAt, Size, encode_ranges};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{Block, ContentHash};
 use quick_cache::sync::Cache;
 use redb::Error;
 
-use crate::blocks::tree::{self, BAO_GROUP, TREELESS_MAX, Tree};
+use crate::blocks::medium::Excerpt;
+use crate::blocks::tree::{self, BAO_GROUP, TREELESS_MAX, Tree, TreeHasher};
 use crate::disks::Location;
 use crate::disks::file::DiskFile;
 use crate::remote::ObjectName;
@@ -52,27 +55,53 @@ struct StoredPiece {
     object: Option<u64>,
 }
 
+/// The bytes of a piece, once they are open.
+enum OpenPiece {
+    Local(Tolerant),
+    Object(Arc<RemoteObject>),
+}
+
 /// Stored bytes that read as zeros wherever the disk has none, or fails.
+#[derive(Clone)]
 enum Tolerant {
     Memory(Bytes),
     File(DiskFile),
-    Object(Arc<RemoteObject>),
+    /// Some bytes of an object. An object store fails as a whole, so none of them are made up.
+    Fetched(Arc<Excerpt>),
 }
 
 impl Store {
     /// Reads what a piece has of the stripe with that number. **The bytes may be wrong.** Fails
     /// with [`io::ErrorKind::NotFound`] if this node has no such piece, or the block has no such
-    /// stripe. Blocks the thread.
-    pub fn read_unverified(&self, block: Block, piece: Piece, stripe: u64) -> io::Result<Bytes> {
-        let shared = &self.shared;
-        let stored = reading(|| StoredPiece::find(shared, block.hash, piece))
-            .map_err(io::Error::other)?
-            .ok_or(io::ErrorKind::NotFound)?;
+    /// stripe.
+    pub fn read_unverified(
+        &self,
+        block: Block,
+        piece: Piece,
+        stripe: u64,
+    ) -> BoxFuture<'_, io::Result<Bytes>> {
+        Box::pin(self.read_unverified_unboxed(block, piece, stripe))
+    }
+
+    async fn read_unverified_unboxed(
+        &self,
+        block: Block,
+        piece: Piece,
+        stripe: u64,
+    ) -> io::Result<Bytes> {
         let range = Stripe::range_in(block, stripe);
         if range.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let data = stored.open(shared)?;
+        let shared = Arc::clone(&self.shared);
+        let opening = spawn_blocking(move || {
+            let stored = reading(|| StoredPiece::find(&shared, block.hash, piece))
+                .map_err(io::Error::other)?
+                .ok_or(io::ErrorKind::NotFound)?;
+            let data = stored.open(&shared)?;
+            io::Result::Ok((stored, data))
+        });
+        let (stored, data) = opening.await??;
 
         // The caller may state a false size for the block, so check it against the stored piece.
         match piece {
@@ -87,14 +116,12 @@ impl Store {
                 if offset + length as u64 > stored.file.size {
                     return Err(io::ErrorKind::NotFound.into());
                 }
-                data.read(offset, length)
+                data.read(offset..offset + length as u64).await
             }
             Piece::Whole if stored.file != block => Err(io::ErrorKind::NotFound.into()),
-            Piece::Whole => match usize::try_from(block.size) {
-                // Without a stored tree, only the whole block can be verified.
-                Ok(length) if length <= TREELESS_MAX => data.read(0, length),
-                Ok(_) | Err(_) => stored.encode(shared, &data, &range).map(Bytes::from),
-            },
+            // Without a stored tree, only the whole block can be verified.
+            Piece::Whole if block.size <= TREELESS_MAX as u64 => data.read(0..block.size).await,
+            Piece::Whole => Ok(stored.encode(&self.shared, &data, range).await?.into()),
         }
     }
 }
@@ -131,18 +158,19 @@ impl StoredPiece {
     }
 
     /// Opens the bytes of the piece: in the database, in the remote tier, or in a file.
-    fn open(&self, shared: &Shared) -> io::Result<Tolerant> {
+    fn open(&self, shared: &Shared) -> io::Result<OpenPiece> {
         let Block { hash, size } = self.file;
         if size <= INLINE_MAX as u64 {
             let bytes =
                 reading(|| tables::inline::get(&shared.view()?, hash)).map_err(io::Error::other)?;
-            return Ok(Tolerant::Memory(bytes.ok_or(io::ErrorKind::NotFound)?));
+            let bytes = bytes.ok_or(io::ErrorKind::NotFound)?;
+            return Ok(OpenPiece::Local(Tolerant::Memory(bytes)));
         }
         if let Some(serial) = self.object {
             let object = shared
                 .open_object(ObjectName { hash, serial }, size)
                 .map_err(io::Error::other)?;
-            return Ok(Tolerant::Object(object));
+            return Ok(OpenPiece::Object(object));
         }
 
         let disk = shared
@@ -151,68 +179,115 @@ impl StoredPiece {
         let file = disk
             .open(disk.block(hash))?
             .ok_or(io::ErrorKind::NotFound)?;
-        Ok(Tolerant::File(file))
+        Ok(OpenPiece::Local(Tolerant::File(file)))
     }
 
-    /// Returns the Bao encoding of a range of a whole copy, whose bytes are `data`, even if it does
-    /// not match the hash. Uses the stored Merkle tree, or a computed one if only the tree is
-    /// damaged.
-    fn encode(&self, shared: &Shared, data: &Tolerant, range: &Range<u64>) -> io::Result<Vec<u8>> {
-        let Block { hash, size } = self.file;
+    /// Opens the stored Merkle tree of a whole copy.
+    async fn open_tree(&self, shared: &Shared) -> io::Result<Tolerant> {
+        let hash = self.file.hash;
         let disk = shared
             .online_disk(self.location.disk)
             .ok_or(io::ErrorKind::ResourceBusy)?;
-        let mut outboard = match disk.open(disk.outboard(hash)) {
-            Ok(Some(file)) => Tolerant::File(file),
+        match spawn_blocking(move || disk.open(disk.outboard(hash))).await? {
+            Ok(Some(file)) => Ok(Tolerant::File(file)),
             // A tree that cannot be opened reads as zeros.
-            Ok(None) | Err(_) => Tolerant::Memory(Bytes::new()),
-        };
+            Ok(None) | Err(_) => Ok(Tolerant::Memory(Bytes::new())),
+        }
+    }
+
+    /// Returns the Bao encoding of a range of a whole copy, whose bytes are `piece`, even if it
+    /// does not match the hash. Uses the stored Merkle tree, or a computed one if only the tree is
+    /// damaged.
+    async fn encode(
+        &self,
+        shared: &Shared,
+        piece: &OpenPiece,
+        range: Range<u64>,
+    ) -> io::Result<Vec<u8>> {
+        let Block { hash, size } = self.file;
+        let mut outboard = self.open_tree(shared).await?;
+        let data = piece.load(range.clone()).await?;
 
         // A verified encoding shows whether the range is intact, and if not, whether its tree is
         // wrong.
-        let mut encoded = Vec::new();
-        let stored_tree = Tree {
-            hash,
-            size,
-            outboard: &outboard,
+        let verified = {
+            let outboard = outboard.clone();
+            let data = data.clone();
+            let range = range.clone();
+            spawn_blocking(move || {
+                let stored_tree = Tree {
+                    hash,
+                    size,
+                    outboard: &outboard,
+                };
+                let mut encoded = Vec::new();
+                stored_tree
+                    .encode(data, &range, &mut encoded)
+                    .map(|()| encoded)
+            })
         };
-        let Err(error) = stored_tree.encode(data, range, &mut encoded) else {
-            return Ok(encoded);
+        let is_tree_wrong = match verified.await? {
+            Ok(encoded) => return Ok(encoded),
+            Err(error) => matches!(error, EncodeError::ParentHashMismatch(_)),
         };
-        if matches!(error, EncodeError::ParentHashMismatch(_))
-            && let Some(computed) = self.computed_tree(shared, data)?
-        {
+        if is_tree_wrong && let Some(computed) = self.computed_tree(shared, piece).await? {
             outboard = Tolerant::Memory(computed);
         }
 
         // Encode the range again, this time without verifying it.
-        encoded.clear();
-        let outboard = PostOrderOutboard {
-            root: hash.0.into(),
-            tree: BaoTree::new(size, BAO_GROUP),
-            data: outboard,
-        };
-        encode_ranges(data, outboard, &tree::chunks(range), &mut encoded)?;
-        Ok(encoded)
+        spawn_blocking(move || {
+            let outboard = PostOrderOutboard {
+                root: hash.0.into(),
+                tree: BaoTree::new(size, BAO_GROUP),
+                data: outboard,
+            };
+            let mut encoded = Vec::new();
+            encode_ranges(data, outboard, &tree::chunks(&range), &mut encoded)?;
+            Ok(encoded)
+        })
+        .await?
     }
 
-    /// Computes the Merkle tree of a whole copy from its bytes, `data`, or takes it from the cache.
-    /// Returns `None` if those bytes do not match the hash.
-    fn computed_tree(&self, shared: &Shared, data: &Tolerant) -> io::Result<Option<Bytes>> {
+    /// Computes the Merkle tree of a whole copy from its bytes, `piece`, or takes it from the
+    /// cache. Returns `None` if those bytes do not match the hash.
+    async fn computed_tree(&self, shared: &Shared, piece: &OpenPiece) -> io::Result<Option<Bytes>> {
         let Block { hash, size } = self.file;
-        let ComputedTrees(cache) = &shared.computed_trees;
-        cache.get_or_insert_with(&(hash, self.location.serial), || {
-            let (actual_hash, tree) = tree::compute(data, size)?;
+        let compute = async {
+            let mut hasher = TreeHasher::new(Vec::new());
+            for start in (0..size).step_by(TREELESS_MAX) {
+                let bytes = piece
+                    .read(start..size.min(start + TREELESS_MAX as u64))
+                    .await?;
+                hasher = spawn_blocking(move || hasher.update(&bytes).map(|()| hasher)).await??;
+            }
+            let (actual_hash, tree) = hasher.finish()?;
             Ok((actual_hash == hash).then(|| tree.into()))
-        })
+        };
+        let ComputedTrees(cache) = &shared.computed_trees;
+        cache
+            .get_or_insert_async(&(hash, self.location.serial), compute)
+            .await
     }
 }
 
-impl Tolerant {
-    fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        let mut bytes = vec![0; length];
-        self.read_exact_at(offset, &mut bytes)?;
-        Ok(bytes.into())
+impl OpenPiece {
+    /// Returns a source from which blocking work can read `range`.
+    async fn load(&self, range: Range<u64>) -> io::Result<Tolerant> {
+        match self {
+            Self::Local(data) => Ok(data.clone()),
+            Self::Object(object) => Ok(Tolerant::Fetched(Arc::new(object.read(range).await?))),
+        }
+    }
+
+    async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
+        let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
+        let data = self.load(range.clone()).await?;
+        spawn_blocking(move || {
+            let mut bytes = vec![0; length];
+            data.read_exact_at(range.start, &mut bytes)?;
+            Ok(bytes.into())
+        })
+        .await?
     }
 }
 
@@ -227,8 +302,7 @@ impl ReadAt for Tolerant {
             Self::File(file) => file
                 .read_at(position, buffer)
                 .or_else(|_| file.read_at(position, &mut buffer[..length_in_page])),
-            // An object store fails as a whole, and each further attempt would be a request.
-            Self::Object(object) => return object.read_at(position, buffer),
+            Self::Fetched(excerpt) => return excerpt.read_at(position, buffer),
         };
         match result {
             Ok(0) | Err(_) => {

@@ -108,6 +108,7 @@ mod tests {
                 source
                     .store
                     .encode(hash, part.range(), &mut encoded)
+                    .await
                     .unwrap()
             );
             part.receive(&encoded[..]).unwrap();
