@@ -5,9 +5,10 @@
 //! 3. A block that this node lacks is passed on from another node, without being stored here. Such
 //!    blocks are sent first, because the snapshot protects only local blocks from garbage
 //!    collection.
-//! 4. A node sends one backup at a time, and buffers only a few frames for it.
+//! 4. A node sends one backup at a time, and buffers only a few frames for it. It reads them
+//!    in short jobs, so no thread waits for the client.
 
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,13 +20,15 @@ use gossip_cdn_protocol::{Block, ContentHash};
 use gossip_cdn_runtime::peers::{Combiner, RemoteBlock};
 use gossip_cdn_schema::backup::{Frame, MAX_DATA, MAX_KEPT, Manifest};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_store::{BlockReader, Needed, Snapshot};
+use gossip_cdn_store::{BlockReader, DumpCursor, INLINE_MAX, Needed, Snapshot};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use crate::{Error, Service};
 
 /// The maximum number of frames that wait for the client.
 const MAX_QUEUED_FRAMES: usize = 16;
+/// The maximum number of small blocks that one job reads.
+const MAX_BATCH: usize = 1024;
 
 /// The permit to send a backup. A node has only one.
 pub struct BackupPermit(
@@ -103,7 +106,7 @@ impl Service {
         frames: &mpsc::Sender<Frame>,
     ) -> Result<Manifest, Error> {
         let (mut manifest, mut remaining_blocks) =
-            self.send_database(request.saved, frames.clone()).await?;
+            self.send_database(request.saved, frames).await?;
 
         // Blocks of other nodes come first, because the snapshot protects only local blocks from
         // garbage collection.
@@ -128,51 +131,50 @@ impl Service {
     async fn send_database(
         &self,
         mut saved: Vec<ContentHash>,
-        frames: mpsc::Sender<Frame>,
+        frames: &mpsc::Sender<Frame>,
     ) -> Result<(Manifest, Vec<Needed>), Error> {
         // A node without a log skips the barrier, which would make it create a log.
         let has_log = self.driver.status().await?.log.founding.is_some();
         let is_current = !has_log || self.driver.barrier(Barrier::Read).await.is_ok();
 
         let store = self.store.clone();
-        let settings = Arc::clone(&self.settings);
         let owner = self.buckets.owner;
-        let driver = self.driver.clone();
         let pause = store.pause_gc().await;
-        let send = move || {
+        let time = rfc3339(self.driver.now());
+        let taking = spawn_blocking(move || {
             saved.sort_unstable();
             let is_saved = |hash| saved.binary_search(&hash).is_ok();
-            let time = rfc3339(driver.now());
             let (snapshot, blocks) = store.snapshot(pause, owner, is_saved)?;
             let (saved_blocks, new_blocks): (Vec<_>, Vec<_>) =
                 blocks.into_iter().partition(|block| is_saved(block.hash));
+            Ok::<_, Error>((Arc::new(snapshot), saved_blocks, new_blocks))
+        });
+        let (snapshot, saved_blocks, new_blocks) = taking.await.map_err(Error::internal)??;
 
-            let dump_hash = send_dump(&snapshot, &frames)?;
-            let manifest = Manifest {
-                format: Snapshot::FORMAT,
-                release: env!("CARGO_PKG_VERSION").to_owned(),
-                node: snapshot.node(),
-                name: settings.name.clone(),
-                cluster: settings.cluster.clone(),
-                time,
-                is_current,
-                database: dump_hash,
-                files: snapshot.live_blobs(),
-                skipped: 0,
-                unreadable: 0,
-                link_aliases: settings.link_aliases.stored.clone(),
-            };
-
-            for batch in saved_blocks.chunks(MAX_KEPT) {
-                let hashes = batch.iter().map(|block| block.hash).collect();
-                frames
-                    .blocking_send(Frame::Keep(hashes))
-                    .map_err(client_gone)?;
-            }
-            let remaining_blocks = send_small_blocks(&snapshot, new_blocks, &frames)?;
-            Ok((manifest, remaining_blocks))
+        let manifest = Manifest {
+            format: Snapshot::FORMAT,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            node: snapshot.node(),
+            name: self.settings.name.clone(),
+            cluster: self.settings.cluster.clone(),
+            time,
+            is_current,
+            database: send_dump(&snapshot, frames).await?,
+            files: snapshot.live_blobs(),
+            skipped: 0,
+            unreadable: 0,
+            link_aliases: self.settings.link_aliases.stored.clone(),
         };
-        spawn_blocking(send).await.map_err(Error::internal)?
+
+        for batch in saved_blocks.chunks(MAX_KEPT) {
+            let hashes = batch.iter().map(|block| block.hash).collect();
+            frames
+                .send(Frame::Keep(hashes))
+                .await
+                .map_err(client_gone)?;
+        }
+        let remaining_blocks = send_small_blocks(&snapshot, new_blocks, frames).await?;
+        Ok((manifest, remaining_blocks))
     }
 
     /// Sends a block from the first source that works: this node's store, another node, or a
@@ -203,36 +205,70 @@ impl Service {
     }
 }
 
-/// Sends the dump of the database, followed by its hash, and returns the hash. Blocks the thread.
-fn send_dump(snapshot: &Snapshot, frames: &mpsc::Sender<Frame>) -> Result<ContentHash, Error> {
-    let writer = DataFrames {
-        frames,
-        hasher: blake3::Hasher::new(),
-    };
-    let mut sink = BufWriter::with_capacity(MAX_DATA, writer);
-    snapshot.dump(&mut sink)?;
-    let hash = ContentHash(sink.get_ref().hasher.finalize().into());
-    frames
-        .blocking_send(Frame::Piece(hash))
-        .map_err(client_gone)?;
+/// Sends the dump of the database, followed by its hash, and returns the hash.
+async fn send_dump(
+    snapshot: &Arc<Snapshot>,
+    frames: &mpsc::Sender<Frame>,
+) -> Result<ContentHash, Error> {
+    let mut cursor = DumpCursor::default();
+    let mut hasher = Box::new(blake3::Hasher::new());
+    while !cursor.is_at_end() {
+        let snapshot = Arc::clone(snapshot);
+        let reading = spawn_blocking(move || {
+            let rows = snapshot.read_dump(&mut cursor, MAX_DATA)?;
+            hasher.update(&rows);
+            Ok::<_, Error>((Bytes::from(rows), cursor, hasher))
+        });
+        let rows;
+        (rows, cursor, hasher) = reading.await.map_err(Error::internal)??;
+
+        for chunk in rows.chunks(MAX_DATA) {
+            let frame = Frame::Data(rows.slice_ref(chunk));
+            frames.send(frame).await.map_err(client_gone)?;
+        }
+    }
+
+    let hash = ContentHash(hasher.finalize().into());
+    frames.send(Frame::Piece(hash)).await.map_err(client_gone)?;
     Ok(hash)
 }
 
-/// Sends those of `blocks` that the snapshot has in its database, and returns the others. Blocks
-/// the thread.
-fn send_small_blocks(
-    snapshot: &Snapshot,
+/// Sends those of `blocks` that the snapshot has in its database, and returns the others.
+async fn send_small_blocks(
+    snapshot: &Arc<Snapshot>,
     blocks: Vec<Needed>,
     frames: &mpsc::Sender<Frame>,
 ) -> Result<Vec<Needed>, Error> {
+    let mut blocks = blocks.into_iter().peekable();
     let mut remaining_blocks = Vec::new();
-    for block in blocks {
-        let Some(bytes) = snapshot.small_block(block.hash)? else {
-            remaining_blocks.push(block);
-            continue;
-        };
-        for frame in [Frame::Data(bytes), Frame::Piece(block.hash)] {
-            frames.blocking_send(frame).map_err(client_gone)?;
+    while blocks.peek().is_some() {
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        while batch_bytes < MAX_DATA as u64
+            && batch.len() < MAX_BATCH
+            && let Some(block) = blocks.next()
+        {
+            if block.size > INLINE_MAX as u64 {
+                remaining_blocks.push(block);
+            } else {
+                batch_bytes += block.size;
+                batch.push(block);
+            }
+        }
+
+        let snapshot = Arc::clone(snapshot);
+        let hashes: Vec<ContentHash> = batch.iter().map(|block| block.hash).collect();
+        let reading = spawn_blocking(move || snapshot.small_blocks(&hashes));
+        let contents = reading.await.map_err(Error::internal)??;
+
+        for (block, bytes) in batch.into_iter().zip(contents) {
+            let Some(bytes) = bytes else {
+                remaining_blocks.push(block);
+                continue;
+            };
+            for frame in [Frame::Data(bytes), Frame::Piece(block.hash)] {
+                frames.send(frame).await.map_err(client_gone)?;
+            }
         }
     }
     Ok(remaining_blocks)
@@ -277,28 +313,6 @@ impl Source {
                 file.read(offset, length).await.map_err(io::Error::other)
             }
         }
-    }
-}
-
-/// A writer that sends its input as data frames, and hashes it.
-struct DataFrames<'a> {
-    frames: &'a mpsc::Sender<Frame>,
-    hasher: blake3::Hasher,
-}
-
-impl Write for DataFrames<'_> {
-    /// Sends as many of the bytes as fit into one frame. Blocks the thread while the queue is full.
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let bytes = &bytes[..bytes.len().min(MAX_DATA)];
-        self.frames
-            .blocking_send(Frame::Data(Bytes::copy_from_slice(bytes)))
-            .map_err(|_| io::ErrorKind::BrokenPipe)?;
-        self.hasher.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

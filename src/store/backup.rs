@@ -20,7 +20,7 @@ mod tests;
 use gossip_cdn_protocol::{ContentHash, Member, MemberState, PublicKey};
 use redb::Error;
 pub use restoration::{Imported, Restoration};
-pub use snapshot::{Needed, Snapshot};
+pub use snapshot::{DumpCursor, Needed, Snapshot};
 
 use crate::view::View;
 use crate::{Identity, tables};

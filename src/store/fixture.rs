@@ -147,6 +147,20 @@ impl Store {
     }
 }
 
+impl crate::Snapshot {
+    /// Appends the whole dump to `sink`. It is read row by row, and must equal a reading at once.
+    pub(crate) fn dump(&self, sink: &mut Vec<u8>) -> Result<(), StoreError> {
+        let mut cursor = crate::DumpCursor::default();
+        let mut dump = Vec::new();
+        while !cursor.is_at_end() {
+            dump.extend(self.read_dump(&mut cursor, 1)?);
+        }
+        assert!(dump == self.read_dump(&mut crate::DumpCursor::default(), usize::MAX)?);
+        sink.extend(dump);
+        Ok(())
+    }
+}
+
 /// Runs a read to its end on a thread of its own, for helpers of tests that cannot await.
 pub(super) fn finish<T: Send>(read: impl Future<Output = T> + Send) -> T {
     let run = || {

@@ -80,7 +80,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 pub use self::folder::set_aside;
-pub use backup::{Imported, Needed, Restoration, Snapshot};
+pub use backup::{DumpCursor, Imported, Needed, Restoration, Snapshot};
 use blocks::checksums::Checksums;
 pub use blocks::damage::DamageCounts;
 use blocks::damage::{Damages, Evidence, Noted};

@@ -17,6 +17,8 @@ pub(super) mod rows;
 pub(super) mod summary;
 mod unfinished;
 
+use std::ops::{Bound, ControlFlow};
+
 use bytes::Bytes;
 use gossip_cdn_protocol::log::outcome::{Pin, RequestId};
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey};
@@ -52,6 +54,9 @@ pub(super) type Row = (Bytes, Option<Bytes>);
 /// A callback that gets the number of a table, and the encoded key and value of one of its rows.
 type Visitor<'a> = &'a mut dyn FnMut(u8, &[u8], &[u8]) -> std::io::Result<()>;
 
+/// A callback that gets the encoded key and value of a row, and says whether it wants the next one.
+type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> std::io::Result<ControlFlow<()>>;
+
 /// Names every table once, with what the journal and the database need to know of it.
 macro_rules! tables {
     ($(
@@ -81,17 +86,23 @@ macro_rules! tables {
             Ok(())
         }
 
-        /// Visits all rows in the order of their tables and keys, except those of the `omitted`
-        /// tables.
-        pub(super) fn visit(
+        /// The numbers of all tables.
+        pub(super) const NUMBERS: [u8; COUNT] = [$($number),*];
+
+        /// Passes the rows of the table with this number to `visitor` in the order of their keys,
+        /// until it breaks. Begins after the key `after`, if that is given.
+        pub(super) fn visit_after(
             view: &View,
-            omitted: &[u8],
-            visitor: Visitor<'_>,
+            number: u8,
+            after: Option<&[u8]>,
+            visitor: RowVisitor<'_>,
         ) -> Result<(), Error> {
-            $(if !omitted.contains(&$name.number) {
-                visit_table(view, $name, visitor)?;
-            })*
-            Ok(())
+            match number {
+                $($number => visit_table(view, $name, after, visitor),)*
+                _ => Err(Error::Corrupted(
+                    "a read refers to an unknown database table".to_owned(),
+                )),
+            }
         }
 
         /// Writes `rows`, which are sorted by key, into the table with this number.
@@ -219,20 +230,38 @@ tables! {
     46 SUSPECTS: &[u8; 32] => &[u8], "suspects_v1";
 }
 
-/// Calls `visitor` for each row of `table`, in the order of the keys.
+/// Visits all rows in the order of their tables and keys, except those of the `omitted` tables.
+pub(super) fn visit(view: &View, omitted: &[u8], visitor: Visitor<'_>) -> Result<(), Error> {
+    for number in NUMBERS {
+        if !omitted.contains(&number) {
+            visit_after(view, number, None, &mut |key, value| {
+                visitor(number, key, value).map(ControlFlow::Continue)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Calls `visitor` for the rows of `table` after the key `after`, until it breaks.
 fn visit_table<K: Key, V: Value>(
     view: &View,
     table: StoreTable<K, V>,
-    visitor: Visitor<'_>,
+    after: Option<&[u8]>,
+    visitor: RowVisitor<'_>,
 ) -> Result<(), Error> {
-    let number = table.number;
-    for row in view.range(table, ..)? {
+    let start = match after {
+        Some(key) => Bound::Excluded(K::from_bytes(key)),
+        None => Bound::Unbounded,
+    };
+    for row in view.range(table, (start, Bound::Unbounded))? {
         let (key, value) = row?;
-        visitor(
-            number,
+        let flow = visitor(
             K::as_bytes(&key.value()).as_ref(),
             V::as_bytes(&value.value()).as_ref(),
         )?;
+        if flow.is_break() {
+            break;
+        }
     }
     Ok(())
 }

@@ -92,7 +92,7 @@ impl Memtables {
             active,
             frozen,
             before,
-            transaction,
+            transaction: Arc::new(transaction),
             open: array::from_fn(|_| OnceCell::new()),
             _reader,
         })
@@ -163,10 +163,45 @@ pub(super) struct View {
     frozen: Option<Arc<Memtable>>,
     /// The view sees the commits whose numbers are below this.
     before: u64,
-    transaction: ReadTransaction,
+    transaction: Arc<ReadTransaction>,
     /// The tables opened so far, by their numbers.
     open: [OnceCell<Box<dyn Any>>; tables::COUNT],
     _reader: Arc<()>,
+}
+
+/// The moment of a [`View`], in a form that threads can share.
+pub(super) struct SharedView {
+    active: Arc<Memtable>,
+    frozen: Option<Arc<Memtable>>,
+    before: u64,
+    transaction: Arc<ReadTransaction>,
+    reader: Arc<()>,
+}
+
+impl From<View> for SharedView {
+    fn from(view: View) -> Self {
+        Self {
+            active: view.active,
+            frozen: view.frozen,
+            before: view.before,
+            transaction: view.transaction,
+            reader: view._reader,
+        }
+    }
+}
+
+impl SharedView {
+    /// Returns a view of the same moment for this thread.
+    pub(super) fn open(&self) -> View {
+        View {
+            active: Arc::clone(&self.active),
+            frozen: self.frozen.clone(),
+            before: self.before,
+            transaction: Arc::clone(&self.transaction),
+            open: array::from_fn(|_| OnceCell::new()),
+            _reader: Arc::clone(&self.reader),
+        }
+    }
 }
 
 /// A key or a value, from the tables or from memory.

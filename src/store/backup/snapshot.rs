@@ -6,6 +6,7 @@
 //!    overwritten or deleted. So does a missing block that arrives later.
 
 use std::io::{self, Write};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -13,7 +14,7 @@ use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
 use redb::Error;
 
 use super::{missing_blocks, predecessor, stored_blocks};
-use crate::view::View;
+use crate::view::{SharedView, View};
 use crate::{BlockGuard, INLINE_MAX, Identity, Pause, Store, Usage, reading, tables};
 
 /// The tables that a dump leaves out: the small blocks, the locations of files, the suspects, and
@@ -40,9 +41,26 @@ const OMITTED_VALUES: [&str; 5] = [
 
 /// The store as of one moment. Drop it soon: until then the database cannot reuse its pages.
 pub struct Snapshot {
-    view: View,
+    view: SharedView,
     identity: Identity,
     usage: Usage,
+}
+
+/// How far the dump of a [`Snapshot`] has been read. The default is its beginning.
+#[derive(Debug, Default)]
+pub struct DumpCursor {
+    /// How many tables are finished.
+    tables: usize,
+    /// The last key that was read of the next table.
+    last_key: Option<Vec<u8>>,
+    is_at_end: bool,
+}
+
+impl DumpCursor {
+    /// Returns whether the whole dump has been read.
+    pub fn is_at_end(&self) -> bool {
+        self.is_at_end
+    }
 }
 
 /// A block that belongs to a snapshot.
@@ -104,7 +122,7 @@ impl Store {
 
             let usage = view.meta(tables::USAGE)?.unwrap_or_default();
             let snapshot = Snapshot {
-                view,
+                view: view.into(),
                 identity: self.identity(),
                 usage,
             };
@@ -140,39 +158,69 @@ impl Snapshot {
         self.usage.live_blobs
     }
 
-    /// Returns the bytes of a small block. Returns `None` if the node did not store the block, if
-    /// the block is a file, or if it is corrupt.
-    pub fn small_block(&self, hash: ContentHash) -> Result<Option<Bytes>, StoreError> {
-        let bytes = reading(|| tables::inline::get(&self.view, hash))?;
-        Ok(bytes.filter(|bytes| ContentHash::of(bytes) == hash))
+    /// Returns the bytes of these small blocks, in the same order. An entry is `None` if the node
+    /// did not store the block, if the block is a file, or if it is corrupt. Blocks the thread.
+    pub fn small_blocks(&self, hashes: &[ContentHash]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        reading(|| {
+            let view = self.view.open();
+            let mut blocks = Vec::with_capacity(hashes.len());
+            for &hash in hashes {
+                let bytes = tables::inline::get(&view, hash)?;
+                blocks.push(bytes.filter(|bytes| ContentHash::of(bytes) == hash));
+            }
+            Ok(blocks)
+        })
     }
 
-    /// Writes the dump to `sink`. Blocks the thread.
-    pub fn dump(&self, sink: &mut impl Write) -> Result<(), StoreError> {
+    /// Returns the next rows of the dump, and advances `cursor`, which must not be at the end.
+    /// Stops after the row with which they reach `length` bytes. Blocks the thread.
+    pub fn read_dump(&self, cursor: &mut DumpCursor, length: usize) -> Result<Vec<u8>, StoreError> {
         reading(|| {
-            tables::visit(&self.view, &OMITTED_TABLES, &mut |table, key, value| {
-                if is_omitted_value(table, key) {
-                    return Ok(());
+            let view = self.view.open();
+            let mut rows = Vec::new();
+            while let Some(&table) = tables::NUMBERS.get(cursor.tables) {
+                if !OMITTED_TABLES.contains(&table) {
+                    let after = cursor.last_key.take();
+                    tables::visit_after(&view, table, after.as_deref(), &mut |key, value| {
+                        if !is_omitted_value(table, key) {
+                            write_row(&mut rows, table, key, value)?;
+                        }
+                        if rows.len() < length {
+                            return Ok(ControlFlow::Continue(()));
+                        }
+                        cursor.last_key = Some(key.to_vec());
+                        Ok(ControlFlow::Break(()))
+                    })?;
                 }
-                write_row(sink, table, key, value)
-            })?;
-
-            // These counters describe tables that the dump omits.
-            let usage = Usage {
-                remote: None,
-                suspects: 0,
-                disks: Default::default(),
-                ..self.usage.clone()
-            };
-            let json = tables::to_json(&[], &usage)?;
-            write_row(sink, tables::META.number, tables::USAGE.as_bytes(), &json)?;
-
-            if let Some(member) = predecessor(&self.view, &self.identity)? {
-                let json = tables::to_json(&[], &member)?;
-                write_row(sink, tables::MEMBERS.number, member.id.0.as_bytes(), &json)?;
+                if cursor.last_key.is_some() {
+                    return Ok(rows);
+                }
+                cursor.tables += 1;
             }
-            Ok(sink.flush()?)
+
+            self.write_last_rows(&view, &mut rows)?;
+            cursor.is_at_end = true;
+            Ok(rows)
         })
+    }
+
+    /// Appends the rows that a dump has besides those of the tables.
+    fn write_last_rows(&self, view: &View, rows: &mut Vec<u8>) -> Result<(), Error> {
+        // These counters describe tables that the dump omits.
+        let usage = Usage {
+            remote: None,
+            suspects: 0,
+            disks: Default::default(),
+            ..self.usage.clone()
+        };
+        let json = tables::to_json(&[], &usage)?;
+        write_row(rows, tables::META.number, tables::USAGE.as_bytes(), &json)?;
+
+        if let Some(member) = predecessor(view, &self.identity)? {
+            let json = tables::to_json(&[], &member)?;
+            write_row(rows, tables::MEMBERS.number, member.id.0.as_bytes(), &json)?;
+        }
+        Ok(())
     }
 }
 

@@ -75,7 +75,10 @@ async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
     }
     fixture.drain().await;
     let saved = [
-        (small, &snapshot.small_block(small).unwrap().unwrap()[..]),
+        (
+            small,
+            &snapshot.small_blocks(&[small]).unwrap().remove(0).unwrap()[..],
+        ),
         (large, &fixture.bytes(large).unwrap()[..]),
     ];
     let dump = dump_of(&snapshot);
