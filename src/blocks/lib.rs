@@ -58,6 +58,7 @@ pub struct Blocks {
     /// The uploads whose parts a request of this process still needs: at most one for each request.
     running: Arc<Mutex<BTreeSet<UploadId>>>,
     demand: Arc<read::ReadDemand>,
+    budgets: Arc<read::Budgets>,
 }
 
 /// On how many nodes a write has to be durable, this one included, and how long to wait for the
@@ -117,6 +118,7 @@ impl Blocks {
             tasks,
             running: Arc::default(),
             demand: Arc::new(read::ReadDemand::new()),
+            budgets: Arc::default(),
         }
     }
 }

@@ -57,6 +57,13 @@ const CACHE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How many members are asked for a block, besides its likely holders.
 const MAX_ASKED: usize = 32;
 
+/// The budgets that all readers of a node share.
+#[derive(Default)]
+pub(crate) struct Budgets {
+    chunks: stream::ChunkBudget,
+    read_ahead: peers::ReadAheadBudget,
+}
+
 /// Reads files for one HTTP worker, over its connections to other nodes.
 #[derive(Clone)]
 pub struct Reader(Rc<Connections>);
@@ -303,6 +310,7 @@ impl Reader {
             blocks.store.clone(),
             holders,
             block,
+            blocks.budgets.read_ahead.clone(),
         )
     }
 

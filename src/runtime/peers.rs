@@ -64,7 +64,7 @@ pub(crate) use self::connector::Dialer;
 use self::connector::{AnotherNode, url};
 pub use self::greeter::Greeter;
 pub use self::remote_block::RemoteBlock;
-pub use self::remote_reader::RemoteReader;
+pub use self::remote_reader::{ReadAheadBudget, RemoteReader};
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
 use crate::owner_calls::OwnerCall;
 use crate::relays::Routes;

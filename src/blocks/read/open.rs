@@ -18,7 +18,7 @@ use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_store::{Arriving, BlockReader, INLINE_MAX, ReadError, Store};
 use tokio::time::{sleep, timeout};
 
-use super::stream::Source;
+use super::stream::{ChunkBudget, Source};
 use super::{Opened, Reader};
 use crate::Error;
 
@@ -64,6 +64,10 @@ impl Reader {
 impl WantedBlock {
     fn store(&self) -> &Store {
         &self.reader.blocks().store
+    }
+
+    pub(super) fn chunk_budget(&self) -> &ChunkBudget {
+        &self.reader.blocks().budgets.chunks
     }
 
     /// Returns whether the local copy is damaged at `offset`. Reads one byte as a test, because

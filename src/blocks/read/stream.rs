@@ -1,8 +1,8 @@
 //! Streams one block of a file to a client in chunks.
 //!
-//! 1. Memory does not grow with the block. Each reader has one chunk in flight. Chunks start
-//!    small and grow while the reader keeps up: to 128 KiB if the data is in the page cache, or to
-//!    1 MiB if it comes from a disk. Chunks from this node's disk share [`BUDGET`] until they are
+//! 1. Memory does not grow with the block. Each reader has one chunk in flight. Chunks start small
+//!    and grow while the reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB
+//!    if it comes from a disk. Chunks from this node's disk share a [`ChunkBudget`] until they are
 //!    sent. A reader that finds it used up gets a small chunk, so many slow readers take little
 //!    memory. Chunks from other nodes are read ahead, within a budget of their own.
 //! 2. Data in the page cache is read on the HTTP worker thread, if the store knows its checksums.
@@ -13,13 +13,14 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, stream};
 use gossip_cdn_runtime::peers::{Combiner, RemoteReader};
 use gossip_cdn_store::{Arriving, FileReader, ReadError};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::open::WantedBlock;
 
@@ -29,18 +30,25 @@ const FIRST_CHUNK: u64 = 64 << 10;
 const MAX_CHUNK: u64 = 1 << 20;
 /// The largest chunk from memory: it stays in the processor's caches.
 pub(super) const MAX_MEMORY_CHUNK: usize = 128 << 10;
-/// The chunk of a reader that gets nothing of [`BUDGET`]. actix-web would copy a smaller one into a
+/// The chunk of a reader that gets nothing of the budget. actix-web would copy a smaller one into a
 /// buffer of this size.
 const SMALL_CHUNK: u64 = 32 << 10;
 
-/// The memory for larger chunks that are not sent yet, in bytes. A guess: 256 readers at full speed
-/// from the page cache.
-static BUDGET: Semaphore = Semaphore::const_new(32 << 20);
+/// The memory of a node for larger chunks that are not sent yet, in bytes. Clones share it.
+#[derive(Clone)]
+pub(crate) struct ChunkBudget(Arc<Semaphore>);
+
+impl Default for ChunkBudget {
+    fn default() -> Self {
+        // A guess: 256 readers at full speed from the page cache.
+        Self(Arc::new(Semaphore::new(32 << 20)))
+    }
+}
 
 /// A chunk that counts against a budget until it is dropped.
 struct BudgetedChunk {
     bytes: Bytes,
-    _permit: SemaphorePermit<'static>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl AsRef<[u8]> for BudgetedChunk {
@@ -65,13 +73,13 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// Returns whether each chunk is read from this node's disk. Only such chunks are made smaller
-    /// to save memory, because any other chunk costs a round trip.
-    fn is_on_disk(&self) -> bool {
+    /// Returns the node's budget if each chunk is read from its disk. Only such chunks are made
+    /// smaller to save memory, because any other chunk costs a round trip.
+    fn budget(&self) -> Option<&ChunkBudget> {
         match self {
-            Self::Arriving(..) => true,
-            Self::File(file, _) => !file.is_from_remote(),
-            Self::Memory(_) | Self::Remote(_) | Self::Combined(_) => false,
+            Self::File(file, _) if file.is_from_remote() => None,
+            Self::File(_, wanted) | Self::Arriving(_, wanted) => Some(wanted.chunk_budget()),
+            Self::Memory(_) | Self::Remote(_) | Self::Combined(_) => None,
         }
     }
 }
@@ -101,28 +109,29 @@ pub(super) fn read(
         if reader.offset >= reader.end {
             return Ok(None);
         }
-        let chunk = reader.next_within(&BUDGET).await?;
+        let chunk = reader.next_within_budget().await?;
         Ok(Some((chunk, reader)))
     })
 }
 
 impl ChunkReader {
-    /// Reads the next chunk. It is a small one if `budget` has no room for a larger one.
-    fn next_within(&mut self, budget: &'static Semaphore) -> LocalBoxFuture<'_, io::Result<Bytes>> {
-        Box::pin(self.next_within_unboxed(budget))
+    /// Reads the next chunk. It is a small one if the budget has no room for a larger one.
+    fn next_within_budget(&mut self) -> LocalBoxFuture<'_, io::Result<Bytes>> {
+        Box::pin(self.next_within_budget_unboxed())
     }
 
-    /// Reads the next chunk. A large chunk from the disk counts against `budget` until it is
+    /// Reads the next chunk. A large chunk from the disk counts against the budget until it is
     /// dropped.
-    async fn next_within_unboxed(&mut self, budget: &'static Semaphore) -> io::Result<Bytes> {
+    async fn next_within_budget_unboxed(&mut self) -> io::Result<Bytes> {
         let length = self.chunk_size.min(self.end - self.offset);
-        if length <= SMALL_CHUNK || !self.source.is_on_disk() {
-            return self.next().await;
-        }
+        let budget = match self.source.budget() {
+            Some(ChunkBudget(budget)) if length > SMALL_CHUNK => Arc::clone(budget),
+            Some(_) | None => return self.next().await,
+        };
 
         let length = u32::try_from(length).map_err(io::Error::other)?;
         // If the memory budget is used up, go on with a small chunk, which needs no permit.
-        let Ok(mut permit) = budget.try_acquire_many(length) else {
+        let Ok(mut permit) = budget.try_acquire_many_owned(length) else {
             self.chunk_size = SMALL_CHUNK;
             return self.next().await;
         };
@@ -296,19 +305,20 @@ mod tests {
 
     #[tokio::test]
     async fn chunks_are_small_while_unsent_ones_use_up_the_budget() {
-        static TIGHT: Semaphore = Semaphore::const_new(64 << 10);
         let (file, bytes) = file(1 << 20).await;
+        let ChunkBudget(budget) = file.budget().unwrap();
+        budget.forget_permits(budget.available_permits() - (64 << 10));
         let mut reader = ChunkReader {
             source: file,
             offset: 0,
             end: 1 << 20,
             chunk_size: FIRST_CHUNK,
         };
-        let unsent = reader.next_within(&TIGHT).await.unwrap();
-        let small = reader.next_within(&TIGHT).await.unwrap();
+        let unsent = reader.next_within_budget().await.unwrap();
+        let small = reader.next_within_budget().await.unwrap();
         assert!(unsent == bytes[..64 << 10] && small == bytes[64 << 10..96 << 10]);
         drop(unsent);
-        assert_eq!(reader.next_within(&TIGHT).await.unwrap().len(), 64 << 10);
+        assert_eq!(reader.next_within_budget().await.unwrap().len(), 64 << 10);
     }
 
     #[tokio::test]

@@ -23,7 +23,7 @@ use gossip_cdn_store::{ReceiveError, Store, Stripe, decode, groups};
 use tokio::time::Instant;
 
 use super::shard_reader::ShardReader;
-use super::{Combiner, ONLY_SHARDS, Peers, call_error_of, json, send};
+use super::{Combiner, ONLY_SHARDS, Peers, ReadAheadBudget, call_error_of, json, send};
 
 /// How long a holder may take for one range.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +46,7 @@ pub struct RemoteBlock {
     last_holder: Rc<Cell<Option<usize>>>,
     block: Block,
     shards: Rc<ShardReader>,
+    pub(super) read_ahead: ReadAheadBudget,
 }
 
 /// What a holder answers to the request for a range.
@@ -73,6 +74,7 @@ impl RemoteBlock {
         store: Store,
         holders: Vec<Member>,
         block: Block,
+        read_ahead: ReadAheadBudget,
     ) -> Self {
         let shards = ShardReader::new(
             Rc::clone(&peers.nodes),
@@ -88,6 +90,7 @@ impl RemoteBlock {
             last_holder: Rc::default(),
             block,
             shards: Rc::new(shards),
+            read_ahead,
         }
     }
 

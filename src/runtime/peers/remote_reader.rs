@@ -1,8 +1,8 @@
 //! Reads a block at other nodes from start to end, with several chunks in flight, so that the
 //! distance to those nodes does not limit the rate (read-ahead).
 //!
-//! 1. A reader always has one chunk in flight. Further ones share [`BUDGET`] with all other
-//!    readers.
+//! 1. A reader always has one chunk in flight. Further ones share a [`ReadAheadBudget`] with all
+//!    other readers.
 //! 2. The bytes in flight grow while chunks arrive quickly, and are halved when one is slow (AIMD,
 //!    as in TCP). So on a narrow link no chunk runs into its timeout.
 //! 3. Chunks are fetched by tasks of their own, and are dropped if the client does not take them in
@@ -12,10 +12,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -35,9 +36,16 @@ const SLOW: Duration = Duration::from_secs(1);
 /// How long a chunk that has arrived waits for its client.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The chunks that all readers may have in flight besides their first. They use half of what one
-/// holder sends at once.
-static BUDGET: Semaphore = Semaphore::const_new(16);
+/// The chunks that all readers of a node may have in flight besides their first. Clones share it.
+#[derive(Clone)]
+pub struct ReadAheadBudget(Arc<Semaphore>);
+
+impl Default for ReadAheadBudget {
+    fn default() -> Self {
+        // This is half of what one holder sends at once.
+        Self(Arc::new(Semaphore::new(16)))
+    }
+}
 
 /// A reader of a block at other nodes. Use it on a thread with a local task set.
 pub struct RemoteReader {
@@ -175,7 +183,7 @@ impl RemoteReader {
             // The first chunk in flight needs no permit, so every reader makes progress.
             let permit = if self.ahead.is_empty() {
                 None
-            } else if let Ok(permit) = BUDGET.try_acquire() {
+            } else if let Ok(permit) = Arc::clone(&self.block.read_ahead.0).try_acquire_owned() {
                 Some(permit)
             } else {
                 return;
@@ -193,7 +201,7 @@ impl Chunk {
     fn request(
         block: RemoteBlock,
         range: Range<u64>,
-        permit: Option<SemaphorePermit<'static>>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
         let end = range.end;
         let (ready_signal, client_is_ready) = oneshot::channel();

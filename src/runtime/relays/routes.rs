@@ -62,7 +62,7 @@ struct Route {
 
 #[derive(Debug, Clone, Copy)]
 struct Generation {
-    /// Unique in this process.
+    /// Unique among the routes of this node.
     number: u64,
     since: Instant,
 }
@@ -83,17 +83,6 @@ impl Path {
             Self::Standby
         } else {
             Self::Relay(relay)
-        }
-    }
-}
-
-impl Generation {
-    /// Begins a new generation now.
-    fn next() -> Self {
-        static NUMBERS: AtomicU64 = AtomicU64::new(0);
-        Self {
-            number: NUMBERS.fetch_add(1, Ordering::Relaxed),
-            since: Instant::now(),
         }
     }
 }
@@ -130,6 +119,8 @@ pub(crate) struct HiddenMember {
 pub struct Routes {
     /// By the key of the member.
     table: Arc<RwLock<BTreeMap<NodeId, Route>>>,
+    /// How many generations have begun.
+    generations: Arc<AtomicU64>,
     pub(super) own: watch::Sender<OwnRelays>,
     pub(crate) standbys: Arc<Standbys>,
     /// While it is cut, no route leads to any node.
@@ -176,7 +167,7 @@ impl Routes {
                 Some(old) if old.relays.iter().all(|relay| relays.contains(relay)) => {
                     (old.generation, old.winner)
                 }
-                Some(_) | None => (Generation::next(), None),
+                Some(_) | None => (self.next_generation(), None),
             };
             let route = Route {
                 relays,
@@ -185,6 +176,14 @@ impl Routes {
                 winner,
             };
             table.insert(member.key, route);
+        }
+    }
+
+    /// Begins a new generation now.
+    fn next_generation(&self) -> Generation {
+        Generation {
+            number: self.generations.fetch_add(1, Ordering::Relaxed),
+            since: Instant::now(),
         }
     }
 
@@ -208,7 +207,7 @@ impl Routes {
             && let Some(route) = table.get_mut(&key)
             && route.generation.since <= begun
         {
-            route.generation = Generation::next();
+            route.generation = self.next_generation();
             route.winner = None;
         }
     }
