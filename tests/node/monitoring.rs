@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::process::Command;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use gossip_cdn_cluster::{Network, Node, eventually, key_id, noise, send};
 use gossip_cdn_protocol::wire::VERSION;
+use gossip_cdn_world::net::TcpStream;
+use gossip_cdn_world::time::wall_time;
 
 use crate::access::closed::run;
 use crate::access::tls::{certify, certify_for};
+use crate::virtual_time;
 
 const SITE: (&str, &str) = ("host", "www.example.org");
 /// This header sends a request to the S3 API.
@@ -55,6 +57,7 @@ pub(crate) fn node_in_use(folder: &std::path::Path) -> Node {
 
 #[test]
 fn requests_are_counted_by_api_operation_and_status_and_bytes_by_bucket_and_site() {
+    let _world = virtual_time();
     let folder = tempfile::tempdir().unwrap();
     let node = node_in_use(folder.path());
     node.put_with("/site/b", &[S3], &[2; 200]);
@@ -110,6 +113,7 @@ fn requests_are_counted_by_api_operation_and_status_and_bytes_by_bucket_and_site
 
 #[test]
 fn an_aborted_download_counts_only_what_was_sent() {
+    let _world = virtual_time();
     let node = Node::alone();
     let size = 32 << 20;
     node.put("/videos/a", &noise(size, 1));
@@ -126,6 +130,7 @@ fn an_aborted_download_counts_only_what_was_sent() {
 
 #[test]
 fn strangers_choose_no_label_and_a_key_for_metrics_learns_only_the_names_of_buckets() {
+    let _world = virtual_time();
     let node = Node::locked().serving("www.example.org", "app");
     let writer = node.issue(&["read,write"]);
     let watcher = node.issue(&["metrics"]);
@@ -175,6 +180,7 @@ fn strangers_choose_no_label_and_a_key_for_metrics_learns_only_the_names_of_buck
 
 #[test]
 fn a_dead_voter_shows_in_the_metrics_of_the_other() {
+    let _world = virtual_time();
     let mut network = Network::voting(2);
     network.nodes[1].server.kill();
     let node = &network.nodes[0];
@@ -194,13 +200,11 @@ fn a_dead_voter_shows_in_the_metrics_of_the_other() {
 
 #[test]
 fn the_expiry_is_that_of_the_certificate_in_use() {
+    let _world = virtual_time();
     let folder = tempfile::tempdir().unwrap();
     let node = node_in_use(folder.path());
     let hours_left = || {
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap()
-            .as_secs();
+        let now = wall_time().duration_since(UNIX_EPOCH).unwrap().as_secs();
         (value(&node, "certificate_expiry_timestamp_seconds") - now).div_ceil(3600)
     };
     assert_eq!(hours_left(), 48);
@@ -220,6 +224,7 @@ fn the_expiry_is_that_of_the_certificate_in_use() {
 
 #[test]
 fn every_metric_in_the_alert_rules_and_the_dashboard_exists() {
+    let _world = virtual_time();
     let rules = include_str!("../../deploy/prometheus/alerts.yml");
     let dashboard = include_str!("../../deploy/grafana/dashboard.json");
     serde_json::from_str::<serde_json::Value>(dashboard).unwrap();
@@ -265,6 +270,7 @@ fn every_metric_in_the_alert_rules_and_the_dashboard_exists() {
 
 #[test]
 fn members_shows_the_name_the_version_the_zone_and_the_vote_even_of_a_node_that_has_left() {
+    let _world = virtual_time();
     let first = Node::locked_with(&["--zone", "attic"]);
     let mut second = first.add_member(&["--name", "birch", "--zone", "barn", "--no-vote"]);
     let host = String::from_utf8(Command::new("uname").arg("-n").output().unwrap().stdout).unwrap();
@@ -308,6 +314,7 @@ fn members_shows_the_name_the_version_the_zone_and_the_vote_even_of_a_node_that_
 
 #[test]
 fn the_metrics_show_whether_a_node_is_ready() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[64 << 20, 64 << 20]);
     let node = &network.nodes[1];
     eventually("it is ready", || value(node, "ready") == 1);

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, eventually};
+use gossip_cdn_world::time::wall_time;
 
 /// Writes a certificate for `localhost` that is valid for two days, and its key, into these files.
 pub fn certify(certificate: &Path, key: &Path) {
@@ -15,8 +16,8 @@ pub fn certify(certificate: &Path, key: &Path) {
 pub fn certify_for(lifetime: Duration, certificate: &Path, key: &Path) {
     let pair = rcgen::KeyPair::generate().unwrap();
     let mut parameters = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
-    parameters.not_before = SystemTime::now().into();
-    parameters.not_after = (SystemTime::now() + lifetime).into();
+    parameters.not_before = wall_time().into();
+    parameters.not_after = (wall_time() + lifetime).into();
     std::fs::write(key, pair.serialize_pem()).unwrap();
     std::fs::write(certificate, parameters.self_signed(&pair).unwrap().pem()).unwrap();
 }

@@ -2,7 +2,6 @@
 //! must ignore them and count them in its metrics.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -11,7 +10,11 @@ use gossip_cdn_protocol::{BlobId, ContentHash, NodeId};
 use serde_json::{Value, json};
 
 use gossip_cdn_cluster::voice::Voice;
-use gossip_cdn_cluster::{Answer, Node, eventually, node_command, noise, send};
+use gossip_cdn_cluster::{Answer, Node, eventually, node_command, noise, output_of, send};
+use gossip_cdn_world::net::{TcpListener, TcpStream};
+use gossip_cdn_world::thread;
+
+use crate::virtual_time;
 
 const STAMP: &str = "0198000000000000";
 pub const BLOB: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
@@ -46,11 +49,11 @@ impl FakePeer {
         let manners = Arc::new(Mutex::new(Manners::default()));
         let served = Arc::clone(&manners);
         let member = member(&voice, &url);
-        std::thread::spawn(move || {
+        thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let manners = Arc::clone(&served);
                 let member = member.clone();
-                std::thread::spawn(move || drop(serve(stream, &manners, id, &member)));
+                thread::spawn(move || drop(serve(stream, &manners, id, &member)));
             }
         });
         Self {
@@ -201,6 +204,7 @@ fn frame(bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn wrong_bytes_are_never_served_and_are_counted() {
+    let _world = virtual_time();
     let node = Node::alone();
     let fake = FakePeer::start();
     let hash = ContentHash::of(b"what was promised");
@@ -232,6 +236,7 @@ fn wrong_bytes_are_never_served_and_are_counted() {
 
 #[test]
 fn wrong_bytes_of_a_large_block_are_found_and_another_holder_is_asked() {
+    let _world = virtual_time();
     let node = Node::alone();
     let holder = Node::alone();
     let fake = FakePeer::start();
@@ -257,6 +262,7 @@ fn wrong_bytes_of_a_large_block_are_found_and_another_holder_is_asked() {
 
 #[test]
 fn a_short_body_is_counted_and_nothing_of_it_is_served() {
+    let _world = virtual_time();
     for size in [17, 3 << 20] {
         let node = Node::alone();
         let fake = FakePeer::start();
@@ -281,6 +287,7 @@ fn a_short_body_is_counted_and_nothing_of_it_is_served() {
 
 #[test]
 fn junk_in_an_answer_is_counted_and_changes_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     let fake = FakePeer::start();
     node.upload("a.txt", b"a");
@@ -321,6 +328,7 @@ fn junk_in_an_answer_is_counted_and_changes_nothing() {
 
 #[test]
 fn bad_messages_are_refused_each_in_its_way_and_change_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     let fake = FakePeer::start();
     node.upload("a.txt", b"a");
@@ -416,6 +424,7 @@ fn bad_messages_are_refused_each_in_its_way_and_change_nothing() {
 
 #[test]
 fn a_bucket_whose_access_block_does_not_parse_is_refused_and_does_not_become_public() {
+    let _world = virtual_time();
     let node = Node::alone();
     let fake = FakePeer::start();
     let tell = |config: Value| {
@@ -440,6 +449,7 @@ fn a_bucket_whose_access_block_does_not_parse_is_refused_and_does_not_become_pub
 
 #[test]
 fn the_next_version_is_understood_whatever_fields_it_adds() {
+    let _world = virtual_time();
     let node = Node::alone();
     let fake = FakePeer::start();
     let post = |kind: &str, version: u32, mut body: Value| {
@@ -475,16 +485,13 @@ fn the_next_version_is_understood_whatever_fields_it_adds() {
 
 #[test]
 fn doctor_names_a_member_that_has_skipped_a_version_until_it_is_put_back() {
+    let _world = virtual_time();
     let node = Node::alone();
     let fake = FakePeer::start();
     let id = fake.id.to_string();
     let skipped = VERSION + 2;
-    let run = |command: &str| {
-        node_command()
-            .args([command, "--node", &node.url("")])
-            .output()
-            .unwrap()
-    };
+    let run =
+        |command: &str| output_of(node_command().args([command, "--node", &node.url("")]), &[]);
     fake.behave(Manners {
         incompatible: Some(skipped),
         ..Manners::default()
@@ -527,6 +534,7 @@ fn doctor_names_a_member_that_has_skipped_a_version_until_it_is_put_back() {
 
 #[test]
 fn a_caller_speaks_for_itself_alone_and_needs_a_key() {
+    let _world = virtual_time();
     let node = Node::alone();
     let fake = FakePeer::start();
     // A node does not listen to itself.

@@ -2,12 +2,14 @@
 //! unrelated server at a peer's address.
 
 use std::io::{Read, Write};
-use std::net::TcpListener;
 
 use gossip_cdn_protocol::ContentHash;
 
 use crate::replication::fake_peer::{BLOB, FakePeer};
+use crate::virtual_time;
 use gossip_cdn_cluster::{Node, alive, eventually, noise};
+use gossip_cdn_world::net::TcpListener;
+use gossip_cdn_world::thread;
 
 /// Number of files below a folder that the node has open.
 fn open_files(node: &Node, folder: &str) -> usize {
@@ -21,6 +23,7 @@ fn open_files(node: &Node, folder: &str) -> usize {
 
 #[test]
 fn a_record_that_lies_about_its_size_is_503_and_never_other_bytes() {
+    let _world = virtual_time();
     for (length, lie) in [
         (17, 5),
         (17, 100),
@@ -62,13 +65,14 @@ fn fetches_that_bring_nothing_keep_no_file_open() {
 
 #[test]
 fn a_member_whose_address_another_server_took_is_not_alive() {
+    let _world = virtual_time();
     let node = Node::alone();
     let mut gone = Node::alone();
     node.introduce(&gone);
     assert_eq!(alive(&node), 2);
     gone.server.kill();
     let listener = TcpListener::bind(gone.server.authority()).unwrap();
-    std::thread::spawn(move || {
+    thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             // One read is enough: a server that does not know this route may ignore the rest of the
             // request.

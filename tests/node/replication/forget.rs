@@ -1,6 +1,8 @@
 //! Tests that a dead member is removed from the membership list only at an operator's request.
 
-use gossip_cdn_cluster::{Network, Node, alive, eventually, node_command};
+use gossip_cdn_cluster::{Network, Node, alive, eventually, node_command, output_of};
+
+use crate::virtual_time;
 
 const UNKNOWN: &str = "67e55044-10b1-826f-9247-bb680e5fe0c8";
 
@@ -18,12 +20,13 @@ fn state(node: &Node, id: &str) -> String {
 }
 
 fn forget(node: &Node, ids: &[&str]) -> (Option<i32>, String) {
-    let ended = node_command()
-        .arg("forget")
-        .args(ids)
-        .args(["--node", &node.server.url])
-        .output()
-        .unwrap();
+    let ended = output_of(
+        node_command()
+            .arg("forget")
+            .args(ids)
+            .args(["--node", &node.server.url]),
+        &[],
+    );
     (
         ended.status.code(),
         String::from_utf8(ended.stderr).unwrap(),
@@ -32,6 +35,7 @@ fn forget(node: &Node, ids: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn who_has_left_is_forgotten_everywhere_and_comes_back_by_itself() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let gone = network.nodes[2].id().to_owned();
     let path = format!("/-/members/{gone}");
@@ -53,10 +57,10 @@ fn who_has_left_is_forgotten_everywhere_and_comes_back_by_itself() {
                 .contains("<b class=\"forgotten\">forgotten</b>")
         );
     }
-    let members = node_command()
-        .args(["members", "--node", &network.nodes[1].server.url])
-        .output()
-        .unwrap();
+    let members = output_of(
+        node_command().args(["members", "--node", &network.nodes[1].server.url]),
+        &[],
+    );
     assert!(
         String::from_utf8(members.stdout)
             .unwrap()
@@ -71,6 +75,7 @@ fn who_has_left_is_forgotten_everywhere_and_comes_back_by_itself() {
 
 #[test]
 fn the_dead_is_forgotten_from_the_command_line_and_nobody_else() {
+    let _world = virtual_time();
     let mut network = Network::of(2);
     let dead = network.nodes[1].id().to_owned();
     let own = network.nodes[0].id().to_owned();

@@ -1,13 +1,16 @@
 //! Tests that a write to one node reaches every other node.
 
 use std::io::Write;
-use std::net::TcpStream;
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Network, Node, Server, alive, eventually, noise, send};
+use gossip_cdn_world::net::TcpStream;
+
+use crate::virtual_time;
 
 #[test]
 fn an_upload_at_one_node_is_read_at_every_node_with_the_same_bytes_tag_type_and_name() {
+    let _world = virtual_time();
     let network = Network::of(3);
     for (name, bytes) in [
         ("photo.jpg", noise(20_000, 1)),
@@ -38,6 +41,7 @@ fn an_upload_at_one_node_is_read_at_every_node_with_the_same_bytes_tag_type_and_
 
 #[test]
 fn a_delete_is_410_at_every_node_and_stays_so_for_a_node_that_was_away() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let path = network.nodes[0].upload("a.txt", b"a");
     network.converge();
@@ -54,6 +58,7 @@ fn a_delete_is_410_at_every_node_and_stays_so_for_a_node_that_was_away() {
 
 #[test]
 fn nodes_that_wrote_the_same_blob_apart_agree_on_the_winner_and_keep_the_loser() {
+    let _world = virtual_time();
     let a = Node::alone();
     let b = Node::alone();
     let path = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8";
@@ -134,6 +139,7 @@ fn nodes_that_wrote_the_same_blob_apart_agree_on_the_winner_and_keep_the_loser()
 
 #[test]
 fn the_loser_of_a_conflict_can_be_made_the_winner() {
+    let _world = virtual_time();
     let a = Node::alone();
     let b = Node::alone();
     let path = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8";
@@ -166,6 +172,7 @@ fn the_loser_of_a_conflict_can_be_made_the_winner() {
 
 #[test]
 fn copies_are_waited_for_and_told() {
+    let _world = virtual_time();
     let network = Network::of(3);
     let json = [("accept", "application/json")];
     let answer =
@@ -183,6 +190,7 @@ fn copies_are_waited_for_and_told() {
 
 #[test]
 fn without_the_bootstrap_node_writes_go_on_and_a_restarted_node_rejoins_from_its_own_list() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     network.bootstrap.kill();
     let path = network.nodes[0].upload("a.txt", b"a");
@@ -201,6 +209,7 @@ fn without_the_bootstrap_node_writes_go_on_and_a_restarted_node_rejoins_from_its
 
 #[test]
 fn a_node_that_stops_says_so_and_one_that_dies_is_found_out() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let stopped = network.nodes[1].id().to_owned();
     let died = network.nodes[2].id().to_owned();
@@ -231,6 +240,7 @@ fn a_node_that_stops_says_so_and_one_that_dies_is_found_out() {
 
 #[test]
 fn a_blob_is_read_through_a_node_that_does_not_have_its_bytes_yet() {
+    let _world = virtual_time();
     let network = Network::of(2);
     let bytes = noise(40 << 20, 4);
     let path = network.nodes[0].upload("large.bin", &bytes);
@@ -256,6 +266,7 @@ fn a_blob_is_read_through_a_node_that_does_not_have_its_bytes_yet() {
 
 #[test]
 fn the_bootstrap_shows_who_exchanges_with_whom() {
+    let _world = virtual_time();
     let network = Network::of(3);
     eventually("the exchanges are shown", || {
         let shown = send(
@@ -272,6 +283,7 @@ fn the_bootstrap_shows_who_exchanges_with_whom() {
 
 #[test]
 fn an_upload_cut_short_publishes_nothing_and_leaves_nothing_behind() {
+    let _world = virtual_time();
     let node = Node::alone();
     for length in [1000, 50 << 20] {
         let mut stream = TcpStream::connect(node.server.authority()).unwrap();
@@ -315,6 +327,7 @@ fn temporary_files(data: &std::path::Path) -> usize {
 /// The bootstrap node comes back with an empty folder, and its nodes join it again.
 #[test]
 fn a_bootstrap_node_that_comes_back_is_joined_again() {
+    let _world = virtual_time();
     let (mut bootstrap, folder) = gossip_cdn_cluster::bootstrap();
     let node = Node::joined(&bootstrap);
     let listen = bootstrap.authority().to_owned();

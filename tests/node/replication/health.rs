@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::api::expected::GUID;
 use crate::commands::cli::{at, run};
+use crate::virtual_time;
 
 const SPACE: u64 = 64 << 20;
 
@@ -40,6 +41,7 @@ fn is_dead(node: &Node, id: &str) -> bool {
 
 #[test]
 fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_afterwards() {
+    let _world = virtual_time();
     let mut network = Network::placed(1, &[SPACE; 3]);
     eventually("all vote", || network.nodes[0].voters().len() == 3);
     let paths = BTreeSet::from_iter((0..40).map(|n| format!("/app/{n}")));
@@ -131,6 +133,7 @@ fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_after
 
 #[test]
 fn a_file_in_the_cache_of_another_node_is_at_risk_and_not_lost() {
+    let _world = virtual_time();
     let mut network = Network::placed(1, &[SPACE; 3]);
     // The node of an upload keeps in its cache what it has handed off.
     for n in 0..40 {
@@ -154,6 +157,7 @@ fn a_file_in_the_cache_of_another_node_is_at_risk_and_not_lost() {
 
 #[test]
 fn a_dead_node_puts_every_file_at_risk_where_all_nodes_keep_everything() {
+    let _world = virtual_time();
     let mut network = Network::of(2);
     // More files than one page of the check, and one of them deleted.
     let links = Vec::from_iter(
@@ -184,6 +188,7 @@ fn a_dead_node_puts_every_file_at_risk_where_all_nodes_keep_everything() {
 
 #[test]
 fn a_node_that_misses_writes_does_not_take_overwritten_files_for_lost_ones() {
+    let _world = virtual_time();
     // The second node has no space, so all content is on the first.
     let mut network = Network::placed(1, &[SPACE, 0]);
     let link = network.nodes[0].upload("a.bin", &noise(100_000, 1));
@@ -231,6 +236,7 @@ fn write_at_one_node_and_lose_it(network: &mut Network, link: &str) -> String {
 
 #[test]
 fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
+    let _world = virtual_time();
     // The third node has no space, so it only passes records on.
     let mut network = Network::placed(2, &[SPACE, SPACE, 0]);
     eventually("all vote", || network.nodes[0].voters().len() == 3);

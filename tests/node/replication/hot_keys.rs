@@ -1,11 +1,13 @@
 //! Tests that overwriting a key never fails a read of it at another node.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
-use std::thread;
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Answer, Network, Node, eventually, noise};
+use gossip_cdn_world::net::TcpStream;
+use gossip_cdn_world::thread;
+
+use crate::virtual_time;
 
 const MIB: u64 = 1 << 20;
 const KEY: &str = "/hot/latest";
@@ -105,6 +107,7 @@ fn overwrite_while_others_read(network: &Network) {
 
 #[test]
 fn a_hot_key_is_read_without_errors_at_replicas_at_other_nodes_and_at_a_node_that_cannot_cache() {
+    let _world = virtual_time();
     overwrite_while_others_read(&Network::placed(
         2,
         &[256 * MIB, 256 * MIB, 256 * MIB, 100_000],
@@ -113,11 +116,13 @@ fn a_hot_key_is_read_without_errors_at_replicas_at_other_nodes_and_at_a_node_tha
 
 #[test]
 fn a_hot_key_is_read_without_errors_where_every_node_keeps_everything() {
+    let _world = virtual_time();
     overwrite_while_others_read(&Network::of(3));
 }
 
 #[test]
 fn a_slow_download_outlives_an_overwrite_at_a_replica_and_at_a_node_that_passes_it_on() {
+    let _world = virtual_time();
     // The file is larger than the buffers between a node and its client.
     let network = Network::placed(1, &[1 << 50, MIB]);
     let old = noise(24 << 20, 1);
@@ -157,6 +162,7 @@ fn a_slow_download_outlives_an_overwrite_at_a_replica_and_at_a_node_that_passes_
 
 #[test]
 fn a_reader_whose_version_is_gone_gets_the_new_one_with_its_own_headers_and_conditions() {
+    let _world = virtual_time();
     // The first version fits only the holder. The third node completes the majority while the
     // holder is frozen.
     let mut network = Network::placed(1, &[1 << 50, MIB, MIB]);
@@ -194,6 +200,7 @@ fn a_reader_whose_version_is_gone_gets_the_new_one_with_its_own_headers_and_cond
 
 #[test]
 fn overwritten_bytes_make_way_for_uploads() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[MIB, 0]);
     for number in 0..12 {
         write(&network.nodes[0], number);

@@ -7,6 +7,8 @@ use std::process::Command;
 use gossip_cdn_cluster::{Network, Node, alive, bootstrap, eventually, noise};
 use tempfile::TempDir;
 
+use crate::virtual_time;
+
 /// The present id of a node.
 fn id(node: &Node) -> String {
     node.status()["id"].as_str().unwrap().to_owned()
@@ -42,6 +44,7 @@ fn versions(node: &Node, path: &str) -> usize {
 
 #[test]
 fn a_folder_that_was_copied_makes_two_nodes_and_neither_loses_anything() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let flags = ["--bootstrap", &network.bootstrap.url.clone()];
     let shared = network.nodes[2].upload("shared.bin", &noise(300_000, 1));
@@ -131,6 +134,7 @@ fn seats(node: &Node) -> usize {
 
 #[test]
 fn a_folder_copied_with_a_history_on_it_loses_and_repeats_no_message() {
+    let _world = virtual_time();
     let mut network = voters();
     let flags = ["--bootstrap", &network.bootstrap.url.clone()];
     for (text, query) in [
@@ -180,6 +184,7 @@ fn a_folder_copied_with_a_history_on_it_loses_and_repeats_no_message() {
 
 #[test]
 fn two_copies_that_meet_nobody_but_a_bootstrap_node_find_out_too() {
+    let _world = virtual_time();
     let (server, _folder) = bootstrap();
     let mut node = Node::joined(&server);
     let shared = node.upload("shared.txt", b"shared");
@@ -273,16 +278,19 @@ fn put_back(is_declared: bool) {
 
 #[test]
 fn a_folder_put_back_without_a_word_is_noticed_by_the_node_itself() {
+    let _world = virtual_time();
     put_back(false);
 }
 
 #[test]
 fn a_folder_that_is_restored_in_place_has_a_new_key_from_the_start() {
+    let _world = virtual_time();
     put_back(true);
 }
 
 #[test]
 fn a_node_that_moves_to_another_address_keeps_its_key() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let was = id(&network.nodes[2]);
     let path = network.nodes[2].upload("a.txt", b"a");

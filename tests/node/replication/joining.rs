@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use crate::access::peers::assert_serves_nothing;
 use crate::storage::backup::{back_up, restore};
+use crate::virtual_time;
 
 const STATE_FILE: &str = "join-state.json";
 
@@ -104,6 +105,7 @@ fn join_without_voter() -> ([Node; 3], String) {
 
 #[test]
 fn a_node_that_waits_for_its_peers_keeps_its_id_and_founds_the_network_with_them() {
+    let _world = virtual_time();
     let peers = Peers::of(3);
     let mut node = peers.start(0);
     kill_in_state(&mut node, "waiting", |node| {
@@ -117,6 +119,7 @@ fn a_node_that_waits_for_its_peers_keeps_its_id_and_founds_the_network_with_them
 
 #[test]
 fn a_node_that_joins_with_the_secret_serves_only_its_admin_key_until_it_has_copied_a_voter() {
+    let _world = virtual_time();
     let ([mut voter, _learner, mut node], key) = join_without_voter();
     kill_in_state(&mut node, "copying", |node| {
         assert_eq!(statuses(node, &key), [200, 503, 503]);
@@ -129,6 +132,7 @@ fn a_node_that_joins_with_the_secret_serves_only_its_admin_key_until_it_has_copi
 
 #[test]
 fn a_restore_in_place_does_not_let_a_node_without_records_serve_the_root_key() {
+    let _world = virtual_time();
     let ([mut voter, _learner, mut node], key) = join_without_voter();
     await_state(&node, "copying");
     node.server.kill();
@@ -144,6 +148,7 @@ fn a_restore_in_place_does_not_let_a_node_without_records_serve_the_root_key() {
 
 #[test]
 fn a_node_that_replaces_a_member_serves_all_keys_and_goes_on_taking_over() {
+    let _world = virtual_time();
     let peers = Peers::of(3);
     let mut nodes = peers.start_all();
     let key = issue_everywhere(&nodes);
@@ -165,6 +170,7 @@ fn a_node_that_replaces_a_member_serves_all_keys_and_goes_on_taking_over() {
 
 #[test]
 fn a_restored_node_serves_no_issued_key_until_a_majority_is_back() {
+    let _world = virtual_time();
     let peers = Peers::of(3);
     let backup = TempDir::new().unwrap();
     let mut nodes = peers.start_all();
@@ -190,6 +196,7 @@ fn a_restored_node_serves_no_issued_key_until_a_majority_is_back() {
 
 #[test]
 fn a_restored_node_at_another_address_retires_its_old_id_even_after_a_kill() {
+    let _world = virtual_time();
     let mut network = Network::voting(3);
     let old = &mut network.nodes[2];
     let old_id = old.id().to_owned();
@@ -207,6 +214,7 @@ fn a_restored_node_at_another_address_retires_its_old_id_even_after_a_kill() {
 
 #[test]
 fn a_node_with_a_damaged_database_changes_nothing_until_a_majority_is_back() {
+    let _world = virtual_time();
     let peers = Peers::of(3);
     let mut nodes = peers.start_all();
     let key = issue_everywhere(&nodes);
@@ -231,6 +239,7 @@ fn a_node_with_a_damaged_database_changes_nothing_until_a_majority_is_back() {
 
 #[test]
 fn an_invited_node_accepts_no_writes_until_a_member_has_admitted_it() {
+    let _world = virtual_time();
     let mut founder = Node::locked();
     let invitation = founder.invitation();
     founder.server.kill();
@@ -248,6 +257,7 @@ fn an_invited_node_accepts_no_writes_until_a_member_has_admitted_it() {
 
 #[test]
 fn a_node_of_a_second_network_stays_stopped_and_joins_the_first_with_an_empty_folder() {
+    let _world = virtual_time();
     let secret = vec![("GOSSIP_CDN_SECRET".to_owned(), new_secret())];
     let mut founder = Node::start_with(Start {
         listen: free_address(),
@@ -280,6 +290,7 @@ fn a_node_of_a_second_network_stays_stopped_and_joins_the_first_with_an_empty_fo
 
 #[test]
 fn a_node_whose_state_cannot_be_read_does_not_start() {
+    let _world = virtual_time();
     let mut node = Peers::of(2).start(0);
     node.server.kill();
     let path = node.data.join(STATE_FILE);
@@ -292,6 +303,7 @@ fn a_node_whose_state_cannot_be_read_does_not_start() {
 
 #[test]
 fn a_restored_node_whose_state_is_deleted_accepts_no_revoked_key() {
+    let _world = virtual_time();
     let peers = Peers::of(3);
     let backup = TempDir::new().unwrap();
     let mut nodes = peers.start_all();
@@ -325,6 +337,7 @@ fn a_restored_node_whose_state_is_deleted_accepts_no_revoked_key() {
 
 #[test]
 fn a_single_node_whose_state_is_deleted_serves_again_after_a_restore_in_place() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let key = node.issue(&["read"]);
     let blob = node.upload("a.txt", b"a");
@@ -341,6 +354,7 @@ fn a_single_node_whose_state_is_deleted_serves_again_after_a_restore_in_place() 
 
 #[test]
 fn a_database_without_its_state_and_its_format_file_does_not_count_as_new() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     node.server.kill();
     for name in [STATE_FILE, "store.json"] {

@@ -5,11 +5,12 @@
 //! in the long tests.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::thread;
 
 use gossip_cdn_cluster::{Answer, Events, Network, Node, alive, eventually, noise, send, try_send};
+use gossip_cdn_world::thread;
 
 use crate::api::expected::{PATH, etag};
+use crate::virtual_time;
 
 const ONLY_NEW: (&str, &str) = ("if-none-match", "*");
 
@@ -60,6 +61,7 @@ fn insist(
 
 #[test]
 fn of_32_clients_at_three_nodes_one_creates_each_blob_though_a_node_is_killed() {
+    let _world = virtual_time();
     let mut network = Network::voting(3);
     let keys = rounds(6);
     let statuses = clients(32, |client| {
@@ -102,6 +104,7 @@ fn of_32_clients_at_three_nodes_one_creates_each_blob_though_a_node_is_killed() 
 
 #[test]
 fn two_clients_never_hold_a_lock_at_once_though_each_release_is_sent_twice() {
+    let _world = virtual_time();
     let network = Network::voting(3);
     let taken = AtomicUsize::new(0);
     let is_held = AtomicBool::new(false);
@@ -140,6 +143,7 @@ fn two_clients_never_hold_a_lock_at_once_though_each_release_is_sent_twice() {
 #[test]
 fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_can_be_repeated_after_a_restart()
  {
+    let _world = virtual_time();
     let mut network = Network::voting(3);
     let bodies = [noise(10, 1), noise(300_000, 2)];
     for kept in [7, 9] {
@@ -204,6 +208,7 @@ fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_can_be_repe
 
 #[test]
 fn a_repeated_request_gets_its_first_answer_also_after_a_restart() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let create =
         |node: &Node, body: &[u8]| node.put_with(PATH, &[ONLY_NEW, ("idempotency-key", "a")], body);
@@ -234,6 +239,7 @@ fn a_repeated_request_gets_its_first_answer_also_after_a_restart() {
 
 #[test]
 fn conditional_writes_are_no_messages_and_leave_no_gap_between_them() {
+    let _world = virtual_time();
     let node = Node::alone();
     assert_eq!(node.put_with(PATH, &[ONLY_NEW], b"secret").status, 201);
     assert_eq!(
@@ -256,6 +262,7 @@ fn conditional_writes_are_no_messages_and_leave_no_gap_between_them() {
 
 #[test]
 fn another_node_serves_and_lists_a_visible_write_at_once() {
+    let _world = virtual_time();
     let network = Network::of(3);
     for turn in 0..rounds(40) {
         let path = path(turn / 4);

@@ -1,12 +1,14 @@
 //! Tests that every node delivers each accepted message exactly once and in causal order.
 
-use std::thread;
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Answer, Events, Node, Server, bootstrap, bootstrap_command, eventually};
+use gossip_cdn_world::thread;
+use gossip_cdn_world::time::Instant;
 use serde_json::Value;
 
 use super::transfers::Road;
+use crate::virtual_time;
 
 /// Starts a bootstrap node and nodes, and waits until all vote. The first one founds the history.
 fn founded(count: usize) -> (Vec<Node>, Server, tempfile::TempDir) {
@@ -51,6 +53,7 @@ fn bodies(node: &Node) -> Vec<String> {
 
 #[test]
 fn a_message_is_accepted_at_once_delivered_everywhere_and_numbered_alike() {
+    let _world = virtual_time();
     let (nodes, _bootstrap, _folder) = founded(3);
     let causal = say(&nodes[0], "a question", "?wait=delivered");
     assert_eq!(causal.status, 201, "{}", causal.text());
@@ -92,6 +95,7 @@ fn a_message_is_accepted_at_once_delivered_everywhere_and_numbered_alike() {
 
 #[test]
 fn who_was_answered_reads_the_message_at_once_as_delivered() {
+    let _world = virtual_time();
     let (nodes, _bootstrap, _folder) = founded(3);
     for n in 0..150 {
         let node = &nodes[n % 3];
@@ -121,6 +125,7 @@ fn who_was_answered_reads_the_message_at_once_as_delivered() {
 /// call.
 #[test]
 fn many_messages_that_grow_on_their_way_are_delivered_too_and_learned_by_a_newcomer() {
+    let _world = virtual_time();
     let (nodes, bootstrap, _folder) = founded(3);
     let zeros = "\0".repeat(64 << 10);
     let count = 48;
@@ -160,6 +165,7 @@ fn many_messages_that_grow_on_their_way_are_delivered_too_and_learned_by_a_newco
 /// A page of the history takes longer on this link than a small call may.
 #[test]
 fn large_messages_reach_a_newcomer_over_a_slow_link() {
+    let _world = virtual_time();
     let road = Road::new();
     let first = road.node();
     let newcomer = Node::alone();
@@ -181,6 +187,7 @@ fn large_messages_reach_a_newcomer_over_a_slow_link() {
 
 #[test]
 fn without_a_majority_a_message_stays_pending_and_is_delivered_when_one_is_back() {
+    let _world = virtual_time();
     let (mut nodes, _bootstrap, _folder) = founded(3);
     nodes[1].server.kill();
     nodes[2].server.kill();
@@ -239,6 +246,7 @@ fn without_a_majority_a_message_stays_pending_and_is_delivered_when_one_is_back(
 
 #[test]
 fn the_status_shows_what_is_under_way_and_how_often_each_signal_came() {
+    let _world = virtual_time();
     let (mut nodes, _bootstrap, _folder) = founded(3);
     nodes[1..].iter_mut().for_each(|node| node.server.kill());
     let state = |node: &Node| {
@@ -332,6 +340,7 @@ fn pending(node: &Node) -> Vec<Value> {
 
 #[test]
 fn an_ordered_message_of_another_node_is_shown_as_pending_too() {
+    let _world = virtual_time();
     let (mut nodes, _bootstrap, _folder) = founded(5);
     assert_eq!(say(&nodes[0], "first", "?channel=ordered").status, 201);
     let leader = nodes[0].status()["epoch"]["leader"]
@@ -363,6 +372,7 @@ fn an_ordered_message_of_another_node_is_shown_as_pending_too() {
 
 #[test]
 fn pending_messages_are_listed_in_pages() {
+    let _world = virtual_time();
     let node = Node::alone();
     let said: Vec<String> = (0..7)
         .map(|n| {
@@ -398,6 +408,7 @@ fn pending_messages_are_listed_in_pages() {
 
 #[test]
 fn a_newcomer_gets_the_whole_history_and_a_seat() {
+    let _world = virtual_time();
     let (mut nodes, bootstrap, _folder) = founded(2);
     for n in 0..600 {
         let (channel, status) = if n % 2 == 0 {
@@ -427,6 +438,7 @@ fn a_newcomer_gets_the_whole_history_and_a_seat() {
 
 #[test]
 fn before_there_is_a_history_messages_are_kept_and_sent_when_one_is_founded() {
+    let _world = virtual_time();
     let early = Node::alone();
     assert_eq!(say(&early, "early", "").status, 202);
     let status = early.status();
@@ -446,6 +458,7 @@ fn before_there_is_a_history_messages_are_kept_and_sent_when_one_is_founded() {
 
 #[test]
 fn a_reader_of_the_stream_misses_nothing_and_goes_on_where_it_was() {
+    let _world = virtual_time();
     let (nodes, _bootstrap, _folder) = founded(1);
     say(&nodes[0], "before", "?wait=delivered");
     let mut all = Events::open(&nodes[0].server, "/-/messages/stream?after=0", None);
@@ -478,6 +491,7 @@ fn say_much(node: &Node) -> Vec<String> {
 
 #[test]
 fn a_reader_of_the_stream_that_stands_still_reads_why_it_is_dropped_and_goes_on_where_it_was() {
+    let _world = virtual_time();
     let (nodes, _bootstrap, _folder) = founded(1);
     let node = &nodes[0];
     let bodies = say_much(node);
@@ -534,12 +548,13 @@ fn a_reader_of_the_stream_that_stands_still_reads_why_it_is_dropped_and_goes_on_
 
 #[test]
 fn a_reader_of_the_stream_that_takes_nothing_is_cut_and_goes_on_where_it_was() {
+    let _world = virtual_time();
     let node = &Node::start(&["--no-bootstrap", "--found", "--client-idle", "6"]);
     eventually("it votes", || voters(node) == 1);
     let bodies = say_much(node);
     let mut lazy = Events::open(&node.server, "/-/messages/stream?after=0", None);
     let mut last = lazy.next("message").0;
-    let start = std::time::Instant::now();
+    let start = Instant::now();
     while lazy.is_open_at_the_server() {
         assert!(
             start.elapsed() < Duration::from_secs(90),
@@ -567,6 +582,7 @@ fn a_reader_of_the_stream_that_takes_nothing_is_cut_and_goes_on_where_it_was() {
 
 #[test]
 fn what_is_wrong_is_said_and_changes_nothing() {
+    let _world = virtual_time();
     let (nodes, _bootstrap, _folder) = founded(1);
     let node = &nodes[0];
     say(node, &"a".repeat((64 << 10) + 1), "").problem(413);
@@ -653,6 +669,7 @@ fn what_is_wrong_is_said_and_changes_nothing() {
 
 #[test]
 fn a_new_network_gets_its_founder_from_the_bootstrap_node_and_delivers_what_was_said_before() {
+    let _world = virtual_time();
     let (bootstrap, _folder) = bootstrap();
     let nodes = [(); 3].map(|()| Node::joined(&bootstrap));
     assert_eq!(say(&nodes[1], "early", "").status, 202);
@@ -663,6 +680,7 @@ fn a_new_network_gets_its_founder_from_the_bootstrap_node_and_delivers_what_was_
 
 #[test]
 fn a_newcomer_that_an_emptied_bootstrap_node_hears_first_joins_the_old_history() {
+    let _world = virtual_time();
     let (mut nodes, mut bootstrap, folder) = founded(3);
     assert_eq!(say(&nodes[0], "old", "?wait=delivered").status, 201);
     bootstrap.kill();

@@ -5,6 +5,7 @@ use gossip_cdn_cluster::{Network, Node, eventually};
 use serde_json::Value;
 
 use crate::api::expected::assert_recent;
+use crate::virtual_time;
 
 fn shown(at: &Node, of: &str) -> Value {
     let map = at.get("/-/network").json();
@@ -19,6 +20,7 @@ fn shown(at: &Node, of: &str) -> Value {
 
 #[test]
 fn every_node_shows_what_every_member_has_and_with_whom_it_exchanged() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     network.nodes[0].upload("a.txt", &[7; 1000]);
     let path = network.nodes[1].upload("b.txt", b"b");

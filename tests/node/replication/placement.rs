@@ -1,13 +1,15 @@
 //! Tests replica placement: only some nodes store each blob, but every node serves it.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 use std::ops::Range;
 use std::time::Duration;
 
-use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise, send};
+use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise, output_of, send};
+use gossip_cdn_world::net::TcpStream;
+use gossip_cdn_world::thread;
 
 use crate::access::closed::{join, run};
+use crate::virtual_time;
 
 const MIB: u64 = 1 << 20;
 
@@ -44,6 +46,7 @@ fn answer_to_head(node: &Node, size: u64) -> String {
 
 #[test]
 fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them() {
+    let _world = virtual_time();
     let mut network = Network::placed(2, &[64 * MIB; 3]);
     let blobs = upload(&network.nodes[0]);
     await_copies(&network, 2);
@@ -68,10 +71,10 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
     );
     await_copies(&network, 2);
 
-    let refused = node_command()
-        .args(["drain", "--node", &network.nodes[0].server.url])
-        .output()
-        .unwrap();
+    let refused = output_of(
+        node_command().args(["drain", "--node", &network.nodes[0].server.url]),
+        &[],
+    );
     assert!(
         refused.status.code() == Some(1)
             && String::from_utf8(refused.stderr)
@@ -99,6 +102,7 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
 
 #[test]
 fn a_small_node_serves_everything_within_its_space_and_caches_what_is_read() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[1 << 50, MIB / 2]);
     let mut blobs = upload(&network.nodes[0]);
     let small = &network.nodes[1];
@@ -137,6 +141,7 @@ fn a_small_node_serves_everything_within_its_space_and_caches_what_is_read() {
 
 #[test]
 fn ranges_of_a_block_are_passed_on_until_an_eighth_of_it_was_asked_for() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[1 << 50, 256 * MIB]);
     let large = noise(24 << 20, 1);
     let path = network.nodes[0].upload("large", &large);
@@ -173,17 +178,19 @@ fn ranges_of_a_block_are_passed_on_until_an_eighth_of_it_was_asked_for() {
 
 #[test]
 fn a_node_without_room_passes_on_a_large_blob_to_more_readers_than_can_read_ahead() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[1 << 50, MIB]);
     let large = noise((12 << 20) + 5, 1);
     let url = network.nodes[1].url(&network.nodes[0].upload("large", &large));
     network.converge();
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         (0..6).for_each(|_| _ = scope.spawn(|| assert!(send("GET", &url, &[], None).body == large)))
     });
 }
 
 #[test]
 fn a_passed_on_download_outlasts_the_restart_of_its_only_holder() {
+    let _world = virtual_time();
     let mut network = Network::placed(1, &[1 << 50, MIB]);
     let large = noise(32 << 20, 1);
     let path = network.nodes[0].upload("large", &large);
@@ -197,14 +204,15 @@ fn a_passed_on_download_outlasts_the_restart_of_its_only_holder() {
     .unwrap();
     (&stream).take(MIB).read_to_end(&mut answer).unwrap();
     network.nodes[0].server.kill();
-    let reading = std::thread::spawn(move || stream.read_to_end(&mut answer).map(|_| answer));
-    std::thread::sleep(Duration::from_secs(1));
+    let reading = thread::spawn(move || stream.read_to_end(&mut answer).map(|_| answer));
+    thread::sleep(Duration::from_secs(1));
     network.nodes[0].restart();
     assert!(reading.join().unwrap().unwrap().ends_with(&large));
 }
 
 #[test]
 fn a_passed_on_download_goes_on_after_its_client_has_paused() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[1 << 50, MIB]);
     let large = noise(32 << 20, 1);
     let path = network.nodes[0].upload("large", &large);
@@ -219,13 +227,14 @@ fn a_passed_on_download_goes_on_after_its_client_has_paused() {
     .unwrap();
     (&stream).take(4 * MIB).read_to_end(&mut answer).unwrap();
     // Chunks that were read ahead are dropped after two seconds.
-    std::thread::sleep(Duration::from_secs(4));
+    thread::sleep(Duration::from_secs(4));
     stream.read_to_end(&mut answer).unwrap();
     assert!(answer.ends_with(&large));
 }
 
 #[test]
 fn a_guest_publishes_no_more_than_it_gives_and_changes_no_setting() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let mut ada = join(&run(&founder, &["invite", "--owner", "ada"]));
     ada.server.kill();
@@ -250,6 +259,7 @@ fn a_guest_publishes_no_more_than_it_gives_and_changes_no_setting() {
 
 #[test]
 fn a_repair_pauses_inside_a_blob_but_delays_neither_uploads_nor_readers() {
+    let _world = virtual_time();
     let mut network = Network::placed(2, &[64 * MIB, 0, 0]);
     let large = noise(16 << 20, 1);
     let path = network.nodes[0].upload("large", &large);

@@ -5,6 +5,7 @@ use gossip_cdn_cluster::{Network, Node, alive, eventually};
 
 use crate::access::closed::{join, run};
 use crate::commands::cli;
+use crate::virtual_time;
 
 fn is_ready(node: &Node) -> bool {
     node.get("/readyz").status == 200
@@ -12,6 +13,7 @@ fn is_ready(node: &Node) -> bool {
 
 #[test]
 fn a_restarted_or_new_node_is_ready_only_when_it_has_the_writes_that_it_missed() {
+    let _world = virtual_time();
     let mut network = Network::voting(3);
     network.nodes[2].server.kill();
     for key in 0..100 {
@@ -44,6 +46,7 @@ fn a_restarted_or_new_node_is_ready_only_when_it_has_the_writes_that_it_missed()
 
 #[test]
 fn one_of_two_voters_is_ready_alone_but_not_for_strong_buckets() {
+    let _world = virtual_time();
     let mut network = Network::voting(2);
     network.nodes.iter_mut().for_each(|node| node.server.kill());
     network.nodes[0].restart();
@@ -101,6 +104,7 @@ fn assert_refused(node: &Node) {
 
 #[test]
 fn a_node_that_its_network_refuses_is_not_ready_and_takes_no_writes() {
+    let _world = virtual_time();
     let founder = Node::locked();
     let invitation = founder.invitation();
     let mut restored = Node::start(&["--join", &invitation]);
@@ -127,6 +131,7 @@ fn a_node_that_its_network_refuses_is_not_ready_and_takes_no_writes() {
 
 #[test]
 fn a_guest_that_refuses_the_founder_does_not_stop_its_writes() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let mut guest = join(&run(&founder, &["invite", "--owner", "ada"]));
     eventually("the guest is in", || alive(&guest) == 2);
@@ -148,6 +153,7 @@ fn a_guest_that_refuses_the_founder_does_not_stop_its_writes() {
 
 #[test]
 fn a_node_is_not_ready_before_a_member_has_admitted_it() {
+    let _world = virtual_time();
     let mut founder = Node::locked();
     let invitation = founder.invitation();
     founder.server.kill();
@@ -159,6 +165,7 @@ fn a_node_is_not_ready_before_a_member_has_admitted_it() {
 
 #[test]
 fn readiness_is_told_under_every_host_name_and_ends_with_a_drain() {
+    let _world = virtual_time();
     let node = Node::start(&["--no-bootstrap"]).serving("www.example.org", "site");
     assert_eq!(node.put("/site/index.html", b"home").status, 201);
     let check = |status: u16| {
@@ -190,6 +197,7 @@ fn readiness_is_told_under_every_host_name_and_ends_with_a_drain() {
 
 #[test]
 fn a_node_whose_disk_is_too_full_for_the_log_is_not_ready() {
+    let _world = virtual_time();
     let mut network = Network::voting(1);
     network.add(&["--reserve", "1024TiB"]);
     eventually("it says why", || {

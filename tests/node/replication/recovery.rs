@@ -5,6 +5,7 @@ use gossip_cdn_cluster::{Answer, Network, Node, alive, eventually, noise};
 
 use crate::access::closed::{join, run as printed};
 use crate::commands::cli::{at, run};
+use crate::virtual_time;
 
 fn history(node: &Node) -> String {
     node.status()["epoch"]["history"]
@@ -47,6 +48,7 @@ fn await_copy(node: &Node, path: &str) {
 
 #[test]
 fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_brings_them_back() {
+    let _world = virtual_time();
     let founder = Node::locked();
     let second = founder.add_member(&[]);
     let third = founder.add_member(&[]);
@@ -137,6 +139,7 @@ fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_bri
 
 #[test]
 fn old_voters_that_return_follow_the_recovery_even_if_they_are_a_majority() {
+    let _world = virtual_time();
     let mut network = Network::voting(3);
     write(&network.nodes[0], "/app/key", b"before");
     network.nodes[0].server.kill();
@@ -169,6 +172,7 @@ fn old_voters_that_return_follow_the_recovery_even_if_they_are_a_majority() {
 
 #[test]
 fn a_recovery_takes_the_writes_of_all_survivors_and_makes_them_the_voters() {
+    let _world = virtual_time();
     let mut network = Network::voting(5);
     network.nodes[0].server.kill();
     write(&network.nodes[1], "/app/key", b"missed by one");
@@ -191,6 +195,7 @@ fn a_recovery_takes_the_writes_of_all_survivors_and_makes_them_the_voters() {
 
 #[test]
 fn a_recovery_is_refused_while_a_majority_answers() {
+    let _world = virtual_time();
     let mut network = Network::voting(3);
     network.nodes.pop();
     await_voters(&network.nodes, 3);
@@ -207,6 +212,7 @@ fn a_recovery_is_refused_while_a_majority_answers() {
 
 #[test]
 fn a_guest_cannot_recover() {
+    let _world = virtual_time();
     let mut founder = Node::locked();
     let guest = join(&printed(&founder, &["invite", "--owner", "ada"]));
     eventually("the guest has joined", || {
@@ -223,6 +229,7 @@ fn a_guest_cannot_recover() {
 
 #[test]
 fn a_lone_node_that_is_restored_goes_on_without_a_command() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     write(&node, "/app/key", b"before");
     let old = history(&node);
@@ -237,6 +244,7 @@ fn a_lone_node_that_is_restored_goes_on_without_a_command() {
 
 #[test]
 fn a_node_that_does_not_vote_serves_buckets_and_no_majority_needs_it() {
+    let _world = virtual_time();
     let mut network = Network::voting(1);
     network.add(&["--no-vote"]);
     write(&network.nodes[1], "/app/key", b"from a learner");
@@ -253,6 +261,7 @@ fn a_node_that_does_not_vote_serves_buckets_and_no_majority_needs_it() {
 
 #[test]
 fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
+    let _world = virtual_time();
     // The second node has no space, so all content is on the first.
     let mut network = Network::placed(1, &[64 << 20, 0]);
     await_voters(&network.nodes, 2);
@@ -323,6 +332,7 @@ fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
 /// The recovery makes the returning node compare its records, as a log that has moved on would.
 #[test]
 fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_salvage_it() {
+    let _world = virtual_time();
     let flags = ["--keep-tombstones", "0"];
     let founder = Node::locked_with(&flags);
     let mut nodes = vec![

@@ -2,13 +2,12 @@
 //! placement assigns it to another live node, and that a node whose peers do not answer goes on
 //! with one copy.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, OnceLock, mpsc};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use gossip_cdn_cluster::{Answer, Network, Node, eventually, noise, send};
+use gossip_cdn_world::thread;
+
+use crate::virtual_time;
 
 /// Half of the round trip between distant nodes.
 const DELAY: Duration = Duration::from_millis(25);
@@ -47,50 +46,14 @@ fn upload_part(node: &Node, key: &str, bytes: &[u8]) -> (String, String) {
     )
 }
 
-/// Starts a node that its peers reach through a relay, which delays both directions.
-fn distant_node() -> Node {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    let authority = Arc::new(OnceLock::<String>::new());
-    let upstream = Arc::clone(&authority);
-    thread::spawn(move || {
-        for caller in listener.incoming().flatten() {
-            let Some(Ok(node)) = upstream.get().map(TcpStream::connect) else {
-                continue;
-            };
-            delay(caller.try_clone().unwrap(), node.try_clone().unwrap());
-            delay(node, caller);
-        }
-    });
-    let node = Node::start(&[&FLAGS[..], &["--advertise", &url]].concat());
-    authority.set(node.server.authority().to_owned()).unwrap();
-    node
-}
-
-/// Passes bytes on [`DELAY`] after they arrive, without limiting their rate.
-fn delay(mut from: TcpStream, mut to: TcpStream) {
-    let (sender, receiver) = mpsc::sync_channel(256);
-    thread::spawn(move || {
-        let mut piece = vec![0; 64 << 10];
-        while let Ok(length @ 1..) = from.read(&mut piece)
-            && sender
-                .send((Instant::now() + DELAY, piece[..length].to_vec()))
-                .is_ok()
-        {}
-    });
-    thread::spawn(move || {
-        // Either side may be gone, here and below.
-        drop(to.set_nodelay(true));
-        drop(receiver.into_iter().try_for_each(|(due, piece)| {
-            thread::sleep(due.saturating_duration_since(Instant::now()));
-            to.write_all(&piece)
-        }));
-        drop(to.shutdown(Shutdown::Both));
-    });
-}
-
+/// Starts nodes whose links to each other have the [`DELAY`], and waits until they have met.
 fn distant_nodes<const COUNT: usize>() -> [Node; COUNT] {
-    let nodes: [Node; COUNT] = std::array::from_fn(|_| distant_node());
+    let nodes: [Node; COUNT] = std::array::from_fn(|_| Node::start(&FLAGS));
+    for (index, node) in nodes.iter().enumerate() {
+        for other in &nodes[..index] {
+            node.machine().delay_link_to(other.machine(), DELAY);
+        }
+    }
     nodes[1..].iter().for_each(|node| nodes[0].introduce(node));
     eventually("all nodes have met", || {
         nodes
@@ -112,6 +75,7 @@ fn concurrently(count: u64, request: impl Fn(u64) + Sync) {
 
 #[test]
 fn no_acknowledged_upload_is_lost_when_its_node_is_killed_far_from_the_others() {
+    let _world = virtual_time();
     let mut nodes = distant_nodes::<3>();
     let photo = |n| noise(100 << 10, n + 1);
     concurrently(300, |n| {
@@ -132,6 +96,7 @@ fn no_acknowledged_upload_is_lost_when_its_node_is_killed_far_from_the_others() 
 
 #[test]
 fn concurrent_overwrites_of_one_key_all_succeed() {
+    let _world = virtual_time();
     let nodes = distant_nodes::<2>();
     concurrently(96, |n| {
         assert_eq!(
@@ -223,17 +188,20 @@ fn write_beside_a_full_peer(mode: &str, expected: [u16; 5]) {
 
 #[test]
 fn a_strong_bucket_refuses_every_kind_of_write_while_the_only_live_peer_cannot_store_it() {
+    let _world = virtual_time();
     write_beside_a_full_peer("strong", [507, 507, 507, 507, 503]);
 }
 
 #[test]
 fn an_eventual_bucket_acknowledges_no_kind_of_write_while_the_only_live_peer_cannot_store_it() {
+    let _world = virtual_time();
     write_beside_a_full_peer("eventual", [504, 507, 504, 504, 503]);
 }
 
 #[test]
 fn a_node_whose_peers_hang_acknowledges_one_copy_without_declaring_them_dead_and_two_when_they_are_back()
  {
+    let _world = virtual_time();
     let network = Network::of(3);
     let (node, peers) = network.nodes.split_first().unwrap();
     // A stopped process answers nothing and refuses nothing, like one behind a firewall that drops
@@ -269,6 +237,7 @@ fn a_node_whose_peers_hang_acknowledges_one_copy_without_declaring_them_dead_and
 
 #[test]
 fn a_node_whose_peers_are_killed_acknowledges_one_copy_without_declaring_them_dead() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let (node, peers) = network.nodes.split_first_mut().unwrap();
     for peer in &mut *peers {

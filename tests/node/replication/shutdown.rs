@@ -2,15 +2,16 @@
 //! drained.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Answer, Network, Node, Start, alive, eventually, noise, send};
+use gossip_cdn_world::net::TcpStream;
+use gossip_cdn_world::thread;
 
 use crate::commands::cli::run;
 use crate::commands::middleman::{Hold, Middleman};
+use crate::virtual_time;
 
 fn is_stopping(node: &Node) -> bool {
     node.get("/readyz").text().contains("stopping")
@@ -80,6 +81,7 @@ fn with_sole_copy(log: &Path, bytes: &[u8]) -> (Node, Node, Middleman, String) {
 
 #[test]
 fn a_node_that_a_balancer_checks_fails_the_check_and_serves_on() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     for _ in 0..3 {
         thread::sleep(Duration::from_secs(1));
@@ -93,6 +95,7 @@ fn a_node_that_a_balancer_checks_fails_the_check_and_serves_on() {
 
 #[test]
 fn a_stopping_node_finishes_its_requests_and_refuses_new_ones() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let mut upload = TcpStream::connect(node.server.authority()).unwrap();
     upload
@@ -117,6 +120,7 @@ fn a_stopping_node_finishes_its_requests_and_refuses_new_ones() {
 
 #[test]
 fn a_stopping_node_serves_its_peer_until_its_last_upload_is_copied() {
+    let _world = virtual_time();
     let log = tempfile::NamedTempFile::new().unwrap();
     let bytes = noise(24 << 20, 1);
     let (mut source, peer, relay, path) = with_sole_copy(log.path(), &bytes);
@@ -134,6 +138,7 @@ fn a_stopping_node_serves_its_peer_until_its_last_upload_is_copied() {
 
 #[test]
 fn a_stopping_node_logs_the_files_that_only_it_has() {
+    let _world = virtual_time();
     let log = tempfile::NamedTempFile::new().unwrap();
     let (mut source, peer, _relay, _) = with_sole_copy(log.path(), &noise(4 << 20, 1));
     drop(peer);
@@ -147,6 +152,7 @@ fn a_stopping_node_logs_the_files_that_only_it_has() {
 
 #[test]
 fn a_part_waits_for_the_node_of_its_upload_until_that_node_is_forgotten() {
+    let _world = virtual_time();
     let mut network = Network::voting(3);
     let upload = begin_upload(&network.nodes[2]);
     let abandoned = begin_upload(&network.nodes[2]);
@@ -184,6 +190,7 @@ fn a_part_waits_for_the_node_of_its_upload_until_that_node_is_forgotten() {
 
 #[test]
 fn parts_count_for_the_space_and_end_with_their_bucket() {
+    let _world = virtual_time();
     let node = Node::start(&["--no-bootstrap", "--space", "3MiB"]);
     let url = &node.server.url;
     let bytes = noise(2 << 20, 1);
@@ -215,6 +222,7 @@ fn parts_count_for_the_space_and_end_with_their_bucket() {
 
 #[test]
 fn a_drain_names_unfinished_uploads_and_damaged_files() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[1 << 50, 1 << 24]);
     let node = &network.nodes[0];
     let url = &network.nodes[0].server.url;

@@ -1,15 +1,15 @@
 //! Tests the guarantees of strong and eventual buckets at both APIs: at a node that was away, in a
 //! minority, and when requests race.
 
-use std::thread;
-
 use gossip_cdn_cluster::{Answer, Network, Node, alive, eventually, noise};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_world::thread;
 
 use crate::access::keys::network;
 use crate::access::shared_links::share;
 use crate::api::expected::etag;
+use crate::virtual_time;
 
 const ONLY_NEW: (&str, &str) = ("if-none-match", "*");
 /// Sends a request to the S3 API. An open node accepts it unsigned.
@@ -136,6 +136,7 @@ fn complete(node: &Node, completion: &Completion, headers: &[(&str, &str)]) -> A
 
 #[test]
 fn a_node_that_was_away_lists_every_key_loses_no_delete_and_overwrites_nothing() {
+    let _world = virtual_time();
     let nodes = &mut open_voters().nodes;
     let many =
         |node: &Node| (0..50).for_each(|key| succeed(node, "PUT", &format!("/new/{key}"), b"x"));
@@ -183,6 +184,7 @@ fn a_node_that_was_away_lists_every_key_loses_no_delete_and_overwrites_nothing()
 
 #[test]
 fn a_node_that_was_away_grants_and_denies_by_the_latest_state() {
+    let _world = virtual_time();
     let nodes = &mut locked_voters();
     let key = nodes[0].issue(&["read,create:app"]);
     let folder = share(&nodes[0], &nodes[0].admin_key(), "bucket=app&key=");
@@ -232,6 +234,7 @@ fn a_node_that_was_away_grants_and_denies_by_the_latest_state() {
 
 #[test]
 fn a_minority_answers_503_but_stale_and_public_reads_loose_blobs_and_eventual_buckets_go_on() {
+    let _world = virtual_time();
     let mut nodes = locked_voters();
     let node = &nodes[0];
     succeed(node, "PUT", "/app/a", b"old");
@@ -332,6 +335,7 @@ fn a_minority_answers_503_but_stale_and_public_reads_loose_blobs_and_eventual_bu
 
 #[test]
 fn in_a_minority_the_s3_api_answers_503_and_a_site_stays_up() {
+    let _world = virtual_time();
     let mut network = open_voters();
     succeed(&network.nodes[0], "PUT", "/app/index.html", b"welcome");
     network.nodes[0].apply_site("app", "domains = ['www.example.org']\nfiles = 'bucket'");
@@ -383,6 +387,7 @@ fn in_a_minority_the_s3_api_answers_503_and_a_site_stays_up() {
 
 #[test]
 fn the_public_link_of_a_new_object_opens_at_every_node_right_after_its_upload() {
+    let _world = virtual_time();
     let nodes = locked_voters();
     succeed(&nodes[0], "PATCH", "/-/buckets/app?public=true", b"");
     for turn in 0..30 {
@@ -421,6 +426,7 @@ fn the_public_link_of_a_new_object_opens_at_every_node_right_after_its_upload() 
 
 #[test]
 fn a_plain_write_is_never_undone_by_a_conditional_one_that_races_with_it() {
+    let _world = virtual_time();
     let nodes = &open_voters().nodes;
     for turn in 0..20 {
         let [first, swapped, plain] =
@@ -444,6 +450,7 @@ fn a_plain_write_is_never_undone_by_a_conditional_one_that_races_with_it() {
 
 #[test]
 fn of_an_upload_and_the_removal_of_its_bucket_exactly_one_succeeds() {
+    let _world = virtual_time();
     let nodes = &open_voters().nodes;
     for turn in 0..20 {
         let bucket = format!("/bucket-{turn}");
@@ -467,6 +474,7 @@ fn of_an_upload_and_the_removal_of_its_bucket_exactly_one_succeeds() {
 
 #[test]
 fn a_client_that_repeats_an_undecided_write_without_a_name_does_not_fail_on_its_own_attempt() {
+    let _world = virtual_time();
     let nodes = &open_voters().nodes;
     // An upload would get 503 for lack of a second copy, before it is submitted. So the write here
     // is a delete.
@@ -495,6 +503,7 @@ fn a_client_that_repeats_an_undecided_write_without_a_name_does_not_fail_on_its_
 
 #[test]
 fn a_repeated_plain_write_with_a_name_does_not_undo_a_later_one_and_names_belong_to_their_keys() {
+    let _world = virtual_time();
     let node = Node::locked();
     let [key, other] = [(); 2].map(|()| node.issue(&["write"]));
     let put = |key: &str| {
@@ -521,6 +530,7 @@ fn a_repeated_plain_write_with_a_name_does_not_undo_a_later_one_and_names_belong
 
 #[test]
 fn a_completion_can_be_repeated_at_any_node_even_if_its_own_is_gone() {
+    let _world = virtual_time();
     let nodes = &mut open_voters().nodes;
     let bytes = noise(200_000, 1);
     let tag = |answer: Answer| answer.text().split("ETag>").nth(1).map(str::to_owned);
@@ -544,6 +554,7 @@ fn a_completion_can_be_repeated_at_any_node_even_if_its_own_is_gone() {
 
 #[test]
 fn an_upload_does_not_complete_into_a_later_bucket_of_the_same_name() {
+    let _world = virtual_time();
     let node = Node::alone();
     succeed(&node, "PUT", "/-/buckets/app", b"");
     let early = upload_part(&node, "/app/a", b"early");
@@ -570,6 +581,7 @@ fn an_upload_does_not_complete_into_a_later_bucket_of_the_same_name() {
 
 #[test]
 fn only_an_empty_bucket_becomes_strong() {
+    let _world = virtual_time();
     let node = Node::locked();
     let mode = |method, query| {
         node.as_admin(method, &format!("/-/buckets/app{query}"))
@@ -603,6 +615,7 @@ fn only_an_empty_bucket_becomes_strong() {
 
 #[test]
 fn a_bucket_that_is_made_again_stays_private_and_strong_when_older_settings_arrive() {
+    let _world = virtual_time();
     let [old, new] = [(); 2].map(|()| Node::alone());
     succeed(&old, "PUT", "/-/buckets/web?consistency=eventual", b"");
     succeed(&old, "PATCH", "/-/buckets/web?public=true", b"");

@@ -2,7 +2,7 @@
 //! should be transferred about once, in few requests.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::Shutdown;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,6 +10,10 @@ use std::time::Duration;
 use gossip_cdn_cluster::{Node, alive, eventually, noise};
 use gossip_cdn_protocol::model::blocks::BLOCK_SIZE;
 use gossip_cdn_protocol::placement::transfer::MAX_BATCH;
+use gossip_cdn_world::net::{TcpListener, TcpStream};
+use gossip_cdn_world::thread;
+
+use crate::virtual_time;
 
 /// The size of a file of several blocks.
 pub(crate) const SIZE: u64 = 3 * BLOCK_SIZE + 12_345;
@@ -38,7 +42,7 @@ impl Road {
         let node = Arc::clone(&road.node);
         let rate = Arc::clone(&road.rate);
         let passed = Arc::clone(&road.passed);
-        std::thread::spawn(move || {
+        thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let Some(Ok(node)) = node.get().map(TcpStream::connect) else {
                     continue;
@@ -47,7 +51,7 @@ impl Road {
                 let to_node = node.try_clone().unwrap();
                 let rate = Arc::clone(&rate);
                 let passed = Arc::clone(&passed);
-                std::thread::spawn(move || {
+                thread::spawn(move || {
                     carry(
                         from_client,
                         to_node,
@@ -55,7 +59,7 @@ impl Road {
                         &AtomicU64::new(0),
                     )
                 });
-                std::thread::spawn(move || carry(node, client, &rate, &passed));
+                thread::spawn(move || carry(node, client, &rate, &passed));
             }
         });
         road
@@ -81,7 +85,7 @@ fn carry(mut from: TcpStream, mut to: TcpStream, rate: &AtomicU64, passed: &Atom
     let mut piece = vec![0; 64 << 10];
     while let Ok(length @ 1..) = from.read(&mut piece) {
         let length_64 = length as u64;
-        std::thread::sleep(Duration::from_micros(
+        thread::sleep(Duration::from_micros(
             length_64.saturating_mul(1_000_000) / rate.load(Ordering::Relaxed),
         ));
         if to.write_all(&piece[..length]).is_err() {
@@ -121,6 +125,7 @@ fn most(missing: u64) -> u64 {
 
 #[test]
 fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
+    let _world = virtual_time();
     let roads = [Road::new(), Road::new(), Road::new()];
     let mut holders = [roads[0].node(), roads[1].node(), roads[2].node()];
     // Two holders are asked for two blocks each, before a third one is sought.
@@ -167,6 +172,7 @@ fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
 
 #[test]
 fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
+    let _world = virtual_time();
     let road = Road::new();
     let holder = road.node();
     let bytes = bytes();
@@ -201,6 +207,7 @@ fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
 #[test]
 fn a_reader_at_a_node_that_has_little_of_it_gets_all_of_it_in_order_and_the_end_ahead_of_the_middle()
  {
+    let _world = virtual_time();
     let roads = [Road::new(), Road::new()];
     let holders = [roads[0].node(), roads[1].node()];
     let bytes = bytes();
@@ -227,6 +234,7 @@ fn a_reader_at_a_node_that_has_little_of_it_gets_all_of_it_in_order_and_the_end_
 
 #[test]
 fn many_readers_of_what_is_on_its_way_cost_one_transfer_of_each_block() {
+    let _world = virtual_time();
     let road = Road::new();
     let holder = road.node();
     let bytes = bytes();
@@ -236,7 +244,7 @@ fn many_readers_of_what_is_on_its_way_cost_one_transfer_of_each_block() {
     let before = road.passed();
     node.introduce(&holder);
     eventually("the record is here", || node.head(&path).status == 200);
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let readers = [(); 8].map(|()| scope.spawn(|| node.get(&path)));
         for reader in readers {
             let answer = reader.join().unwrap();
@@ -255,6 +263,7 @@ fn many_readers_of_what_is_on_its_way_cost_one_transfer_of_each_block() {
 
 #[test]
 fn a_flood_of_small_blocks_costs_requests_per_batch() {
+    let _world = virtual_time();
     const COUNT: usize = 600;
     let holder = Node::alone();
     let node = Node::alone();

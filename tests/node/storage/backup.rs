@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_cluster::{Network, Node, ROOT, eventually, node_command, noise, refusal};
+use gossip_cdn_world::net::{TcpListener, TcpStream};
+use gossip_cdn_world::thread;
 use tempfile::TempDir;
 
 use crate::commands::cli::{Ended, at, run, run_with};
+use crate::virtual_time;
 
 pub(crate) fn back_up(node: &Node, dir: &Path, flags: &[&str]) -> Ended {
     run(
@@ -60,18 +62,18 @@ fn cutting_proxy(node: &Node, bytes: u64) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = node.server.authority().to_owned();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    std::thread::spawn(move || {
+    thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let mut server = TcpStream::connect(&target).unwrap();
             let from = server.try_clone().unwrap();
             let mut to = client.try_clone().unwrap();
-            std::thread::spawn(move || {
+            thread::spawn(move || {
                 std::io::copy(&mut from.take(bytes), &mut to)
                     .and_then(|_| to.flush())
                     .ok();
                 to.shutdown(std::net::Shutdown::Both).ok();
             });
-            std::thread::spawn(move || std::io::copy(&mut client, &mut server));
+            thread::spawn(move || std::io::copy(&mut client, &mut server));
         }
     });
     url
@@ -79,6 +81,7 @@ fn cutting_proxy(node: &Node, bytes: u64) -> String {
 
 #[test]
 fn a_later_run_copies_only_what_is_new_and_an_interrupted_one_spoils_nothing() {
+    let _world = virtual_time();
     let node = Node::alone();
     let folder = TempDir::new().unwrap();
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
@@ -143,6 +146,7 @@ fn a_later_run_copies_only_what_is_new_and_an_interrupted_one_spoils_nothing() {
 
 #[test]
 fn damage_in_a_backup_is_reported_by_a_restore_and_repaired_by_verify() {
+    let _world = virtual_time();
     let node = Node::alone();
     let folder = TempDir::new().unwrap();
     let [dir, damaged, repaired] =
@@ -298,6 +302,7 @@ fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
 
 #[test]
 fn a_backup_of_an_older_format_is_refused_and_nothing_is_written() {
+    let _world = virtual_time();
     let node = Node::alone();
     let folder = TempDir::new().unwrap();
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
@@ -320,6 +325,7 @@ fn a_backup_of_an_older_format_is_refused_and_nothing_is_written() {
 
 #[test]
 fn one_backup_brings_back_a_whole_network_unless_it_is_local() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[0, 10_000_000]);
     let folder = TempDir::new().unwrap();
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
@@ -355,6 +361,7 @@ fn one_backup_brings_back_a_whole_network_unless_it_is_local() {
 
 #[test]
 fn a_run_that_lacks_contents_keeps_the_backup_before_it() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let folder = TempDir::new().unwrap();
     let [dir, latest, earlier] =

@@ -3,6 +3,7 @@
 use gossip_cdn_cluster::{Network, Node, eventually, noise};
 
 use crate::access::closed::run;
+use crate::virtual_time;
 
 /// Bytes that shrink to about half.
 pub(crate) fn text(length: usize, seed: u64) -> Vec<u8> {
@@ -18,6 +19,7 @@ fn stored(node: &Node) -> u64 {
 
 #[test]
 fn a_compressed_file_has_its_plain_bytes_and_digests_at_every_node() {
+    let _world = virtual_time();
     let network = Network::placed(1, &[1 << 50, 1 << 30, 1 << 18]);
     let folder = tempfile::tempdir().unwrap();
     let download = folder.path().join("download");
@@ -53,6 +55,7 @@ fn a_compressed_file_has_its_plain_bytes_and_digests_at_every_node() {
 
 #[test]
 fn a_compressed_object_of_a_strong_bucket_reaches_all_nodes_even_if_it_becomes_tiny() {
+    let _world = virtual_time();
     let network = Network::voting(3);
     run(&network.nodes[0], &["bucket", "make", "logs"]);
     for body in [vec![0; 1 << 20], text(1 << 20, 1)] {
@@ -67,6 +70,7 @@ fn a_compressed_object_of_a_strong_bucket_reaches_all_nodes_even_if_it_becomes_t
 
 #[test]
 fn small_files_random_files_releases_and_buckets_without_compression_stay_plain() {
+    let _world = virtual_time();
     let node = Node::alone();
     for bucket in ["logs", "plain"] {
         run(&node, &["bucket", "make", bucket]);

@@ -4,7 +4,9 @@
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise};
+use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise, output_of};
+
+use crate::virtual_time;
 
 /// Size of a block that is kept in a file, not in the database. It has many groups of 16 KiB.
 const LARGE: usize = 3 << 20;
@@ -67,6 +69,7 @@ pub(super) fn all_hold(nodes: &[Node], blocks: u64) -> bool {
 
 #[test]
 fn damage_to_a_large_and_a_small_block_reaches_no_reader_and_is_repaired_from_another_node() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     let large = noise(LARGE, 1);
     let small = noise(3000, 2);
@@ -130,6 +133,7 @@ fn damage_to_a_large_and_a_small_block_reaches_no_reader_and_is_repaired_from_an
 
 #[test]
 fn a_damaged_block_that_nobody_else_has_is_missing_until_somebody_brings_it() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let bytes = noise(LARGE, 3);
     let path = node.upload("large.bin", &bytes);
@@ -162,6 +166,7 @@ fn a_damaged_block_that_nobody_else_has_is_missing_until_somebody_brings_it() {
 
 #[test]
 fn block_files_that_vanish_are_fetched_again_without_a_reader() {
+    let _world = virtual_time();
     let mut network = Network::of(2);
     let bytes = noise(LARGE, 6);
     network.nodes[0].upload("large.bin", &bytes);
@@ -183,6 +188,7 @@ fn block_files_that_vanish_are_fetched_again_without_a_reader() {
 
 #[test]
 fn a_single_node_starts_without_its_block_folder_and_takes_it_back() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let bytes = noise(LARGE, 7);
     let folder = node.data.join("blocks");
@@ -209,6 +215,7 @@ fn a_single_node_starts_without_its_block_folder_and_takes_it_back() {
 
 #[test]
 fn a_flipped_bit_in_the_log_is_corrected_before_another_node_catches_up_from_it() {
+    let _world = virtual_time();
     let mut network = Network::of(3);
     eventually("all vote", || {
         network.nodes.iter().all(|node| {
@@ -256,15 +263,16 @@ fn a_flipped_bit_in_the_log_is_corrected_before_another_node_catches_up_from_it(
         });
     }
     assert!(damage(&network.nodes[1], "corrected_bits") > 0);
-    let doctor = node_command()
-        .args(["doctor", "--node", &network.nodes[1].server.url])
-        .output()
-        .unwrap();
+    let doctor = output_of(
+        node_command().args(["doctor", "--node", &network.nodes[1].server.url]),
+        &[],
+    );
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("flipped bits were corrected"));
 }
 
 #[test]
 fn a_damaged_index_of_keys_is_rebuilt_at_the_start() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     assert_eq!(node.put("/-/buckets/app", b"").status / 100, 2);
     assert_eq!(node.put("/app/listed-key", b"a").status, 201);
@@ -275,19 +283,19 @@ fn a_damaged_index_of_keys_is_rebuilt_at_the_start() {
     eventually("the key is listed", || {
         node.get("/app/").text().contains("listed-key")
     });
-    let doctor = node_command()
-        .args(["doctor", "--node", &node.server.url])
-        .output()
-        .unwrap();
+    let doctor = output_of(
+        node_command().args(["doctor", "--node", &node.server.url]),
+        &[],
+    );
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("rebuilt"));
 }
 
 /// Runs the command line's `scrub` at a node. Returns its exit code and its output.
 fn scrub(node: &Node) -> (Option<i32>, serde_json::Value) {
-    let output = node_command()
-        .args(["scrub", "--json", "--node", &node.server.url])
-        .output()
-        .unwrap();
+    let output = output_of(
+        node_command().args(["scrub", "--json", "--node", &node.server.url]),
+        &[],
+    );
     (
         output.status.code(),
         serde_json::from_slice(&output.stdout).unwrap(),
@@ -296,6 +304,7 @@ fn scrub(node: &Node) -> (Option<i32>, serde_json::Value) {
 
 #[test]
 fn a_scrub_reads_everything_once_finds_what_rotted_behind_the_nodes_back_and_has_it_replaced() {
+    let _world = virtual_time();
     let network = Network::of(2);
     let large = noise(LARGE, 4);
     let small = noise(3000, 5);
@@ -335,6 +344,7 @@ fn a_scrub_reads_everything_once_finds_what_rotted_behind_the_nodes_back_and_has
 
 #[test]
 fn a_scrub_that_was_interrupted_goes_on_where_it_was() {
+    let _world = virtual_time();
     let mut node = Node::start(&["--no-bootstrap", "--rate", "scrub=1KiB"]);
     // The scrub pauses after its first block to keep its pace, whichever block that is.
     for seed in 0..3 {

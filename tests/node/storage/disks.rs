@@ -5,10 +5,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_cluster::peers::{Peers, await_whole};
-use gossip_cdn_cluster::{Node, eventually, node_command, noise, refusal, root_key_variables};
+use gossip_cdn_cluster::{
+    Node, eventually, node_command, noise, output_of, refusal, root_key_variables,
+};
 use tempfile::TempDir;
 
 use crate::commands::cli::{at, run};
+use crate::virtual_time;
 
 const LARGE: usize = 1_200_000;
 
@@ -56,6 +59,7 @@ fn network(peers: &Peers, disks: &[String]) -> (Vec<Node>, Vec<(String, Vec<u8>)
 
 #[test]
 fn a_lost_disk_is_named_by_doctor_rebuilt_from_other_nodes_and_replaced() {
+    let _world = virtual_time();
     let (_parent, disks) = folders::<2>();
     let (nodes, files) = network(&Peers::of(3), &disks);
     assert!(
@@ -104,6 +108,7 @@ fn a_lost_disk_is_named_by_doctor_rebuilt_from_other_nodes_and_replaced() {
 
 #[test]
 fn a_node_that_has_lost_only_its_data_folder_joins_again_and_fetches_none_of_its_files() {
+    let _world = virtual_time();
     let (_parent, disks) = folders::<2>();
     let (mut nodes, files) = network(&Peers::of(3), &disks);
     nodes[0].lose_disk();
@@ -129,6 +134,7 @@ fn a_node_that_has_lost_only_its_data_folder_joins_again_and_fetches_none_of_its
 
 #[test]
 fn full_disks_with_an_empty_data_folder_found_no_network() {
+    let _world = virtual_time();
     let (_parent, disks) = folders::<1>();
     let (mut nodes, _) = network(&Peers::of(3), &disks);
     nodes.iter_mut().for_each(Node::lose_disk);
@@ -202,6 +208,7 @@ fn a_wrong_disk_in_the_settings_is_refused_before_anything_is_created() {
 
 #[test]
 fn a_backup_is_restored_onto_several_disks() {
+    let _world = virtual_time();
     let (parent, disks) = folders::<3>();
     let node = Node::start(&["--no-bootstrap", "--disk", &disks[0]]);
     let files = Vec::from_iter(
@@ -212,12 +219,12 @@ fn a_backup_is_restored_onto_several_disks() {
     let [backup, data] =
         ["backup", "data"].map(|name| parent.path().join(name).display().to_string());
     run(at(&node), &["backup", &backup]).expect(0);
-    let restored = node_command()
-        .args([
+    let restored = output_of(
+        node_command().args([
             "restore", &backup, "--data", &data, "--disk", &disks[1], "--disk", &disks[2],
-        ])
-        .output()
-        .unwrap();
+        ]),
+        &[],
+    );
     assert!(restored.status.success(), "{restored:?}");
     assert!(
         block_files(&data).is_empty() && disks.iter().all(|disk| !block_files(disk).is_empty())

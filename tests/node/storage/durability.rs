@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ureq::http;
 
 use gossip_cdn_cluster::{Network, Node, PATIENCE, eventually, noise};
+use gossip_cdn_world::thread;
+use gossip_cdn_world::time::Instant;
+
+use crate::virtual_time;
 
 /// Uploads without panicking if the node dies. Returns the link's path if the upload was
 /// acknowledged.
@@ -33,7 +37,7 @@ fn a_node_killed_in_the_middle_of_500_writes_has_every_acknowledged_one() {
     let url = network.nodes[0].server.url.clone();
     let next = AtomicUsize::new(0);
     let acknowledged = Mutex::new(BTreeMap::new());
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
                 loop {
@@ -133,7 +137,7 @@ fn a_node_killed_in_the_middle_of_messages_has_every_acknowledged_one_once() {
                 .is_some_and(|voters| voters.len() == 1)
         });
         let said = Mutex::new(BTreeMap::new());
-        std::thread::scope(|scope| {
+        thread::scope(|scope| {
             for client in 0..8 {
                 let said = &said;
                 let url = &url;
@@ -183,6 +187,7 @@ fn a_node_killed_in_the_middle_of_messages_has_every_acknowledged_one_once() {
 
 #[test]
 fn a_node_that_is_stopped_and_started_goes_on_where_it_was() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let id = node.id().to_owned();
     let small = node.upload("small.txt", b"small");
@@ -201,6 +206,7 @@ fn a_node_that_is_stopped_and_started_goes_on_where_it_was() {
 
 #[test]
 fn a_node_put_back_from_a_backup_takes_a_new_key_and_keeps_its_blobs() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let path = node.upload("a.txt", b"a");
     assert!(node.server.terminate().success());
@@ -212,11 +218,12 @@ fn a_node_put_back_from_a_backup_takes_a_new_key_and_keeps_its_blobs() {
 
 #[test]
 fn a_node_stops_though_a_write_waits_for_copies_that_nobody_will_make() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let url = node.server.url.clone();
     let send = |method: &'static str, path: &'static str| {
         let url = format!("{url}{path}");
-        std::thread::spawn(move || {
+        thread::spawn(move || {
             gossip_cdn_cluster::send(method, &url, &[("accept", "application/json")], Some(b"x"))
         })
     };

@@ -4,6 +4,7 @@ use gossip_cdn_cluster::{Node, ROOT, eventually};
 
 use crate::commands::cli::{Going, at, command};
 use crate::sites::folder::{Folder, admin, visit};
+use crate::virtual_time;
 
 const NO_ROOM: [&str; 2] = ["--reserve", "500TiB"];
 
@@ -26,6 +27,7 @@ fn restart(node: &mut Node, flags: &[&str]) {
 
 #[test]
 fn a_full_node_refuses_what_has_become_private_and_serves_what_is_still_public() {
+    let _world = virtual_time();
     let [node, _other, mut full] = three_voters();
     for path in ["/web/a", "/open/a", "/open/b"] {
         node.write(path, b"bytes");
@@ -78,6 +80,7 @@ fn a_full_node_refuses_what_has_become_private_and_serves_what_is_still_public()
 
 #[test]
 fn a_full_node_does_not_serve_a_site_without_its_new_password() {
+    let _world = virtual_time();
     let [node, _other, mut full] = three_voters();
     let folder = Folder::with(&[("index.html", "page")]);
     folder.publish(&node, &[]).expect(0);

@@ -5,11 +5,14 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gossip_cdn_cluster::{Node, ROOT, Start, eventually, noise, root_key_variables};
+use gossip_cdn_world::thread;
+use gossip_cdn_world::time::wall_time;
 use tempfile::TempDir;
 
 use super::backup::{back_up, restore};
 use crate::access::shared_links::share_blob;
 use crate::commands::cli::{at, run};
+use crate::virtual_time;
 
 /// What users have got from a network before its backup.
 struct Promises {
@@ -55,7 +58,7 @@ impl Promises {
         };
         let written = AtomicU64::new(0);
         let has_ended = AtomicBool::new(false);
-        let (before, ended) = std::thread::scope(|scope| {
+        let (before, ended) = thread::scope(|scope| {
             scope.spawn(|| {
                 for number in (0..1000).take_while(|_| !has_ended.load(Ordering::SeqCst)) {
                     for (path, bytes) in [
@@ -122,14 +125,8 @@ fn put_if(
     path: &str,
     condition: (&str, &str),
 ) -> gossip_cdn_cluster::Answer {
-    static WRITES: AtomicU64 = AtomicU64::new(0);
-    node.ask_with(
-        key,
-        "PUT",
-        path,
-        &[condition],
-        Some(&WRITES.fetch_add(1, Ordering::Relaxed).to_be_bytes()),
-    )
+    let body = format!("{:?}", wall_time());
+    node.ask_with(key, "PUT", path, &[condition], Some(body.as_bytes()))
 }
 
 /// Kills a node, and replaces its data folder by a restored one.
@@ -158,6 +155,7 @@ fn is_forgotten(node: &Node, id: &str) -> bool {
 
 #[test]
 fn a_single_node_is_restored_with_its_files_keys_links_and_conditional_writes() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let folder = TempDir::new().unwrap();
     let mut promises = Promises::of(&[&node]);
@@ -198,6 +196,7 @@ fn a_single_node_is_restored_with_its_files_keys_links_and_conditional_writes() 
 
 #[test]
 fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_since() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed", "--public-blobs"]);
     let backup = TempDir::new().unwrap();
     let second = founder.add_member(&[]);
@@ -246,6 +245,7 @@ fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_
 
 #[test]
 fn all_three_nodes_are_restored_and_one_recovery_brings_the_network_back() {
+    let _world = virtual_time();
     let founder = Node::locked();
     let folder = TempDir::new().unwrap();
     let [second, third] = [(); 2].map(|()| founder.add_peer());
@@ -289,6 +289,7 @@ fn all_three_nodes_are_restored_and_one_recovery_brings_the_network_back() {
 
 #[test]
 fn a_node_that_was_alone_at_its_backup_joins_its_grown_network_even_after_a_write() {
+    let _world = virtual_time();
     let founder = Node::locked();
     let folder = TempDir::new().unwrap();
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
@@ -325,6 +326,7 @@ fn a_node_that_was_alone_at_its_backup_joins_its_grown_network_even_after_a_writ
 
 #[test]
 fn a_founder_that_was_alone_at_its_backup_rejoins_at_a_peer_and_accepts_no_revoked_key_meanwhile() {
+    let _world = virtual_time();
     let mut founder = Node::locked();
     let folder = TempDir::new().unwrap();
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));

@@ -11,6 +11,7 @@ use super::damage::{block_file, flip, metric};
 use crate::access::closed::{failure, run};
 use crate::commands::cli;
 use crate::replication::health::listed;
+use crate::virtual_time;
 
 const SPACE: u64 = 256 << 20;
 
@@ -99,6 +100,7 @@ pub(super) fn empty_caches(network: &mut Network, bytes: &[u8]) {
 
 #[test]
 fn files_are_converted_from_copies_to_one_code_to_another_and_back() {
+    let _world = virtual_time();
     let network = Network::placed(2, &[SPACE; 4]);
     let first = &network.nodes[0];
     let bodies = [noise(1_200_000, 1), text(900_000, 3), noise(100_000, 5)];
@@ -134,6 +136,7 @@ fn files_are_converted_from_copies_to_one_code_to_another_and_back() {
 
 #[test]
 fn a_code_that_the_nodes_cannot_hold_is_refused() {
+    let _world = virtual_time();
     let (network, _) = coded_network();
     let node = &network.nodes[0];
     for (setting, why) in [
@@ -162,6 +165,7 @@ fn a_code_that_the_nodes_cannot_hold_is_refused() {
 
 #[test]
 fn a_block_has_whole_copies_for_as_long_as_a_release_names_it() {
+    let _world = virtual_time();
     let (network, bytes) = coded_network();
     network.nodes[0].put("/app/-/files/video", &bytes);
     await_pieces(&network.nodes, 0, 2);
@@ -172,6 +176,7 @@ fn a_block_has_whole_copies_for_as_long_as_a_release_names_it() {
 
 #[test]
 fn a_file_is_read_without_one_node_and_listed_as_lost_without_two() {
+    let _world = virtual_time();
     let (mut network, bytes) = coded_network();
     empty_caches(&mut network, &bytes);
     network.nodes.pop();
@@ -204,6 +209,7 @@ fn a_file_is_read_without_one_node_and_listed_as_lost_without_two() {
 
 #[test]
 fn a_rotten_shard_changes_no_answer_and_is_rebuilt() {
+    let _world = virtual_time();
     let (mut network, bytes) = coded_network();
     empty_caches(&mut network, &bytes);
     let files = Vec::from_iter(network.nodes.iter().map(block_file));
@@ -229,6 +235,7 @@ fn a_rotten_shard_changes_no_answer_and_is_rebuilt() {
 
 #[test]
 fn a_drained_node_passes_its_shard_on_and_that_of_a_lost_node_is_rebuilt() {
+    let _world = virtual_time();
     let (mut network, bytes) = coded_network();
     empty_caches(&mut network, &bytes);
     let all_computed = |network: &Network| network.nodes.iter().map(computed).sum::<u64>();
@@ -263,6 +270,7 @@ fn a_drained_node_passes_its_shard_on_and_that_of_a_lost_node_is_rebuilt() {
 
 #[test]
 fn the_backup_of_one_node_has_whole_files() {
+    let _world = virtual_time();
     let (mut network, bytes) = coded_network();
     empty_caches(&mut network, &bytes);
     let folder = tempfile::tempdir().unwrap();

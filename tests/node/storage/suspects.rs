@@ -6,6 +6,7 @@ use gossip_cdn_cluster::{Network, Node, eventually, noise};
 use super::damage::{all_hold, block_file, damage, flip};
 use super::shards::{await_pieces, coded_network_with, empty_caches};
 use crate::commands::cli;
+use crate::virtual_time;
 
 const SIZE: usize = 6 << 20;
 
@@ -39,6 +40,7 @@ fn await_repair(nodes: &[Node]) {
 
 #[test]
 fn a_file_whose_shards_are_damaged_in_different_stripes_is_read_and_repaired() {
+    let _world = virtual_time();
     for (size, offsets) in [
         (SIZE, &[100_000, 2_900_000][..]),
         (500_000, &[10, 100_000, 200_000]),
@@ -59,6 +61,7 @@ fn a_file_whose_shards_are_damaged_in_different_stripes_is_read_and_repaired() {
 
 #[test]
 fn a_file_whose_copies_are_damaged_in_different_groups_is_repaired_whether_it_is_read_or_not() {
+    let _world = virtual_time();
     for (size, is_read) in [(2_500_000, true), (2_500_000, false), (500_000, true)] {
         let network = Network::of(2);
         let bytes = noise(size, 1);
@@ -83,6 +86,7 @@ fn a_file_whose_copies_are_damaged_in_different_groups_is_repaired_whether_it_is
 
 #[test]
 fn a_single_node_serves_a_file_whose_tree_is_damaged_and_computes_the_tree_again() {
+    let _world = virtual_time();
     let node = Node::alone();
     let bytes = noise(SIZE, 1);
     let path = node.upload("file", &bytes);
@@ -96,6 +100,7 @@ fn a_single_node_serves_a_file_whose_tree_is_damaged_and_computes_the_tree_again
 
 #[test]
 fn the_only_copy_of_a_file_serves_every_good_group_and_is_not_called_lost() {
+    let _world = virtual_time();
     let mut node = Node::alone();
     let bytes = noise(SIZE, 1);
     let path = node.upload("file", &bytes);
@@ -140,6 +145,7 @@ fn the_only_copy_of_a_file_serves_every_good_group_and_is_not_called_lost() {
 
 #[test]
 fn the_command_line_names_the_damage_and_repairs_it_with_an_unchanged_file() {
+    let _world = virtual_time();
     let node = Node::alone();
     let folder = tempfile::tempdir().unwrap();
     let bytes = noise(500_000, 1);
