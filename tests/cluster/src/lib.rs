@@ -43,6 +43,7 @@ pub use self::network::{Network, alive, bootstrap};
 pub use self::node::{Node, Start};
 pub use self::server::Server;
 pub use self::sites::site_in_front_of;
+pub use self::transport::agent;
 
 /// How long anything may take before a test gives up: ten times what it takes on a slow machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);

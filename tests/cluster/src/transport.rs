@@ -14,7 +14,7 @@ use ureq::{Agent, Error, Timeout};
 
 /// Returns a client for one request, which gives up after `timeout`. It follows no redirect, and
 /// takes no status for an error.
-pub(crate) fn agent(timeout: Duration) -> Agent {
+pub fn agent(timeout: Duration) -> Agent {
     let config = Agent::config_builder()
         .http_status_as_error(false)
         .max_redirects(0)

@@ -270,6 +270,7 @@ fn an_expulsion_ends_all_issued_keys_and_the_links_that_the_expelled_node_has_si
 
 #[test]
 fn a_key_by_plain_http_from_a_public_address_needs_a_flag() {
+    let _world = virtual_time();
     let [mut node] = network();
     let key = node.issue(&["read"]);
     let list = |node: &Node, way| node.ask_with(&key, "GET", "/blobs", &[("forwarded", way)], None);

@@ -12,6 +12,7 @@ use gossip_cdn_cluster::{
 use super::closed;
 use super::locking::with_root_key;
 use crate::commands::cli::{at, run, run_with};
+use crate::virtual_time;
 
 /// Waits until the node gives this reason for not being ready, and checks that it serves nothing.
 pub(crate) fn assert_serves_nothing(node: &Node, reason: &str) {
@@ -32,6 +33,7 @@ pub(crate) fn assert_serves_nothing(node: &Node, reason: &str) {
 
 #[test]
 fn equal_nodes_wait_for_each_other_and_an_emptied_one_comes_back_without_a_command() {
+    let _world = virtual_time();
     let peers = Peers::of(3);
     let mut nodes = vec![peers.start(2), peers.start(0)];
     assert_serves_nothing(
@@ -75,6 +77,7 @@ fn equal_nodes_wait_for_each_other_and_an_emptied_one_comes_back_without_a_comma
 
 #[test]
 fn a_single_server_grows_with_the_settings_that_it_prints() {
+    let _world = virtual_time();
     let mut first = Node::start_with(Start {
         listen: free_address(),
         variables: root_key_variables(ROOT),
@@ -120,6 +123,7 @@ fn a_single_server_grows_with_the_settings_that_it_prints() {
 
 #[test]
 fn the_root_key_adds_no_node_and_changes_no_placement() {
+    let _world = virtual_time();
     let node = Node::locked();
     let folder = tempfile::tempdir().unwrap();
     let other = node.add_peer();
@@ -189,6 +193,7 @@ fn the_root_key_adds_no_node_and_changes_no_placement() {
 
 #[test]
 fn the_later_of_two_networks_with_one_secret_stops_for_good_and_keeps_its_data() {
+    let _world = virtual_time();
     let secret = new_secret();
     let variables = [
         root_key_variables(ROOT),
@@ -228,6 +233,7 @@ fn the_later_of_two_networks_with_one_secret_stops_for_good_and_keeps_its_data()
 
 #[test]
 fn a_node_with_a_damaged_database_repairs_itself_but_not_twice_in_a_day() {
+    let _world = virtual_time();
     let peers = Peers::of(3);
     let mut nodes = peers.start_all();
     let large = noise(2 << 20, 1);

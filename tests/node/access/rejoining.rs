@@ -39,6 +39,7 @@ fn a_node_is_not_drained_while_only_its_folder_has_the_secret() {
 #[test]
 fn a_founder_without_peers_that_lost_its_disk_is_diagnosed_on_both_sides_and_rejoins_with_the_secret()
  {
+    let _world = virtual_time();
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut founder = Node::start_with(Start {
         flags: vec!["--closed".into()],
@@ -80,6 +81,7 @@ fn a_founder_without_peers_that_lost_its_disk_is_diagnosed_on_both_sides_and_rej
 
 #[test]
 fn a_node_whose_invitation_is_used_up_or_leads_nowhere_is_told_to_get_a_new_one() {
+    let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let mut node = founder.add_member(&[]);
     node.lose_disk();

@@ -7,9 +7,11 @@ use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Node, ROOT, alive, eventually, send, send_raw};
 
 use super::origin::{FRESH, NAME, Origin, Seen, get, get_with, how, purge, try_ask};
+use crate::virtual_time;
 
 #[test]
 fn a_client_cannot_make_a_node_call_another_address() {
+    let _world = virtual_time();
     let other = Origin::start(|_, wire| wire.respond(200, "", "internal"));
     let location = format!("location: {}/", other.url);
     let origin = Origin::start(move |_, wire| wire.respond(302, &location, ""));
@@ -42,6 +44,7 @@ fn a_client_cannot_make_a_node_call_another_address() {
 
 #[test]
 fn a_header_outside_the_key_does_not_poison_an_entry() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| match seen.header("oops").as_str() {
         "" => wire.respond(
             200,
@@ -106,6 +109,7 @@ fn a_header_outside_the_key_does_not_poison_an_entry() {
 
 #[test]
 fn a_body_is_framed_again_and_headers_of_the_connection_stay_behind() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| {
         wire.respond(200, "connection: mine|mine: 1|keep-alive: timeout=1", "")
     });
@@ -141,6 +145,7 @@ fn a_body_is_framed_again_and_headers_of_the_connection_stay_behind() {
 
 #[test]
 fn nobody_gets_anothers_page_and_no_secret_is_stored_or_passed_on() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| match seen.path.as_str() {
         "/login" => wire.respond(
             200,
@@ -196,6 +201,7 @@ fn basic(pair: &str) -> String {
 
 #[test]
 fn the_root_secret_is_not_passed_on_in_any_form() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
     let node = origin.behind(Node::locked());
     let (_, secret) = ROOT.split_once(':').unwrap();
@@ -222,6 +228,7 @@ fn the_root_secret_is_not_passed_on_in_any_form() {
 
 #[test]
 fn an_applications_user_may_have_the_root_keys_name_and_locks_nobody_out() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
     let node = origin.behind(Node::locked_with(&["--failed-logins", "2"]));
     let status = |pair: &str| get_with(&node, "/", &[("authorization", &basic(pair))]).status;
@@ -236,6 +243,7 @@ fn an_applications_user_may_have_the_root_keys_name_and_locks_nobody_out() {
 
 #[test]
 fn a_login_that_is_bound_to_a_connection_serves_no_other_request() {
+    let _world = virtual_time();
     let origin = Origin::start(|first, wire| {
         let mut user = String::new();
         let mut next = Some(first.clone());
@@ -274,6 +282,7 @@ fn a_login_that_is_bound_to_a_connection_serves_no_other_request() {
 
 #[test]
 fn a_stranger_cannot_purge_and_a_url_has_few_variants() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, &format!("{FRESH}|vary: kind"), ""));
     let node = origin.behind(Node::locked());
     let is_hit = |kind: usize| how(&get_with(&node, "/a", &[("kind", &kind.to_string())])) == "hit";
@@ -311,6 +320,7 @@ fn a_stranger_cannot_purge_and_a_url_has_few_variants() {
 
 #[test]
 fn a_guest_is_no_home_and_its_purges_are_its_own() {
+    let _world = virtual_time();
     let (origin, version) = Origin::with_versions();
     let founder = origin.behind(Node::locked());
     let invitation = founder.as_admin("POST", "/-/invitations?owner=ada").json();
@@ -338,6 +348,7 @@ fn a_guest_is_no_home_and_its_purges_are_its_own() {
 
 #[test]
 fn a_target_beyond_16_kib_gets_414_under_every_name_and_reaches_no_origin() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, FRESH, "page"));
     let node = origin.node();
     for host in [NAME, "localhost", "bucket.localhost"] {
@@ -364,6 +375,7 @@ fn a_target_beyond_16_kib_gets_414_under_every_name_and_reaches_no_origin() {
 
 #[test]
 fn no_kind_of_key_is_passed_on_with_or_without_its_id() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
     let node = origin.behind(Node::locked());
     let setup = br#"{"keys": {"shop": {"secret": "a-given-secret", "may": ["read"]}}}"#;

@@ -2,12 +2,14 @@
 //! a node waits for a silent origin.
 
 use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, PATIENCE, eventually, noise};
+use gossip_cdn_world::net::TcpStream;
 
 use super::origin::{FRESH, MIB, NAME, Origin, Step, Wire, get_with};
+use crate::virtual_time;
 
 fn request(node: &Node, path: &str, headers: &str) -> TcpStream {
     let mut client = TcpStream::connect(node.server.authority()).unwrap();
@@ -36,6 +38,7 @@ fn ping_until_closed(wire: &mut Wire, ping: &str) {
 
 #[test]
 fn a_stream_ends_at_the_origin_when_its_last_reader_leaves_even_if_it_is_silent() {
+    let _world = virtual_time();
     let (closed, counted) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         if !seen.path.contains("headless") {
@@ -98,6 +101,7 @@ fn a_stream_ends_at_the_origin_when_its_last_reader_leaves_even_if_it_is_silent(
 
 #[test]
 fn the_fetch_of_a_missing_slice_ends_when_its_reader_leaves() {
+    let _world = virtual_time();
     let (closed, counted) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         if seen.header("if-range").is_empty() {
@@ -134,6 +138,7 @@ fn a_client_that_closes_only_its_own_direction_gets_a_stored_page() {
 
 #[test]
 fn bytes_after_a_request_do_not_hide_that_its_client_has_left() {
+    let _world = virtual_time();
     let (closed, counted) = Step::pair();
     let origin = Origin::start(move |_, wire| {
         ping_until_closed(wire, "");

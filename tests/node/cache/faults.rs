@@ -3,9 +3,11 @@
 use gossip_cdn_cluster::{Node, noise};
 
 use super::origin::{FRESH, MIB, Origin, Step, get, how, try_ask};
+use crate::virtual_time;
 
 #[test]
 fn a_stale_response_replaces_an_error_if_the_origin_has_allowed_that() {
+    let _world = virtual_time();
     let (step, reached) = Step::pair();
     let origin = Origin::start(move |seen, wire| match reached.get() {
         0 => wire.respond(
@@ -44,6 +46,7 @@ fn a_stale_response_replaces_an_error_if_the_origin_has_allowed_that() {
 
 #[test]
 fn a_body_that_is_cut_off_is_neither_stored_nor_taken_for_whole() {
+    let _world = virtual_time();
     let (step, reached) = Step::pair();
     let origin = Origin::start(
         move |seen, wire| match (reached.get(), seen.path.as_str()) {
@@ -69,6 +72,7 @@ fn a_body_that_is_cut_off_is_neither_stored_nor_taken_for_whole() {
 
 #[test]
 fn entries_survive_a_kill_and_damaged_ones_are_fetched_again() {
+    let _world = virtual_time();
     let size = |path: &str| if path == "/0" { 2 * MIB } else { 1000 };
     let origin = Origin::start(move |seen, wire| {
         wire.file(seen, FRESH, "\"1\"", &noise(size(&seen.path), 1))
@@ -97,6 +101,7 @@ fn entries_survive_a_kill_and_damaged_ones_are_fetched_again() {
 
 #[test]
 fn the_cache_stays_within_the_space_and_makes_way_for_uploads() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.file(
             seen,

@@ -9,9 +9,11 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::origin::{FRESH, NAME, Origin, Seen, Step, get, node_with, purge, try_ask};
+use crate::virtual_time;
 
 #[test]
 fn the_origin_gets_the_public_host_whose_port_is_in_the_key_and_a_purge_covers_all_ports() {
+    let _world = virtual_time();
     let (version, shown) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         wire.respond(
@@ -58,6 +60,7 @@ fn the_origin_gets_the_public_host_whose_port_is_in_the_key_and_a_purge_covers_a
 
 #[test]
 fn a_mirror_gets_its_own_name() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.respond(
             200,
@@ -75,6 +78,7 @@ fn a_mirror_gets_its_own_name() {
 
 #[test]
 fn overrides_pass_unless_the_response_may_be_stored_and_a_claimed_address_never_does() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
     let node = origin.node();
     let overrides = ["x-http-method-override", "x-original-url"];
@@ -195,6 +199,7 @@ fn the_public_name_is_sent_in_tls_and_the_certificate_may_be_for_it_or_for_the_n
 /// on by default.
 #[test]
 fn a_redirect_to_the_public_name_with_the_origins_port_becomes_relative() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         let port = wire.0.local_addr().unwrap().port();
         wire.respond(

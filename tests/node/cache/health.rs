@@ -1,13 +1,14 @@
 //! Tests the health of origins, their backups, and which requests go through a home.
 
-use std::net::TcpListener;
-use std::thread;
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, alive, eventually, send};
+use gossip_cdn_world::net::TcpListener;
+use gossip_cdn_world::thread;
 
 use super::origin::{FRESH, NAME, Origin, Step, get, how, network_with, node_with};
 use crate::sites::folder::admin;
+use crate::virtual_time;
 
 fn with_backup(first: &str, backup: &Origin) -> String {
     backup
@@ -24,6 +25,7 @@ fn down(node: &Node) -> usize {
 
 #[test]
 fn a_backup_gets_the_reads_and_the_writes_while_the_first_server_refuses_connections() {
+    let _world = virtual_time();
     let backup = Origin::start(|seen, wire| wire.respond(200, "", &seen.body));
     let node = node_with(&with_backup("http://127.0.0.1:9", &backup));
     assert_eq!(
@@ -50,6 +52,7 @@ fn a_backup_gets_the_reads_and_the_writes_while_the_first_server_refuses_connect
 
 #[test]
 fn a_read_moves_on_from_a_server_that_hangs_and_a_write_is_not_repeated() {
+    let _world = virtual_time();
     let hanging = TcpListener::bind("127.0.0.1:0").unwrap();
     let backup = Origin::start(|_, wire| wire.respond(200, "", "backup"));
     let node = node_with(&format!(
@@ -76,6 +79,7 @@ fn a_read_moves_on_from_a_server_that_hangs_and_a_write_is_not_repeated() {
 
 #[test]
 fn a_slow_url_and_an_error_do_not_mark_a_server_down() {
+    let _world = virtual_time();
     let (release, released) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         released.wait_for(usize::from(seen.path == "/slow"));
@@ -94,6 +98,7 @@ fn a_slow_url_and_an_error_do_not_mark_a_server_down() {
 
 #[test]
 fn every_node_says_that_a_response_is_stale_during_an_outage() {
+    let _world = virtual_time();
     let origin =
         Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=1|etag: \"1\"", "page"));
     let nodes = origin.network();
@@ -126,6 +131,7 @@ fn origin_requests(node: &Node) -> u64 {
 
 #[test]
 fn pages_that_cannot_be_shared_go_straight_to_the_origin_after_the_first() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.respond(
             200,
@@ -152,6 +158,7 @@ fn pages_that_cannot_be_shared_go_straight_to_the_origin_after_the_first() {
 
 #[test]
 fn only_the_nodes_of_the_shield_zone_fetch_what_is_shared() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, FRESH, "page"));
     let far = Node::locked_with(&["--zone", "far"]);
     let near = far.add_member(&["--zone", "near"]);
@@ -182,6 +189,7 @@ fn only_the_nodes_of_the_shield_zone_fetch_what_is_shared() {
 
 #[test]
 fn a_request_on_which_the_origin_closes_its_connection_reaches_it_at_most_twice() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, _| {});
     let nodes = network_with(&origin.site());
     for (number, node) in (1..=6).zip(nodes.iter().cycle()) {

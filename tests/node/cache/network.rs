@@ -1,12 +1,13 @@
 //! Tests that several nodes are one cache, and that concurrent requests share a fetch.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
-use std::thread::scope;
 
 use gossip_cdn_cluster::{Node, PATIENCE, eventually, noise, send};
+use gossip_cdn_world::net::TcpStream;
+use gossip_cdn_world::thread::scope;
 
 use super::origin::{FRESH, MIB, NAME, Origin, Step, get, get_with, try_ask};
+use crate::virtual_time;
 
 /// Sends a request, and reads the headers and the first byte of the response.
 fn begin(node: &Node, path: &str) -> BufReader<TcpStream> {
@@ -27,6 +28,7 @@ fn begin(node: &Node, path: &str) -> BufReader<TcpStream> {
 
 #[test]
 fn clients_of_all_nodes_follow_one_fetch_while_it_arrives_even_if_the_first_leaves() {
+    let _world = virtual_time();
     let (step, awaited) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         let body = noise(3 * MIB, 1);
@@ -64,6 +66,7 @@ fn clients_of_all_nodes_follow_one_fetch_while_it_arrives_even_if_the_first_leav
 
 #[test]
 fn those_who_wait_for_a_private_page_go_on_together_and_get_their_own() {
+    let _world = virtual_time();
     let (arrived, counted) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         // No second response leaves before all requests have arrived, so none can have waited for
@@ -88,6 +91,7 @@ fn those_who_wait_for_a_private_page_go_on_together_and_get_their_own() {
 
 #[test]
 fn each_variant_is_fetched_once() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.respond(
             200,
@@ -110,6 +114,7 @@ fn each_variant_is_fetched_once() {
 
 #[test]
 fn a_home_that_hangs_dies_or_lacks_the_origin_is_passed_over() {
+    let _world = virtual_time();
     let (origin, _) = Origin::with_versions();
     let mut nodes = origin.network();
     let all_answered = |node: &Node, folder: &str| {
@@ -127,6 +132,7 @@ fn a_home_that_hangs_dies_or_lacks_the_origin_is_passed_over() {
 
 #[test]
 fn a_write_drops_its_url_here_and_at_the_home_and_voids_a_running_fetch() {
+    let _world = virtual_time();
     let (version, shown) = Step::pair();
     let (step, awaited) = Step::pair();
     let origin = Origin::start(move |seen, wire| {

@@ -1,11 +1,12 @@
 //! A web server whose responses a test writes by hand, and nodes in front of it.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use gossip_cdn_cluster::{Answer, Node, alive, eventually, site_in_front_of, try_send};
+use gossip_cdn_world::net::{TcpListener, TcpStream};
+use gossip_cdn_world::thread;
 
 /// The host name of the origin's clients.
 pub const NAME: &str = "www.example.org";
@@ -179,7 +180,7 @@ impl Origin {
         let probes = origin.probes.clone();
         let all = Arc::clone(&origin.seen);
         let is_down = Arc::downgrade(&origin.is_down);
-        std::thread::spawn(move || {
+        thread::spawn(move || {
             for (stream, is_down) in listener
                 .incoming()
                 .map_while(|stream| stream.ok().zip(is_down.upgrade()))
@@ -187,7 +188,7 @@ impl Origin {
                 let all = Arc::clone(&all);
                 let answer = Arc::clone(&answer);
                 let probes = probes.clone();
-                std::thread::spawn(move || {
+                thread::spawn(move || {
                     if let Some(seen) = Seen::read(&stream)
                         .ok()
                         .filter(|_| !is_down.load(Ordering::SeqCst))

@@ -1,11 +1,11 @@
 //! Tests that a purge reaches every node, and that nothing older is served after it.
 
-use std::thread::scope;
-
 use gossip_cdn_cluster::{Node, eventually, send};
+use gossip_cdn_world::thread::scope;
 
 use super::origin::{FRESH, NAME, Origin, Step, get, how, purge};
 use crate::commands::cli::run;
+use crate::virtual_time;
 
 const PAGES: [&str; 4] = ["/a", "/a?b", "/news/1", "/news/2"];
 
@@ -22,6 +22,7 @@ fn versions(nodes: &[Node]) -> String {
 
 #[test]
 fn a_purge_names_a_url_a_prefix_or_a_group_and_makes_no_record() {
+    let _world = virtual_time();
     let (origin, version) = Origin::with_versions();
     let nodes = origin.network();
     let records = || nodes[0].status()["records"].clone();
@@ -59,6 +60,7 @@ fn a_purge_names_a_url_a_prefix_or_a_group_and_makes_no_record() {
 
 #[test]
 fn a_purge_during_a_fetch_covers_its_response() {
+    let _world = virtual_time();
     let (version, shown) = Step::pair();
     let (step, awaited) = Step::pair();
     let origin = Origin::start(move |_, wire| {
@@ -81,6 +83,7 @@ fn a_purge_during_a_fetch_covers_its_response() {
 
 #[test]
 fn a_node_that_was_down_or_hung_learns_of_the_purges_however_many() {
+    let _world = virtual_time();
     let (origin, version) = Origin::with_versions();
     let mut nodes = origin.network();
     for (later, expected) in [(0, "1000"), (300, "2")] {
@@ -108,6 +111,7 @@ fn a_node_that_was_down_or_hung_learns_of_the_purges_however_many() {
 
 #[test]
 fn a_purged_response_is_not_served_when_the_origin_fails_even_after_a_restart() {
+    let _world = virtual_time();
     let (origin, _) = Origin::with_versions();
     let mut node = origin.node();
     PAGES.iter().for_each(|page| drop(get(&node, page)));
@@ -123,6 +127,7 @@ fn a_purged_response_is_not_served_when_the_origin_fails_even_after_a_restart() 
 
 #[test]
 fn only_a_strong_tag_lets_purged_bytes_serve_again_and_an_origin_can_purge_a_group() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| match seen.path.as_str() {
         "/edit" => wire.respond(200, "cache-group-invalidation: \"pages\"", ""),
         path => wire.file(
@@ -151,6 +156,7 @@ fn only_a_strong_tag_lets_purged_bytes_serve_again_and_an_origin_can_purge_a_gro
 
 #[test]
 fn a_304_for_another_version_confirms_nothing() {
+    let _world = virtual_time();
     let (version, shown) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         let headers = format!("{FRESH}|etag: \"{}\"", shown.get());

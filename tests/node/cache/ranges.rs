@@ -1,8 +1,9 @@
 //! Tests that large files are cached by slices, and that no response mixes two versions.
 
-use gossip_cdn_cluster::{Node, noise};
+use gossip_cdn_cluster::{Node, PATIENCE, agent, noise};
 
 use super::origin::{FRESH, MIB, NAME, Origin, Seen, Step, Wire, get, get_with, how, try_ask};
+use crate::virtual_time;
 
 const SIZE: usize = 6 * MIB + 5;
 /// The range with which a node probes the version while the first two slices are arriving.
@@ -26,6 +27,7 @@ fn range(node: &Node, path: &str, start: usize, length: usize) -> Vec<u8> {
 
 #[test]
 fn a_range_fetches_only_its_slices_and_only_once_for_all_nodes() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| wire.file(seen, FRESH, "\"1\"", &noise(SIZE, 1)));
     let file = noise(SIZE, 1);
     let nodes = origin.network();
@@ -51,6 +53,7 @@ fn a_range_fetches_only_its_slices_and_only_once_for_all_nodes() {
 
 #[test]
 fn a_file_that_is_replaced_between_two_slices_is_never_mixed() {
+    let _world = virtual_time();
     let (version, shown) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         let version = shown.get();
@@ -122,15 +125,19 @@ fn serve(seen: &Seen, wire: &mut Wire, tag: &str, file: &[u8]) {
 /// The slices go on arriving as long as the result is kept.
 fn begin_slow_slices(node: &Node) -> [ureq::Body; 2] {
     [0, MIB].map(|start| {
-        let request = ureq::get(node.url("/a"))
+        let request = agent(PATIENCE)
+            .get(node.url("/a"))
             .header("host", NAME)
             .header("range", format!("bytes={start}-{}", start + MIB - 1));
-        request.call().unwrap().into_body()
+        let response = request.call().unwrap();
+        assert_eq!(response.status(), 206);
+        response.into_body()
     })
 }
 
 #[test]
 fn a_download_gets_the_new_version_while_slices_of_the_old_one_are_still_arriving() {
+    let _world = virtual_time();
     let (version, shown) = Step::pair();
     let origin = with_slow_slices(shown, serve);
     let nodes = origin.network();
@@ -145,6 +152,7 @@ fn a_download_gets_the_new_version_while_slices_of_the_old_one_are_still_arrivin
 
 #[test]
 fn a_download_shares_the_slices_that_are_still_arriving_and_fetches_the_rest_once() {
+    let _world = virtual_time();
     let origin = with_slow_slices(Step::default(), serve);
     let node = origin.node();
     let _readers = begin_slow_slices(&node);
@@ -167,6 +175,7 @@ fn a_download_shares_the_slices_that_are_still_arriving_and_fetches_the_rest_onc
 
 #[test]
 fn a_download_succeeds_if_the_origin_refuses_its_probe() {
+    let _world = virtual_time();
     for status in [429, 503] {
         let origin = with_slow_slices(Step::default(), move |seen, wire, tag, file| {
             match seen.header("range").as_str() {
@@ -182,6 +191,7 @@ fn a_download_succeeds_if_the_origin_refuses_its_probe() {
 
 #[test]
 fn a_download_begins_even_if_the_origin_does_not_answer_its_probe() {
+    let _world = virtual_time();
     let (step, reached) = Step::pair();
     let origin = with_slow_slices(Step::default(), move |seen, wire, tag, file| {
         reached.wait_for(1);
@@ -189,16 +199,19 @@ fn a_download_begins_even_if_the_origin_does_not_answer_its_probe() {
     });
     let node = origin.node();
     let _readers = begin_slow_slices(&node);
-    let mut response = ureq::get(node.url("/a"))
+    let mut response = agent(PATIENCE)
+        .get(node.url("/a"))
         .header("host", NAME)
         .call()
         .unwrap();
+    assert_eq!(response.status(), 200);
     step.raise();
     assert!(response.body_mut().read_to_vec().unwrap() == noise(SIZE, 0));
 }
 
 #[test]
 fn a_download_that_the_origin_cuts_is_resumed() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         if seen.header("range").is_empty() {
             wire.head(200, &format!("{FRESH}|etag: \"1\"|content-length: {SIZE}"));
@@ -211,6 +224,7 @@ fn a_download_that_the_origin_cuts_is_resumed() {
 
 #[test]
 fn ranges_are_right_without_a_strong_validator_and_without_support_at_the_origin() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| match seen.path.as_str() {
         "/weak" => wire.file(seen, FRESH, "W/\"1\"", &noise(SIZE, 1)),
         "/private" => wire.file(seen, "cache-control: private", "\"1\"", &noise(SIZE, 1)),
@@ -235,6 +249,7 @@ fn ranges_are_right_without_a_strong_validator_and_without_support_at_the_origin
 
 #[test]
 fn a_missing_slice_is_never_filled_with_what_one_client_gets() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| match seen.header("cookie").as_str() {
         "" => wire.file(
             seen,
@@ -265,6 +280,7 @@ fn a_missing_slice_is_never_filled_with_what_one_client_gets() {
 
 #[test]
 fn a_missing_slice_is_not_filled_with_a_private_response_to_an_anonymous_request() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| match seen.header("referer").as_str() {
         "" => wire.file(seen, FRESH, "\"1\"", &noise(SIZE, 1)),
         _ => wire.file(seen, "cache-control: private", "\"1\"", &noise(SIZE, 2)),
@@ -285,6 +301,7 @@ fn a_missing_slice_is_not_filled_with_a_private_response_to_an_anonymous_request
 
 #[test]
 fn ranges_are_cached_again_as_soon_as_the_origin_allows_it_even_if_it_sends_short_ones() {
+    let _world = virtual_time();
     let (step, reached) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         let Some(first) = seen

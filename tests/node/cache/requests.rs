@@ -1,17 +1,19 @@
 //! Tests what one node does with the requests under an origin's name.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 
 use gossip_cdn_cluster::{
     Node, PATIENCE, eventually, node_command, noise, refusal, send, send_raw,
 };
+use gossip_cdn_world::net::TcpStream;
 
 use super::origin::{FRESH, MIB, NAME, Origin, Step, get, get_with, how, try_ask};
 use crate::commands::cli::run;
+use crate::virtual_time;
 
 #[test]
 fn a_response_is_fetched_once_and_then_answers_conditions_ranges_and_head() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.file(seen, &format!("{FRESH}|a: 1|a: 2"), "\"1\"", b"0123456789")
     });
@@ -68,6 +70,7 @@ fn a_response_is_fetched_once_and_then_answers_conditions_ranges_and_head() {
 
 #[test]
 fn bodies_of_any_size_and_framing_are_cached() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         let (framing, size) = seen.path.trim_start_matches('/').split_once('/').unwrap();
         let body = noise(size.parse().unwrap(), 1);
@@ -102,6 +105,7 @@ fn bodies_of_any_size_and_framing_are_cached() {
 
 #[test]
 fn an_origins_errors_and_redirects_reach_the_client_as_they_are() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| match seen.path.as_str() {
         "/moved" => wire.respond(
             301,
@@ -130,6 +134,7 @@ fn an_origins_errors_and_redirects_reach_the_client_as_they_are() {
 
 #[test]
 fn a_stale_response_is_revalidated_at_once_or_in_the_background() {
+    let _world = virtual_time();
     let (version, shown) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         let directives = if seen.path == "/now" {
@@ -163,6 +168,7 @@ fn a_stale_response_is_revalidated_at_once_or_in_the_background() {
 
 #[test]
 fn a_client_can_force_a_revalidation() {
+    let _world = virtual_time();
     let (origin, version) = Origin::with_versions();
     let node = origin.node();
     assert_eq!(get(&node, "/index").text(), "0");
@@ -178,6 +184,7 @@ fn a_client_can_force_a_revalidation() {
 
 #[test]
 fn an_upload_reaches_the_origin_and_a_websocket_carries_both_ways() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         if seen.header("upgrade") != "websocket" {
             return wire.respond(201, "", &seen.body);
@@ -221,6 +228,7 @@ fn an_upload_reaches_the_origin_and_a_websocket_carries_both_ways() {
 
 #[test]
 fn a_site_changes_its_origin_without_a_restart() {
+    let _world = virtual_time();
     let [one, other] =
         ["one", "other"].map(|text| Origin::start(move |_, wire| wire.respond(200, FRESH, text)));
     let node = Node::alone();
@@ -237,6 +245,7 @@ fn a_site_changes_its_origin_without_a_restart() {
 
 #[test]
 fn the_former_settings_of_a_node_are_refused_with_the_command_that_replaces_them() {
+    let _world = virtual_time();
     for flags in [
         ["--origin", "a.test=http://a"],
         ["--mirror", "a.test=http://a"],
@@ -256,6 +265,7 @@ fn the_former_settings_of_a_node_are_refused_with_the_command_that_replaces_them
 
 #[test]
 fn a_client_of_http_1_0_gets_no_chunks() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| {
         wire.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n")
     });

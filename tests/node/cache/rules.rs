@@ -3,6 +3,7 @@
 use gossip_cdn_cluster::{eventually, send};
 
 use super::origin::{FRESH, NAME, Origin, get, get_with, how, node_with, purge, try_ask};
+use crate::virtual_time;
 
 /// An origin whose responses show the cookie and the URL of their requests, and have these headers.
 fn echo(headers: &'static str) -> Origin {
@@ -17,6 +18,7 @@ fn echo(headers: &'static str) -> Origin {
 
 #[test]
 fn visitors_with_cookies_fill_the_cache_with_static_files_but_not_with_pages() {
+    let _world = virtual_time();
     let origin = echo("cache-control: public, max-age=600");
     let node = origin.node();
     for cookie in ["_ga=1", "_ga=2"] {
@@ -34,6 +36,7 @@ fn visitors_with_cookies_fill_the_cache_with_static_files_but_not_with_pages() {
 
 #[test]
 fn a_static_path_that_depends_on_a_cookie_is_asked_for_again_and_never_stored() {
+    let _world = virtual_time();
     let origin =
         Origin::start(
             |seen, wire| match (seen.header("cookie").as_str(), seen.path.as_str()) {
@@ -87,6 +90,7 @@ fn a_static_path_that_depends_on_a_cookie_is_asked_for_again_and_never_stored() 
 
 #[test]
 fn a_rule_shares_pages_without_their_tracking_and_keeps_users_apart() {
+    let _world = virtual_time();
     let origin = echo("");
     let rules = "lifetime = '10m'\nprivate_cookies = ['session*']\nignore_query = \
                  ['utm_*']\n[[rules]]\npath = '/cart/*'\nbypass = true";
@@ -136,6 +140,7 @@ fn a_rule_shares_pages_without_their_tracking_and_keeps_users_apart() {
 
 #[test]
 fn a_page_that_cannot_be_stored_gets_its_cookies_and_its_query_back() {
+    let _world = virtual_time();
     let origin = echo("cache-control: no-store");
     let node = node_with(
         &(origin.site() + "lifetime = '10m'\nprivate_cookies = []\nignore_query = ['utm_*']"),
@@ -148,6 +153,7 @@ fn a_page_that_cannot_be_stored_gets_its_cookies_and_its_query_back() {
 
 #[test]
 fn rules_set_headers_in_both_directions_and_an_origin_can_have_another_host() {
+    let _world = virtual_time();
     let origin = echo("server: old|cache-control: max-age=600");
     let headers = "request_headers = { X-Secret = 'shared', Referer = '' }\nresponse_headers = { \
                    Server = '', X-Frame-Options = 'DENY' }";
@@ -178,6 +184,7 @@ fn rules_set_headers_in_both_directions_and_an_origin_can_have_another_host() {
 
 #[test]
 fn a_head_request_reaches_the_origin_as_one() {
+    let _world = virtual_time();
     let origin = echo(FRESH);
     let node = origin.node();
     assert_eq!(
@@ -189,6 +196,7 @@ fn a_head_request_reaches_the_origin_as_one() {
 
 #[test]
 fn a_write_gets_back_the_entity_tag_that_compression_has_changed() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         let tag = if seen.path == "/weak" {
             "W/\"v1\""
@@ -235,6 +243,7 @@ fn a_write_gets_back_the_entity_tag_that_compression_has_changed() {
 
 #[test]
 fn a_purge_covers_the_other_spellings_of_its_url() {
+    let _world = virtual_time();
     let origin = echo(FRESH);
     let node = origin.node();
     for (cached, purged) in [
@@ -250,6 +259,7 @@ fn a_purge_covers_the_other_spellings_of_its_url() {
 
 #[test]
 fn a_cookie_that_becomes_private_ends_the_responses_that_were_fetched_with_it() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.respond(200, "cdn-cache-control: max-age=600", seen.header("cookie"))
     });
@@ -268,6 +278,7 @@ fn a_cookie_that_becomes_private_ends_the_responses_that_were_fetched_with_it() 
 
 #[test]
 fn a_header_that_a_rule_sets_cannot_be_sent_in_another_spelling() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.respond(
             200,

@@ -1,13 +1,13 @@
 //! Tests that a response reaches another client only with the consent of the origin or the
 //! operator.
 
-use std::thread::scope;
-
 use gossip_cdn_cluster::{Node, eventually, noise};
+use gossip_cdn_world::thread::scope;
 
 use super::origin::{
     FRESH, MIB, Origin, Step, get, get_with, how, network_with, node_with, try_ask,
 };
+use crate::virtual_time;
 
 const OLD: &str = "last-modified: Sun, 09 Sep 2001 01:36:40 GMT";
 /// Headers that give a page no lifetime. A path names one of them by its position.
@@ -54,6 +54,7 @@ fn statuses(nodes: &[Node], file: &str, headers: &[(&str, &str)]) -> Vec<u16> {
 
 #[test]
 fn a_response_that_was_never_fresh_does_not_cover_an_outage() {
+    let _world = virtual_time();
     let (origin, step) = never_fresh();
     let nodes = origin.network();
     assert_eq!(statuses(&nodes, "health", &[]), [200]);
@@ -80,6 +81,7 @@ fn a_response_that_was_never_fresh_does_not_cover_an_outage() {
 
 #[test]
 fn a_mirror_covers_an_outage_with_what_anonymous_requests_have_fetched_even_after_a_restart() {
+    let _world = virtual_time();
     let (origin, step) = never_fresh();
     let mut nodes = network_with(&origin.mirror());
     assert_eq!(statuses(&nodes[..1], "index", &[]), [200]);
@@ -96,6 +98,7 @@ fn a_mirror_covers_an_outage_with_what_anonymous_requests_have_fetched_even_afte
 
 #[test]
 fn a_mirror_shares_nothing_that_it_has_stored_when_it_becomes_an_origin() {
+    let _world = virtual_time();
     let (origin, step) = never_fresh();
     let node = node_with(&origin.mirror());
     assert_eq!(get(&node, "/2/index").status, 200);
@@ -106,6 +109,7 @@ fn a_mirror_shares_nothing_that_it_has_stored_when_it_becomes_an_origin() {
 
 #[test]
 fn a_lifetime_is_guessed_only_for_a_static_file_that_an_anonymous_request_has_fetched() {
+    let _world = virtual_time();
     let (origin, _) = never_fresh();
     let node = origin.node();
     assert_eq!(
@@ -120,6 +124,7 @@ fn a_lifetime_is_guessed_only_for_a_static_file_that_an_anonymous_request_has_fe
 
 #[test]
 fn users_whose_files_have_the_same_entity_tag_get_their_own() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         let size = seen.path.trim_start_matches('/').parse().unwrap();
         wire.file(
@@ -148,6 +153,7 @@ fn users_whose_files_have_the_same_entity_tag_get_their_own() {
 
 #[test]
 fn requests_do_not_share_a_fetch_whose_response_is_not_fresh() {
+    let _world = virtual_time();
     let (arrived, counted) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         // The body is held back, so that the fetch can be joined until all requests have arrived.
@@ -173,6 +179,7 @@ fn requests_do_not_share_a_fetch_whose_response_is_not_fresh() {
 
 #[test]
 fn a_page_that_the_origin_has_withdrawn_does_not_return_in_an_outage() {
+    let _world = virtual_time();
     let (step, reached) = Step::pair();
     let origin = Origin::start(
         move |seen, wire| match (reached.get(), seen.path.as_str()) {
@@ -205,6 +212,7 @@ fn a_page_that_the_origin_has_withdrawn_does_not_return_in_an_outage() {
 
 #[test]
 fn a_response_that_was_fresh_covers_an_outage() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.respond(
             200,
@@ -247,6 +255,7 @@ fn with_logins() -> Origin {
 
 #[test]
 fn a_page_behind_a_login_is_not_stored_even_if_it_calls_itself_public() {
+    let _world = virtual_time();
     let origin = with_logins();
     let nodes = origin.network();
     for credential in ["cookie", "authorization"] {
@@ -269,6 +278,7 @@ fn a_page_behind_a_login_is_not_stored_even_if_it_calls_itself_public() {
 
 #[test]
 fn a_user_gets_a_strangers_page_only_if_it_is_public_and_does_not_displace_it() {
+    let _world = virtual_time();
     let origin = with_logins();
     let nodes = origin.network();
     for (path, text) in [
@@ -291,6 +301,7 @@ fn a_user_gets_a_strangers_page_only_if_it_is_public_and_does_not_displace_it() 
 
 #[test]
 fn a_304_for_a_user_does_not_renew_a_page_for_strangers() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| match seen.header("cookie").as_str() {
         "" => wire.file(seen, "cache-control: public, max-age=0", "\"1\"", b"page"),
         user => wire.file(
@@ -313,6 +324,7 @@ fn a_304_for_a_user_does_not_renew_a_page_for_strangers() {
 
 #[test]
 fn the_headers_of_a_304_for_a_known_client_reach_no_stranger() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         let user = seen.header("cookie") + &seen.header("x-api-key");
         if seen.header("if-none-match").is_empty() {

@@ -4,6 +4,7 @@ use gossip_cdn_cluster::{Answer, Node, ROOT, eventually};
 use serde_json::{Value, json};
 
 use super::origin::{FRESH, Origin, get, get_with, node_with, purge, try_ask};
+use crate::virtual_time;
 
 fn origin() -> Origin {
     Origin::start(|seen, wire| match seen.path.as_str() {
@@ -44,6 +45,7 @@ fn put_json(node: &Node, key: &str, path: &str, body: &Value) -> Answer {
 
 #[test]
 fn each_node_answers_for_all_and_names_those_that_are_missing() {
+    let _world = virtual_time();
     let origin = origin();
     let mut nodes = origin.network();
     let tail = |after: &Value| {
@@ -105,6 +107,7 @@ fn each_node_answers_for_all_and_names_those_that_are_missing() {
 
 #[test]
 fn each_miss_has_its_reason() {
+    let _world = virtual_time();
     let origin = origin();
     let node = node_with(&origin.site());
     for path in [
@@ -141,6 +144,7 @@ fn each_miss_has_its_reason() {
 
 #[test]
 fn a_log_has_refused_requests_too_and_never_becomes_public() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let setup = json!({ "buckets": { "open": { "public": true } }, "access_logs": { "app": { "to": "logs", "days": 7 } } });
     assert_eq!(put_json(&node, ROOT, "/-/setup", &setup).status, 200);
@@ -198,7 +202,7 @@ fn a_log_has_refused_requests_too_and_never_becomes_public() {
     {
         let path = format!("/logs/{}", object["key"].as_str().unwrap());
         assert!(
-            path.starts_with("/logs/access-logs/app/bucket/20") && node.get(&path).status == 401,
+            path.starts_with("/logs/access-logs/app/bucket/2100-") && node.get(&path).status == 401,
             "{path}"
         );
         lines.extend(
@@ -218,6 +222,7 @@ fn a_log_has_refused_requests_too_and_never_becomes_public() {
 
 #[test]
 fn lines_that_cannot_be_stored_wait_even_across_a_restart() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let limit = |node: &Node, bytes: &str| {
         put_json(

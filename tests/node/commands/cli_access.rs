@@ -74,6 +74,7 @@ fn an_exported_key_limits_data_commands_but_not_the_management_of_keys() {
 
 #[test]
 fn a_key_from_the_environment_goes_only_to_the_named_node_and_only_if_that_is_locked() {
+    let _world = virtual_time();
     let node = remote();
     let open = Node::alone();
     let to_locked = Middleman::start(&node, Hold::Never);

@@ -131,6 +131,7 @@ fn versions_say_why_the_winner_won_and_the_loser_can_be_got() {
 
 #[test]
 fn holders_members_status_and_doctor_show_the_network() {
+    let _world = virtual_time();
     let network = Network::of(2);
     let a = &network.nodes[0];
     let b = &network.nodes[1];
@@ -217,6 +218,7 @@ fn holders_members_status_and_doctor_show_the_network() {
 
 #[test]
 fn doctor_names_a_remedy_for_what_is_wrong() {
+    let _world = virtual_time();
     let mut network = Network::of(2);
     eventually("both vote", || {
         network.nodes[0].status()["epoch"]["voters"]

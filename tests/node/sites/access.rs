@@ -7,6 +7,7 @@ use gossip_cdn_cluster::{Answer, Node, ROOT, Start, eventually, send};
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
 use crate::cache::origin::Origin;
+use crate::virtual_time;
 
 const PREVIEW: &str = "pr-7.try.example.org";
 
@@ -34,6 +35,7 @@ fn from(node: &Node, address: &str, path: &str) -> Answer {
 
 #[test]
 fn a_password_protects_an_origin_which_never_gets_it() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| {
         wire.respond(
             200,
@@ -74,6 +76,7 @@ fn a_password_protects_an_origin_which_never_gets_it() {
 
 #[test]
 fn guessing_is_throttled_for_its_own_address_only() {
+    let _world = virtual_time();
     let node = behind_proxy();
     Folder::with(&[
         ("index.html", "page"),
@@ -103,6 +106,7 @@ fn guessing_is_throttled_for_its_own_address_only() {
 
 #[test]
 fn lists_of_addresses_add_up_and_a_rate_slows_only_its_own_address() {
+    let _world = virtual_time();
     let node = behind_proxy();
     let rules = "[[rules]]\npath = '/office/*'\nallow = ['198.51.100.0/24']\n[[rules]]\npath = \
                  '/office/pay*'\nallow = ['198.51.100.7', '::/0']\n[[rules]]\npath = \
@@ -145,6 +149,7 @@ fn lists_of_addresses_add_up_and_a_rate_slows_only_its_own_address() {
 #[test]
 fn the_password_of_a_release_covers_its_previews_its_rollbacks_and_what_later_releases_carry_along()
 {
+    let _world = virtual_time();
     let node = Node::locked();
     let files = [
         ("index.html", "open"),
@@ -197,6 +202,7 @@ fn the_password_of_a_release_covers_its_previews_its_rollbacks_and_what_later_re
 
 #[test]
 fn a_restriction_that_could_not_hold_is_refused() {
+    let _world = virtual_time();
     let protected = "[[rules]]\npath = '/*'\npassword = ['a:b']";
     assert!(
         Node::locked()
@@ -227,6 +233,7 @@ fn a_restriction_that_could_not_hold_is_refused() {
 
 #[test]
 fn logins_can_be_a_list_and_a_mistyped_path_above_them_is_refused() {
+    let _world = virtual_time();
     let node = Node::locked();
     let project = "[[headers]]\nfor = '/*'\nvalues.Basic-Auth = ['a:1', 'b:2']";
     Folder::with(&[("index.html", "page"), ("netlify.toml", project)])
@@ -248,6 +255,7 @@ fn logins_can_be_a_list_and_a_mistyped_path_above_them_is_refused() {
 
 #[test]
 fn the_bucket_of_a_site_with_releases_is_never_public() {
+    let _world = virtual_time();
     let node = Node::locked();
     Folder::with(&[("index.html", "page")])
         .publish(&node, &[])
@@ -293,6 +301,7 @@ fn with_guarded_origin(origin: &Origin) -> (Node, String) {
 
 #[test]
 fn no_stricter_setting_changes_a_refusal_into_an_answer() {
+    let _world = virtual_time();
     const FLAGS: [&str; 4] = [
         "BlockPublicAcls",
         "IgnorePublicAcls",
@@ -364,6 +373,7 @@ fn no_stricter_setting_changes_a_refusal_into_an_answer() {
 
 #[test]
 fn a_change_of_the_site_does_not_lift_the_passwords_of_its_release() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "", "page"));
     let (node, _) = with_guarded_origin(&origin);
     let without_origin = format!("files = 'bucket'\ndomains = ['{NAME}']");
@@ -390,6 +400,7 @@ fn a_change_of_the_site_does_not_lift_the_passwords_of_its_release() {
 
 #[test]
 fn a_delete_of_its_head_does_not_lift_the_passwords_of_a_release() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "", "page"));
     let (node, _) = with_guarded_origin(&origin);
     let by_guid = format!("/blobs/{}", node.guid_of("/site/-/head"));
@@ -403,6 +414,7 @@ fn a_delete_of_its_head_does_not_lift_the_passwords_of_a_release() {
 
 #[test]
 fn a_header_that_names_another_path_or_host_gets_past_no_guard_and_no_route() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.respond(
             200,

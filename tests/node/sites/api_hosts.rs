@@ -6,6 +6,7 @@ use serde_json::json;
 use super::buckets::apply;
 use super::folder::{Folder, NAME, admin};
 use crate::access::shared_links::share;
+use crate::virtual_time;
 
 const API: &str = "s3.example.org";
 
@@ -15,6 +16,7 @@ fn download(node: &Node, key: &str, host: &str) -> Answer {
 
 #[test]
 fn the_first_site_is_refused_until_a_name_that_is_used_at_another_node_is_declared() {
+    let _world = virtual_time();
     let node = Node::locked();
     let other = node.add_member(&[]);
     node.write("/app/a", b"a");
@@ -73,6 +75,7 @@ fn the_first_site_is_refused_until_a_name_that_is_used_at_another_node_is_declar
 
 #[test]
 fn used_and_declared_names_outlast_a_restart() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     node.write("/app/a", b"a");
     assert_eq!(
@@ -107,6 +110,7 @@ fn used_and_declared_names_outlast_a_restart() {
 
 #[test]
 fn a_client_without_a_valid_key_cannot_hold_up_a_site() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.write("/app/a", b"a");
     assert_eq!(
@@ -126,6 +130,7 @@ fn a_client_without_a_valid_key_cannot_hold_up_a_site() {
 
 #[test]
 fn a_site_does_not_cut_off_the_client_that_creates_it() {
+    let _world = virtual_time();
     let refusal = Node::locked().ask_with(
         ROOT,
         "PATCH",
@@ -138,6 +143,7 @@ fn a_site_does_not_cut_off_the_client_that_creates_it() {
 
 #[test]
 fn the_api_and_the_sites_do_not_take_each_others_names() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.apply_site(
         "www",
@@ -191,6 +197,7 @@ fn the_api_and_the_sites_do_not_take_each_others_names() {
 
 #[test]
 fn a_setup_file_declares_names_together_with_its_sites() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.write("/app/a", b"a");
     download(&node, ROOT, API);

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::folder::{Folder, NAME, admin, visit};
 use crate::cache::origin::Origin;
+use crate::virtual_time;
 
 pub(super) fn apply(node: &Node, query: &str, setup: &Value) -> Answer {
     node.ask_with(
@@ -20,6 +21,7 @@ pub(super) fn apply(node: &Node, query: &str, setup: &Value) -> Answer {
 
 #[test]
 fn no_route_removes_the_empty_bucket_of_a_site() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "", "page"));
     let node = Node::locked().caching(NAME, &origin.url);
     let settings = format!("/blobs/{}", BlobId::of_key(OwnerId::FOUNDER, "www", ""));
@@ -55,6 +57,7 @@ fn no_route_removes_the_empty_bucket_of_a_site() {
 
 #[test]
 fn a_command_for_the_bucket_leaves_the_site_and_its_files_alone() {
+    let _world = virtual_time();
     let node = Node::locked();
     Folder::with(&[("index.html", "live")])
         .publish(&node, &[])
@@ -77,6 +80,7 @@ fn a_command_for_the_bucket_leaves_the_site_and_its_files_alone() {
 
 #[test]
 fn no_lifecycle_rule_covers_releases_whichever_comes_first() {
+    let _world = virtual_time();
     let node = Node::locked();
     let expire = |bucket: &str, prefix: &str| {
         apply(
@@ -105,6 +109,7 @@ fn no_lifecycle_rule_covers_releases_whichever_comes_first() {
 
 #[test]
 fn a_site_does_not_stop_a_link_that_takes_uploads() {
+    let _world = virtual_time();
     let node = Node::locked();
     node.write("/photos/party/a", b"a");
     admin(&node, &["share", "photos/party/", "--upload", "1MiB"]).expect(0);
@@ -121,6 +126,7 @@ fn a_site_does_not_stop_a_link_that_takes_uploads() {
 
 #[test]
 fn the_bucket_of_a_cache_is_listed_only_if_it_has_files() {
+    let _world = virtual_time();
     let node = Node::locked()
         .caching("blog.example.org", "http://127.0.0.1:9")
         .caching("cache.example.org", "http://127.0.0.1:9");

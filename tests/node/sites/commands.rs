@@ -4,9 +4,11 @@ use gossip_cdn_cluster::Node;
 
 use super::folder::{Folder, NAME, admin, visit};
 use crate::cache::origin::{Origin, network_with};
+use crate::virtual_time;
 
 #[test]
 fn a_site_is_created_shown_changed_and_removed_at_all_nodes_when_the_command_returns() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "", "page"));
     let nodes = network_with("");
     let site = |words: &[&str]| admin(&nodes[0], &[&["site"], words].concat());
@@ -67,6 +69,7 @@ fn a_site_is_created_shown_changed_and_removed_at_all_nodes_when_the_command_ret
 
 #[test]
 fn explain_names_the_rules_the_source_and_why_a_response_is_not_stored() {
+    let _world = virtual_time();
     let origin = Origin::start(|seen, wire| {
         wire.respond(
             200,

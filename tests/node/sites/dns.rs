@@ -10,6 +10,8 @@ use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
+use crate::virtual_time;
+
 fn send_json(node: &Node, method: &str, path: &str, body: &Value) -> Answer {
     node.ask_with(
         ROOT,
@@ -132,6 +134,7 @@ fn the_answers_follow_the_zones_the_operator_and_the_health_of_the_nodes() {
 
 #[test]
 fn a_wrong_domain_changes_nothing_and_a_right_one_is_exported() {
+    let _world = virtual_time();
     let node = Node::locked();
     let setup = json!({ "dns": { "example.org": { "name_servers": ["ns.example.org"], "records": ["ns A 192.0.2.1"] } } });
     assert_eq!(send_json(&node, "PUT", "/-/setup", &setup).status, 200);

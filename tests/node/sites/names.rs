@@ -4,9 +4,11 @@ use gossip_cdn_cluster::{Node, ROOT, eventually, send_raw};
 
 use super::folder::{Folder, NAME, admin, visit};
 use crate::commands::cli::{at, run_with};
+use crate::virtual_time;
 
 #[test]
 fn a_preview_has_its_own_name_and_leaves_the_live_release_alone() {
+    let _world = virtual_time();
     let node = Node::locked();
     Folder::with(&[("index.html", "live")])
         .publish(&node, &[])
@@ -53,6 +55,7 @@ fn a_preview_has_its_own_name_and_leaves_the_live_release_alone() {
 
 #[test]
 fn the_link_of_a_preview_never_shows_a_live_site() {
+    let _world = virtual_time();
     let node = Node::locked().caching("shop.example.org", "http://127.0.0.1:9");
     Folder::with(&[("index.html", "live")])
         .publish(&node, &[])
@@ -107,6 +110,7 @@ fn the_link_of_a_preview_never_shows_a_live_site() {
 
 #[test]
 fn the_link_of_a_preview_has_the_scheme_of_the_public_url() {
+    let _world = virtual_time();
     let node = Node::locked_with(&["--public-url", "https://cdn.example.net"]);
     let draft = Folder::with(&[("index.html", "draft")]);
     let printed = admin(
@@ -132,6 +136,7 @@ fn the_link_of_a_preview_has_the_scheme_of_the_public_url() {
 
 #[test]
 fn a_key_for_previews_cannot_read_or_replace_the_live_release() {
+    let _world = virtual_time();
     let node = Node::locked();
     Folder::with(&[("index.html", "live")])
         .publish(&node, &["--domain", "*.try.example.org"])
@@ -187,6 +192,7 @@ fn a_key_for_previews_cannot_read_or_replace_the_live_release() {
 
 #[test]
 fn a_name_reaches_a_node_that_joins_later_and_can_be_removed() {
+    let _world = virtual_time();
     let node = Node::locked();
     let folder = Folder::with(&[("index.html", "live")]);
     folder.publish(&node, &[]).expect(0);
@@ -208,6 +214,7 @@ fn a_name_reaches_a_node_that_joins_later_and_can_be_removed() {
 
 #[test]
 fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
+    let _world = virtual_time();
     let node = Node::locked_with(&["--host", "api.example.org"])
         .caching("shop.example.net", "http://127.0.0.1:9");
     let folder = Folder::with(&[("index.html", "live")]);
@@ -247,6 +254,7 @@ fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
 
 #[test]
 fn a_load_balancer_reaches_the_readiness_check_under_names_that_could_be_buckets() {
+    let _world = virtual_time();
     let node = Node::alone()
         .serving("blog.localhost", "blog")
         .caching("shop.localhost", "http://127.0.0.1:9");
@@ -260,6 +268,7 @@ fn a_load_balancer_reaches_the_readiness_check_under_names_that_could_be_buckets
 
 #[test]
 fn a_node_with_a_site_or_an_origin_serves_its_apis_only_under_its_own_names() {
+    let _world = virtual_time();
     let flags = [
         "--host",
         "api.example.org",
@@ -322,6 +331,7 @@ fn a_node_with_a_site_or_an_origin_serves_its_apis_only_under_its_own_names() {
 
 #[test]
 fn a_host_with_a_bad_port_is_refused() {
+    let _world = virtual_time();
     for node in [
         Node::locked(),
         Node::locked().serving("www.example.org", "site"),

@@ -5,6 +5,7 @@ use gossip_cdn_cluster::{Node, ROOT, send};
 use super::folder::{Folder, NAME, admin, visit, visit_with};
 use crate::cache::origin::Origin;
 use crate::commands::cli::{at, run_with};
+use crate::virtual_time;
 
 fn api() -> Origin {
     Origin::start(|seen, wire| {
@@ -18,6 +19,7 @@ fn api() -> Origin {
 
 #[test]
 fn the_bare_domain_redirects_one_path_goes_to_an_origin_and_the_rest_to_a_release() {
+    let _world = virtual_time();
     let origin = api();
     let node = Node::locked();
     node.apply_site(
@@ -57,6 +59,7 @@ fn the_bare_domain_redirects_one_path_goes_to_an_origin_and_the_rest_to_a_releas
 
 #[test]
 fn the_cors_rules_of_a_bucket_apply_to_its_files_and_not_to_its_origins() {
+    let _world = virtual_time();
     let origin = api();
     let node = Node::alone();
     let folder = Folder::with(&[("index.html", "page")]);
@@ -98,6 +101,7 @@ fn the_cors_rules_of_a_bucket_apply_to_its_files_and_not_to_its_origins() {
 
 #[test]
 fn a_proxy_rule_works_only_towards_a_server_that_an_admin_has_named() {
+    let _world = virtual_time();
     let origin = api();
     let node = Node::locked();
     let folder = Folder::with(&[
@@ -164,6 +168,7 @@ fn a_proxy_rule_works_only_towards_a_server_that_an_admin_has_named() {
 
 #[test]
 fn the_rules_of_a_site_and_the_passwords_of_its_release_hold_on_every_way_to_an_origin() {
+    let _world = virtual_time();
     let origin = Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=60", "page"));
     let node = Node::locked();
     let site =
@@ -198,6 +203,7 @@ fn the_rules_of_a_site_and_the_passwords_of_its_release_hold_on_every_way_to_an_
 
 #[test]
 fn a_proxy_rule_reaches_only_the_prefixes_that_are_allowed_for_its_releases_or_its_previews() {
+    let _world = virtual_time();
     let origin = api();
     let node = Node::locked();
     let site = origin
@@ -295,6 +301,7 @@ fn a_proxy_rule_reaches_only_the_prefixes_that_are_allowed_for_its_releases_or_i
 
 #[test]
 fn a_secret_header_goes_only_to_its_own_origin() {
+    let _world = virtual_time();
     const HEADERS: [&str; 4] = ["x-app", "x_app", "x-all", "x-other"];
     let echo = || {
         Origin::start(|seen, wire| {
@@ -353,6 +360,7 @@ fn a_secret_header_goes_only_to_its_own_origin() {
 
 #[test]
 fn only_the_admin_key_stores_a_site_that_could_read_the_settings_of_a_cloud_machine() {
+    let _world = virtual_time();
     let node = Node::locked();
     let put = |file: &str| node.ask_with(ROOT, "PUT", "/-/sites/site", &[], Some(file.as_bytes()));
     let at = |host: &str| format!("origins.app.urls = ['http://127.0.0.1:9', 'http://{host}']");

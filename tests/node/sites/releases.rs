@@ -3,8 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_cluster::{Node, ROOT, alive, eventually};
+use gossip_cdn_world::thread;
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
+use crate::virtual_time;
 
 /// A site whose page names a script that no other release has.
 fn build(number: usize) -> Folder {
@@ -27,6 +29,7 @@ fn stored(node: &Node) -> usize {
 
 #[test]
 fn a_release_sends_only_what_has_changed_and_a_rollback_sends_nothing() {
+    let _world = virtual_time();
     let node = Node::locked();
     let first = build(1);
     first.write("old.html", "old");
@@ -73,7 +76,7 @@ fn a_release_sends_only_what_has_changed_and_a_rollback_sends_nothing() {
     );
     for condition in [
         ("if-none-match", page.header("etag")),
-        ("if-modified-since", "Fri, 01 Jan 2100 00:00:00 GMT"),
+        ("if-modified-since", "Wed, 01 Jan 2200 00:00:00 GMT"),
     ] {
         assert_eq!(visit_with(&node, "/", &[condition]).text(), "/1.js");
     }
@@ -97,6 +100,7 @@ fn a_release_sends_only_what_has_changed_and_a_rollback_sends_nothing() {
 
 #[test]
 fn a_folder_that_cannot_be_published_changes_nothing() {
+    let _world = virtual_time();
     let node = Node::locked();
     build(1).publish(&node, &[]).expect(0);
     admin(&node, &["bucket", "quota", "site", "--objects", "7"]).expect(0);
@@ -137,6 +141,7 @@ fn a_folder_that_cannot_be_published_changes_nothing() {
 
 #[test]
 fn a_release_is_refused_if_somebody_has_deleted_a_file_that_it_would_reuse() {
+    let _world = virtual_time();
     let node = Node::locked();
     build(1).publish(&node, &[]).expect(0);
     let list = node.read("/-/buckets/site").json();
@@ -160,6 +165,7 @@ fn a_release_is_refused_if_somebody_has_deleted_a_file_that_it_would_reuse() {
 
 #[test]
 fn releases_and_plain_files_do_not_share_a_bucket() {
+    let _world = virtual_time();
     let node = Node::locked();
     let folder = build(1);
     admin(&node, &["put", folder.path(), "--to", "plain"]).expect(0);
@@ -178,6 +184,7 @@ fn releases_and_plain_files_do_not_share_a_bucket() {
 
 #[test]
 fn a_page_finds_its_files_at_every_node_while_two_publishers_compete() {
+    let _world = virtual_time();
     let mut nodes = vec![Node::locked()];
     nodes.extend([(); 2].map(|()| Node::with_root_key(ROOT, &["--join", &nodes[0].invitation()])));
     eventually("all nodes vote", || {
@@ -189,7 +196,7 @@ fn a_page_finds_its_files_at_every_node_while_two_publishers_compete() {
     });
     let nodes = &nodes;
     let is_done = &AtomicBool::new(false);
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         scope.spawn(|| {
             for turn in (0..).take_while(|_| !is_done.load(Ordering::SeqCst)) {
                 let script = visit(&nodes[turn % 3], "/").text();
@@ -220,6 +227,7 @@ fn a_page_finds_its_files_at_every_node_while_two_publishers_compete() {
 
 #[test]
 fn a_node_that_is_cut_off_serves_every_page_although_it_keeps_only_some_copies() {
+    let _world = virtual_time();
     let mut nodes = vec![Node::locked()];
     nodes.extend([(); 4].map(|()| nodes[0].add_member(&[])));
     eventually("all nodes are ready", || {
@@ -242,6 +250,7 @@ fn a_node_that_is_cut_off_serves_every_page_although_it_keeps_only_some_copies()
 
 #[test]
 fn a_node_that_serves_a_release_can_be_drained() {
+    let _world = virtual_time();
     let founder = Node::locked();
     let member = founder.add_member(&[]);
     eventually("the member is ready", || {

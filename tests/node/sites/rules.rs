@@ -3,6 +3,7 @@
 use gossip_cdn_cluster::{Node, send};
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
+use crate::virtual_time;
 
 const YEAR: &str = "public, max-age=31536000, immutable";
 
@@ -73,6 +74,7 @@ fn check(node: &Node) {
 
 #[test]
 fn a_release_follows_its_rules_and_does_not_show_them() {
+    let _world = virtual_time();
     let node = Node::locked();
     application().publish(&node, &[]).expect(0);
     check(&node);
@@ -85,6 +87,7 @@ fn a_release_follows_its_rules_and_does_not_show_them() {
 
 #[test]
 fn a_plain_bucket_follows_the_same_rules_once_it_is_public() {
+    let _world = virtual_time();
     let node = Node::locked().serving(NAME, "site");
     let folder = application();
     admin(&node, &["put", folder.path(), "--to", "site"]).expect(0);
@@ -117,6 +120,7 @@ fn assert_closed(node: &Node) {
 
 #[test]
 fn a_password_that_was_not_hashed_by_publish_closes_the_site() {
+    let _world = virtual_time();
     let mut node = Node::locked();
     let folder = Folder::with(&[("index.html", "for the team")]);
     // Another publisher may write any index.
@@ -136,6 +140,7 @@ fn a_password_that_was_not_hashed_by_publish_closes_the_site() {
 
 #[test]
 fn a_password_rule_is_not_published_from_another_folder_or_behind_other_line_ends() {
+    let _world = virtual_time();
     let node = Node::locked();
     let hidden = format!("# comment\r{}", PASSWORD_RULE.replace('\n', "\r"));
     for file in [
@@ -164,6 +169,7 @@ fn a_password_rule_is_not_published_from_another_folder_or_behind_other_line_end
 
 #[test]
 fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
+    let _world = virtual_time();
     let node = Node::locked().serving(NAME, "site");
     admin(
         &node,
@@ -190,6 +196,7 @@ fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
 /// The values are those of Netlify's and Cloudflare's pages on redirects.
 #[test]
 fn the_same_redirects_have_the_meaning_of_the_host_that_they_were_written_for() {
+    let _world = virtual_time();
     let redirects = "/old /new # moved\n/page /new 307\n/a.js /page.html 200\n/x/* \
                      /index.html\n/* /index.html 200";
     let files = [
@@ -226,6 +233,7 @@ fn the_same_redirects_have_the_meaning_of_the_host_that_they_were_written_for() 
 
 #[test]
 fn a_later_block_replaces_a_header_at_netlify_and_adds_to_it_at_cloudflare_pages() {
+    let _world = virtual_time();
     let headers = "/*\n  X-Robots-Tag: nosnippet\n/page\n  X-Robots-Tag: noindex";
     let node = Node::locked();
     let folder = Folder::with(&[
@@ -245,6 +253,7 @@ fn a_later_block_replaces_a_header_at_netlify_and_adds_to_it_at_cloudflare_pages
 
 #[test]
 fn the_rules_in_netlify_toml_come_after_those_in_the_folder_and_a_wrong_one_is_named() {
+    let _world = virtual_time();
     let node = Node::locked();
     let settings = r#"[build]
         publish = "dist"
@@ -316,6 +325,7 @@ fn the_rules_in_netlify_toml_come_after_those_in_the_folder_and_a_wrong_one_is_n
 
 #[test]
 fn put_deletes_only_the_visible_files_of_its_folder_that_are_gone() {
+    let _world = virtual_time();
     let node = Node::locked();
     admin(
         &node,
@@ -364,6 +374,7 @@ fn put_deletes_only_the_visible_files_of_its_folder_that_are_gone() {
 
 #[test]
 fn a_file_that_is_compressed_already_gets_its_coding_and_a_fallback_page_does_not() {
+    let _world = virtual_time();
     let node = Node::locked();
     let rules = [
         ("_headers", "/*.br\n  Content-Encoding: br"),
@@ -382,6 +393,7 @@ fn a_file_that_is_compressed_already_gets_its_coding_and_a_fallback_page_does_no
 
 #[test]
 fn a_project_that_needs_another_hosts_functions_forms_or_access_rules_is_refused() {
+    let _world = virtual_time();
     let node = Node::locked();
     let publish = |files: &[(&str, &str)]| {
         let project = Folder::with(
