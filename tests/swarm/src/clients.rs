@@ -1,0 +1,18 @@
+//! What clients do.
+
+pub(crate) mod blobs;
+pub(crate) mod cache;
+pub(crate) mod copies;
+pub(crate) mod events;
+pub(crate) mod eventual;
+pub(crate) mod keys;
+pub(crate) mod lifecycle;
+pub(crate) mod links;
+pub(crate) mod locks;
+pub(crate) mod messages;
+pub(crate) mod multipart;
+pub(crate) mod public;
+pub(crate) mod sites;
+pub(crate) mod strong;
+pub(crate) mod versions;
+pub(crate) mod web_server;

@@ -1,0 +1,123 @@
+//! Visits a site that is a cache in front of an origin, changes its pages, and purges them.
+
+use std::sync::Arc;
+
+use rand::RngExt as _;
+
+use super::web_server::{Response, serve};
+use crate::actor::Actor;
+use crate::body::{Body, PRIVATE_MARKER};
+use crate::exclusive::Exclusive;
+use crate::features::Feature;
+use crate::model::{Freshness, Outcome, Register};
+use crate::network::Node;
+use crate::request::{Reply, Request, Sender};
+
+/// The name of the site, and so of its empty bucket.
+pub(crate) const SITE: &str = "shop";
+const HOST: &str = "shop.example.org";
+const PAGES: usize = 3;
+
+pub(crate) struct Cache {
+    /// What the origin has now.
+    at_origin: Arc<Exclusive<Vec<Body>>>,
+    /// What visitors get. A change at the origin begins a write, and its purge ends it.
+    pages: [Register<Option<Body>>; PAGES],
+    exists: Register<bool>,
+}
+
+impl Default for Cache {
+    fn default() -> Self {
+        Self {
+            at_origin: Arc::default(),
+            pages: [(); PAGES].map(|()| Register::ordered(HOST, None)),
+            exists: Register::ordered(HOST, false),
+        }
+    }
+}
+
+impl Feature for Cache {
+    fn set_up(&self, actor: &mut Actor) {
+        let node = actor.node();
+        for page in &self.pages {
+            let body = actor.new_body(false);
+            self.at_origin.lock().push(body);
+            let number = actor.begin_write(&node, page, Some(body));
+            actor.end_write(page, number, Outcome::Done, false);
+        }
+
+        let at_origin = Arc::clone(&self.at_origin);
+        let origin = serve(move |request| {
+            let index = request.path.strip_prefix("/page/");
+            let body = match index.and_then(|index| index.parse::<usize>().ok()) {
+                Some(index) => at_origin.lock()[index].bytes(),
+                // Like many applications, it forgets to say that this page is private.
+                None if request.headers.contains("cookie: ") => PRIVATE_MARKER.into(),
+                None => "please sign in".into(),
+            };
+            Response {
+                status: 200,
+                cache_control: "max-age=3600",
+                body,
+            }
+        });
+        let file = gossip_cdn_cluster::site_in_front_of(HOST, &origin);
+        let request = Request::put(&format!("/-/sites/{SITE}")).body(file);
+        actor.insist(HOST, |actor| {
+            let reply = actor.write(&node, &self.exists, true, request.clone());
+            reply.is_success().then_some(()).ok_or(reply.text())
+        });
+    }
+
+    fn step(&self, actor: &mut Actor) {
+        let node = actor.node();
+        let index = actor.random.random_range(0..PAGES);
+        let account = Request::visit(HOST, "/account");
+        match actor.random.random_range(0..100) {
+            0..15 => self.change(actor, &node, index),
+            15..30 => {
+                let request = account.header("cookie", "session=ada");
+                actor.send(&node, &request.by(Sender::Invited));
+                actor.send(&node, &Request::visit(HOST, "/account"));
+            }
+            _ => drop(self.visit(actor, &node, index)),
+        }
+    }
+
+    fn check(&self, actor: &mut Actor) {
+        for node in actor.own_nodes() {
+            for index in 0..PAGES {
+                actor.insist(HOST, |actor| {
+                    let reply = self.visit(actor, &node, index);
+                    reply.is_success().then_some(()).ok_or(reply.describe())
+                });
+            }
+        }
+    }
+}
+
+impl Cache {
+    fn change(&self, actor: &mut Actor, node: &Node, index: usize) {
+        let body = actor.new_body(false);
+        let page = &self.pages[index];
+        let number = actor.begin_write(node, page, Some(body));
+        self.at_origin.lock()[index] = body;
+        let request = Request::post(&format!("/-/purges?url=http://{HOST}/page/{index}"));
+        // Even if the purge is refused, visitors may get the new page.
+        if actor.send(node, &request.about(HOST)).is_success() {
+            actor.end_write(page, number, Outcome::Done, false);
+        }
+    }
+
+    fn visit(&self, actor: &Actor, node: &Node, index: usize) -> Reply {
+        let reply = actor.send(node, &Request::visit(HOST, &format!("/page/{index}")));
+        if reply.is_success() {
+            actor.expect(&self.pages[index], &reply, Freshness::Local, |page| {
+                page.is_some_and(|page| page.is(reply.body()))
+            });
+        } else if !reply.is_failure() {
+            actor.expect(&self.exists, &reply, Freshness::Local, |exists| !exists);
+        }
+        reply
+    }
+}

@@ -1,0 +1,67 @@
+//! Makes a folder of each bucket public and private again, and reads as a stranger.
+
+use crate::actor::Actor;
+use crate::features::Feature;
+use crate::model::Freshness;
+use crate::objects::{Bucket, PUBLIC};
+use crate::plan::Shape;
+use crate::request::{Request, Sender};
+
+#[derive(Default)]
+pub(crate) struct PublicBuckets;
+
+impl Feature for PublicBuckets {
+    fn fits(&self, shape: &Shape) -> bool {
+        shape.is_closed
+    }
+
+    fn set_up(&self, actor: &mut Actor) {
+        for bucket in actor.buckets(|bucket| !bucket.has_site.get()) {
+            set_public(actor, &bucket, true);
+        }
+    }
+
+    fn step(&self, actor: &mut Actor) {
+        let bucket = actor.bucket(|_| true);
+        if !bucket.has_site.get() && actor.chance(15) {
+            let last = bucket.is_public.writes().pop();
+            set_public(actor, &bucket, !last.is_some_and(|write| write.value));
+        } else {
+            let folder = if actor.chance(85) { PUBLIC } else { "" };
+            read_everywhere(actor, &bucket, folder);
+        }
+    }
+
+    fn check(&self, actor: &mut Actor) {
+        for bucket in actor.buckets(|_| true) {
+            read_everywhere(actor, &bucket, PUBLIC);
+        }
+    }
+}
+
+fn set_public(actor: &mut Actor, bucket: &Bucket, is_public: bool) {
+    let node = actor.node();
+    let verb = if is_public { "public" } else { "private" };
+    let line = format!("bucket {verb} {}/{PUBLIC}", bucket.name);
+    actor.write_by_command(&node, &bucket.is_public, is_public, &line);
+}
+
+/// Asks each node for an object, because a single one that misses a change is enough for a leak.
+fn read_everywhere(actor: &mut Actor, bucket: &Bucket, folder: &str) {
+    let object = actor.object(bucket, folder);
+    for node in actor.swarm.nodes.get() {
+        let owner = if node.is_guest { "/~founder" } else { "" };
+        let request = Request::get(&format!("{owner}{}", object.path()));
+        let reply = actor.send(&node, &request.by(Sender::Stranger).about(object.path()));
+        if reply.is_success() {
+            actor.expect(&bucket.is_public, &reply, Freshness::Access, |is| *is);
+            actor.judge_download(&object, &reply, Freshness::Local);
+        } else if !reply.is_failure() && !object.is_private {
+            // A stranger cannot distinguish a missing object from a private one.
+            let possible = actor.possible(&bucket.is_public, reply.span, Freshness::Local);
+            if !possible.contains(&false) {
+                actor.observe(&object, &reply, Freshness::Local, |body| body.is_none());
+            }
+        }
+    }
+}

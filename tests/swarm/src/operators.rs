@@ -1,0 +1,11 @@
+//! What operators do.
+
+pub(crate) mod apply;
+pub(crate) mod backups;
+pub(crate) mod bucket_removal;
+pub(crate) mod codes;
+pub(crate) mod disks;
+pub(crate) mod drains;
+pub(crate) mod guests;
+pub(crate) mod recovery;
+pub(crate) mod replacement;
