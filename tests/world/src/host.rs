@@ -115,6 +115,9 @@ impl Host for Simulated {
     }
 
     fn before_access(&self, path: &Path, access: Access) -> io::Result<()> {
+        if access == Access::Write {
+            self.process.on_write();
+        }
         self.machine.check_access(path, access)
     }
 

@@ -82,6 +82,8 @@ struct Progress {
     is_paused: bool,
     /// Set as soon as it must not run any more.
     status: Option<ExitStatus>,
+    /// Whether it has changed a file. Otherwise its folders may be those of another process.
+    has_written: bool,
     /// Whether its tasks are gone.
     has_ended: bool,
     /// Whether it has ever asked for stop signals. Otherwise such a signal ends it.
@@ -99,6 +101,10 @@ impl State {
             progress: Mutex::default(),
             changed: Notify::new(),
         })
+    }
+
+    pub(crate) fn on_write(&self) {
+        self.progress.lock().has_written = true;
     }
 
     pub(crate) fn next_stop_signal(&self) -> oneshot::Receiver<()> {
@@ -211,7 +217,11 @@ async fn supervise(program: Program, state: Arc<State>, host: Simulated) {
     })
     .await;
 
-    folders::preserve(&state.launch.folders, || drop(tasks));
+    if state.progress.lock().has_written {
+        folders::preserve(&state.launch.folders, || drop(tasks));
+    } else {
+        drop(tasks);
+    }
     state.progress.lock().has_ended = true;
     state.changed.notify_waiters();
 }

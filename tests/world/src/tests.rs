@@ -2,11 +2,12 @@
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Arg, Command};
 use futures_util::future::LocalBoxFuture;
+use gossip_cdn_platform::file::replace;
 use gossip_cdn_platform::net::Listener;
 use gossip_cdn_platform::process::Output;
 use gossip_cdn_platform::{clock, host};
@@ -32,7 +33,8 @@ fn echo(definition: Command, arguments: Vec<OsString>) -> LocalBoxFuture<'static
     Box::pin(async move {
         let matches = definition.get_matches_from(arguments);
         let _tidy = matches.get_one::<String>("file").map(|file| {
-            std::fs::write(file, "running").unwrap();
+            let path = Path::new(file);
+            replace(path, &path.with_extension("new"), b"running").unwrap();
             Tidy(file.into())
         });
         let Ok(Listener::Pipes(listener)) = Listener::bind(ADDRESS.parse().unwrap()) else {
