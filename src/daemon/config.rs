@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use clap::Args;
 use gossip_cdn_dns::DnsConfig;
+use gossip_cdn_platform::host;
 use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::layout::{CopyCount, PlacementConfig};
@@ -333,8 +334,8 @@ fn node_name(given: Option<&str>) -> Result<String, ConfigError> {
             "--name {name:?} is not valid: use 1 to {MAX_NAME} ASCII letters, digits, '-', '_' or \
              '.'"
         ))),
-        None => match rustix::system::uname().nodename().to_str() {
-            Ok(host_name) if is_node_name(host_name) => Ok(host_name.to_owned()),
+        None => match host::current().name() {
+            host_name if is_node_name(&host_name) => Ok(host_name),
             _ => Ok("unnamed".to_owned()),
         },
     }

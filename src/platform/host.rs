@@ -32,6 +32,9 @@ thread_local! {
 
 /// Everything that a program takes from its machine.
 pub trait Host {
+    /// Returns the machine's host name.
+    fn name(&self) -> String;
+
     /// Returns the time of the machine's wall clock.
     fn wall_time(&self) -> SystemTime;
 

@@ -13,6 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_platform::clock;
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
@@ -308,7 +309,8 @@ fn new_file_key(subject: &Subject, format: LineFormat, start: WallTime) -> Strin
     let kind = subject.kind();
     let mut time = rfc3339(start).replace('T', "/").replace(':', "");
     time.truncate("YYYY-MM-DD/hhmmss".len());
-    let random: u64 = rand::random();
+    // Without random bytes, the key is unique only among those of other seconds.
+    let random = u64::from_be_bytes(clock::random_bytes().unwrap_or_default());
     let extension = match format {
         LineFormat::Json => "jsonl",
         LineFormat::Combined => "log",

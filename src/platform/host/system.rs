@@ -31,6 +31,11 @@ const BACKLOG: i32 = 4096;
 pub(super) struct System;
 
 impl Host for System {
+    fn name(&self) -> String {
+        let system = rustix::system::uname();
+        system.nodename().to_string_lossy().into_owned()
+    }
+
     fn wall_time(&self) -> SystemTime {
         SystemTime::now()
     }

@@ -16,9 +16,11 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 
 use actix_http::body::{BodySize, BoxBody, MessageBody};
+use actix_http::header::{DATE, HttpDate, TryIntoHeaderValue as _};
 use actix_http::{Request, Response};
 use actix_service::Service;
 use actix_web::web::{Buf as _, Bytes, BytesMut};
+use gossip_cdn_platform::host;
 use tokio::io::ReadBuf;
 
 use super::framing::Position;
@@ -216,19 +218,29 @@ where
 
     async move {
         let result = match call {
-            Some(call) => call.await,
+            Some(call) => call.await.map(|response| dated(response.into())),
             None => Err(long_targets::response()),
         };
         // The body owns the turn, so that the next request waits until the body has been sent.
         match result {
-            Ok(response) => Ok(response
-                .into()
-                .map_body(|_, body| TurnBody { body, _turn: turn })),
+            Ok(response) => Ok(response.map_body(|_, body| TurnBody { body, _turn: turn })),
             Err(response) => {
                 Err(response.map_body(|_, body| TurnBody { body, _turn: turn }.boxed()))
             }
         }
     }
+}
+
+/// Adds the time of a simulated host to a response that has no `Date`. Otherwise actix-web adds
+/// that of the operating system.
+fn dated<B>(mut response: Response<B>) -> Response<B> {
+    if host::is_simulated() && !response.headers().contains_key(DATE) {
+        let now = HttpDate::from(host::current().wall_time());
+        if let Ok(date) = now.try_into_value() {
+            response.headers_mut().insert(DATE, date);
+        }
+    }
+    response
 }
 
 /// The body of a response. actix-web drops it when it has buffered the last byte.

@@ -14,6 +14,7 @@ pub(crate) fn preserve(folders: &[PathBuf], work: impl FnOnce()) {
         // The folder may be a link, or may not exist.
         if let Ok(folder) = folder.canonicalize()
             && folder.is_dir()
+            && copies.iter().all(|(earlier, _)| *earlier != folder)
         {
             let copy = folder.with_added_extension("preserved");
             copy_entry(&folder, &copy).unwrap();

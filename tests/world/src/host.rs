@@ -56,6 +56,11 @@ impl Simulated {
 }
 
 impl Host for Simulated {
+    /// Like processes on loopback, all machines have the same name.
+    fn name(&self) -> String {
+        "simulated".to_owned()
+    }
+
     fn wall_time(&self) -> SystemTime {
         let true_time = SystemTime::UNIX_EPOCH + BEGINNING + self.start.elapsed();
         let offset = self.machine.clock_offset();
