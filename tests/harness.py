@@ -51,6 +51,17 @@ def wait_until(what, probe, seconds=60, pause=0.005):
     return result
 
 
+def block_size(length):
+    """The size of the block in a file of that length. Above 1 MiB, 64 bytes of tree follow for each 16 KiB but the last."""
+    return length if length <= 1 << 20 else length - (length - 1) // (16384 + 64) * 64
+
+
+def block_in(file):
+    """The bytes of the block in that file, without its Merkle tree."""
+    content = file.read_bytes()
+    return content[: block_size(len(content))]
+
+
 def peak_mib(process):
     """The most memory that a process has had, or `None` if it has ended and is not yet waited for."""
     found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())

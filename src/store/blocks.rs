@@ -21,13 +21,14 @@ pub(super) mod hot;
 pub(super) mod medium;
 pub(super) mod presence;
 pub(super) mod tree;
+pub(super) mod writer;
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use damage::Evidence;
-use file_reader::{FileReader, Files};
+use file_reader::FileReader;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use medium::{Medium, cause_of};
 use redb::Error;
@@ -156,17 +157,12 @@ fn open_with(
                 return Ok(None);
             }
         };
-        return match Files::with_tree(shared, &disk, hash, size, medium) {
-            Ok(Some(files)) => {
-                let reader = FileReader::new(shared, hash, size, Some(files));
-                Ok(Some(BlockReader::File(reader)))
-            }
-            Ok(None) => Ok(None),
-            Err(error) => {
-                report_open_error(shared, hash, location, &error)?;
-                Ok(None)
-            }
-        };
+        if medium.has_other_length_than(tree::file_length(size)) {
+            shared.note_damage(hash, medium.evidence());
+            return Ok(None);
+        }
+        let reader = FileReader::new(shared, hash, size, Some(medium));
+        return Ok(Some(BlockReader::File(reader)));
     }
 
     // The database keeps listing a file that is not there. Other files may be gone too.
@@ -177,7 +173,7 @@ fn open_with(
     Ok(None)
 }
 
-/// Reports a copy as damaged after its files could not be opened. Fails instead if `error` says
+/// Reports a copy as damaged after its file could not be opened. Fails instead if `error` says
 /// nothing about the copy, as when the process has too many open files.
 fn report_open_error(
     shared: &Shared,
@@ -500,11 +496,11 @@ mod tests {
             Err(ReadError::Damaged)
         ));
         assert_missing(&fixture, hash).await;
-        // The block is still missing after a restart, and still has its file and its tree.
+        // The block is still missing after a restart, and still has its file.
         let fixture = fixture.reopened();
         assert_eq!(
             (fixture.store.usage().damaged, fixture.files("blocks").len()),
-            (1, 2)
+            (1, 1)
         );
         let incoming = fixture.store.incoming(hash, bytes.len() as u64).unwrap();
         let super::super::Next::Fetch(part) = incoming.next() else {
@@ -518,7 +514,9 @@ mod tests {
                 .await
                 .unwrap()
         );
-        part.receive(&encoded[..]).unwrap();
+        part.receive(crate::fixture::at_once(&encoded))
+            .await
+            .unwrap();
         drop(part);
         incoming.finish().await.unwrap();
         assert_eq!(fixture.store.usage().suspects, 0);
@@ -542,7 +540,7 @@ mod tests {
                     .write(true)
                     .open(folder.disk.block(hash))
                     .unwrap()
-                    .set_len(size - 1)
+                    .set_len(tree::file_length(size) - 1)
                     .unwrap()
             },
             |folder, hash, size| {
@@ -550,10 +548,13 @@ mod tests {
                     .write(true)
                     .open(folder.disk.block(hash))
                     .unwrap()
-                    .set_len(size + 1)
+                    .set_len(tree::file_length(size) + 1)
                     .unwrap()
             },
-            |folder, hash, _| std::fs::remove_file(folder.disk.outboard(hash)).unwrap(),
+            |folder, hash, size| {
+                let file = File::options().write(true).open(folder.disk.block(hash));
+                file.unwrap().set_len(size).unwrap();
+            },
         ];
         for (size, spoils) in [
             (100_000, &spoils[..3]),
@@ -575,7 +576,8 @@ mod tests {
         let hash = ContentHash::of(&bytes);
         for offset in [0, 64, 5 * 64] {
             let (fixture, hash) = restarted(&bytes, |fixture| {
-                flip(&fixture.store.shared.folder.disk.outboard(hash), offset)
+                let file = fixture.store.shared.folder.disk.block(hash);
+                flip(&file, bytes.len() as u64 + offset);
             })
             .await;
             assert!(
@@ -615,37 +617,6 @@ mod tests {
             ));
             assert_missing(&fixture, hash).await;
         }
-    }
-
-    #[tokio::test]
-    async fn a_tree_that_an_earlier_release_put_beside_a_short_file_is_not_asked_and_goes_with_it()
-    {
-        let bytes = noise(100_000, 1);
-        let spoil = |fixture: &Fixture| {
-            std::fs::write(
-                fixture
-                    .store
-                    .shared
-                    .folder
-                    .disk
-                    .outboard(ContentHash::of(&bytes)),
-                b"any",
-            )
-            .unwrap()
-        };
-        let (fixture, hash) = restarted(&bytes, spoil).await;
-        assert!(fixture.bytes(hash).as_ref() == Some(&bytes));
-        for n in 1..3 {
-            let deleted = write(
-                &fixture.store.blob(blob(n)).unwrap().unwrap(),
-                1,
-                9,
-                gossip_cdn_protocol::Content::Tombstone,
-            );
-            fixture.persist(&[(blob(n), &deleted)]).await;
-        }
-        fixture.drain().await;
-        assert!(fixture.files("blocks").is_empty());
     }
 
     #[tokio::test]

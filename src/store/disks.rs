@@ -18,12 +18,11 @@
 //! - [`removal`]: the one function that unlinks block files
 //! - `marker`, `probe`: how a disk is recognised, and when it counts as offline or read-only
 //! - `setup`: the list of disks at the start, and adding and removing a disk
-//! - [`spill`]: a file that is being written, and moves to another disk if its own fails
 //! - `upkeep`, `chores`: background work: noticing files that are gone, deleting strays, emptying a
 //!   disk
 
 mod chores;
-mod direct;
+pub(crate) mod direct;
 pub(crate) mod disk;
 pub(crate) mod file;
 mod marker;
@@ -31,7 +30,6 @@ mod probe;
 pub(crate) mod removal;
 mod setup;
 pub(crate) mod shelves;
-pub(crate) mod spill;
 #[cfg(test)]
 mod tests;
 mod threads;

@@ -170,6 +170,11 @@ pub(super) fn finish<T: Send>(read: impl Future<Output = T> + Send) -> T {
     std::thread::scope(|scope| scope.spawn(run).join().unwrap())
 }
 
+/// Returns a body from a peer that arrives in one chunk.
+pub(super) fn at_once(body: &[u8]) -> impl futures_util::Stream<Item = Bytes> + use<> {
+    futures_util::stream::iter([Bytes::copy_from_slice(body)])
+}
+
 /// A block, if it is here and whole.
 pub(super) fn bytes(store: &Store, hash: ContentHash) -> Option<Vec<u8>> {
     match store.block(hash).unwrap()? {

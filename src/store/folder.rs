@@ -9,10 +9,9 @@
 //! store.unchecked  present from a repair of the checksums until all records were checked
 //! journal          the write-ahead log: commits that are not yet durable in store.redb
 //! blocks/          large blocks, unless the node has further disks: see `disks::shelves`
-//! partial/         partly transferred blocks
 //! disks.json       the further disks, if the node ever had any
 //! damaged-*/       a damaged database, and the block files that were not needed again
-//! tmp/             uploads in progress; emptied at startup
+//! tmp/             uploads and transfers in progress; emptied at startup
 //! ```
 //!
 //! Other crates keep these in the folder:
@@ -48,10 +47,10 @@ use serde::{Deserialize, Serialize};
 use crate::database::checked::sums_path;
 use crate::disks::disk::Disk;
 use crate::disks::removal::{Reason, Removal};
-use crate::disks::shelves::{Shelf, remove};
+use crate::disks::shelves::remove;
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 22;
+pub(super) const FORMAT: u32 = 23;
 const FORMAT_FILE: &str = "store.json";
 
 /// Why a store does not open.
@@ -256,8 +255,7 @@ impl Folder {
         is_needed: impl Fn(ContentHash) -> Result<bool, E>,
     ) -> Result<(), E> {
         for byte in 0..=u8::MAX {
-            let Shelf { files, trees } = self.disk.shelf(byte)?;
-            for &hash in files.union(&trees) {
+            for hash in self.disk.shelf(byte)? {
                 if !is_needed(hash)? {
                     self.disk.remove(Removal {
                         hash,
@@ -286,7 +284,7 @@ impl Folder {
             cluster: cluster.to_owned(),
         };
         let draft = self.disk.temporary()?;
-        draft.file.write(0, &serde_json::to_vec(&content)?)?;
+        draft.file.write(0, &serde_json::to_vec(&content)?.into())?;
         draft.keep(&self.dir, FORMAT_FILE)
     }
 }

@@ -1,40 +1,52 @@
-//! Receives large blocks from other nodes, in downloads that can be resumed.
+//! Receives large blocks from other nodes.
 //!
-//! 1. Bytes are verified against the block's Merkle tree in groups of 16 KiB. Only verified
-//!    groups are written, counted and shown to readers.
-//! 2. Verified bytes are kept, so another transfer can resume from them, even after a restart
-//!    ([`arrivals`]).
+//! 1. Bytes are verified against the block's Merkle tree in groups of 16 KiB ([`decoder`]). Only
+//!    verified groups are written, counted and shown to readers, in that order.
+//! 2. Verified bytes are kept, so another transfer can continue from them ([`arrivals`]). They do
+//!    not survive a restart.
 //! 3. A transfer asks one peer for one missing range after the other ([`progress`]), and then makes
 //!    the block durable.
+//! 4. One batch of bytes is verified and written on the blocking pool, while the next one arrives.
+//!    No thread waits for the peer.
 
 pub(super) mod arrivals;
 pub(super) mod arriving;
+pub(super) mod decoder;
 mod progress;
-mod sink;
 
-use std::io::{self, Read};
+use std::io;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use arrivals::Arrival;
-use bao_tree::BaoTree;
-use bao_tree::io::outboard::PostOrderOutboard;
-use bao_tree::io::sync::{DecodeResponseIter, OutboardMut, ReadAt as _};
-use bao_tree::io::{BaoContentItem, DecodeError};
+use bao_tree::io::sync::ReadAt as _;
+use bytes::Bytes;
+use decoder::{Decoder, Groups, Stop};
+use futures_util::future::try_join;
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_protocol::placement::transfer::MEDIUM;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
-use progress::GROUP;
-use sink::Sink;
-use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout_at};
 
 use super::blocks::PutError;
-use super::blocks::tree::{BAO_GROUP, TREE_NODE, TREELESS_MAX, chunks};
+use super::blocks::writer::{WriteMode, run_to_end};
 use super::writer::queue::{BlockRow, Request};
 use super::{INLINE_MAX, Shared, Store, Stripe};
 
 /// After so many bytes, a transfer turns to a reader that waits elsewhere, and a throttled one
 /// pauses.
 const STRIDE: u64 = 4 << 20;
+/// A batch is complete when it has this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
+/// A batch is also complete when it has this many chunks, so that tiny ones cannot fill the memory.
+const BATCH_CHUNKS: usize = 1024;
+/// How long a batch waits for further chunks, unless the block has readers. A guess: a reader that
+/// comes meanwhile hardly notices it.
+const BATCH_TIME: Duration = Duration::from_millis(100);
 
 /// Block bytes from other nodes, since the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -51,9 +63,6 @@ pub struct TrafficCounts {
     pub wrong: u64,
     /// Requests for ranges of large blocks that were completed.
     pub parts: u64,
-    /// Bytes of blocks that an earlier run left, that were verified, and that were not fetched
-    /// again.
-    pub resumed: u64,
     /// Shards that were computed for this node, instead of being copied from another one.
     pub computed_shards: u64,
 }
@@ -89,7 +98,7 @@ pub enum Next {
 impl Store {
     /// Begins a transfer of a large block that continues where earlier ones stopped. Fails if the
     /// block is arriving in another size, or if there is no room for its missing bytes. Blocks the
-    /// thread while it reads what an earlier run left of the block.
+    /// thread while it creates the block's file.
     pub fn incoming(&self, hash: ContentHash, size: u64) -> Result<Incoming, StoreError> {
         let arrival = self.shared.arrivals.join(&self.shared, hash, size)?;
         Ok(Incoming {
@@ -166,49 +175,44 @@ impl Incoming {
             };
         }
 
-        // This runs to its end on the blocking pool, so that a caller who gives up leaves nothing
-        // half done.
-        let durable = spawn_blocking(move || {
-            // After a failure only one of the two files may have its final name. The next transfer
-            // begins again.
-            let result = self.make_durable();
+        let durable = run_to_end(async move {
+            // After a failure the file may have its final name. The next transfer begins again.
+            let result = self.make_durable().await;
             if result.is_err() {
                 self.shared.arrivals.forget(self.arrival.hash);
             }
             *placed = result.is_ok();
             result
         });
-        durable.await.map_err(io::Error::other)?
+        durable.await?
     }
 
     /// Gives the complete file its final name, or reads a small block for the database, and waits
     /// for the commit of its row.
-    fn make_durable(&self) -> Result<(), PutError> {
-        let Self {
-            shared, arrival, ..
-        } = self;
+    async fn make_durable(&self) -> Result<(), PutError> {
+        let Self { shared, arrival } = self;
         let hash = arrival.hash;
         let size = arrival.size;
         let row = if size > INLINE_MAX as u64 {
-            let placed = shared.place(
-                hash,
-                size,
-                &arrival.data,
-                Some(&arrival.outboard).filter(|_| size > TREELESS_MAX as u64),
-            );
+            let nodes = arrival.tree.to_bytes();
+            let placed = arrival.writer.place(shared, hash, size, nodes).await;
             // If a further disk has failed, the block counts as not received, because another
             // transfer may find a better disk.
             placed.map_err(|error| {
-                if arrival.data.disk().is_further() {
+                if arrival.disk().is_further() {
                     PutError::Incomplete
                 } else {
                     error.into()
                 }
             })?
         } else {
-            let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
-            arrival.data.file.read_exact_at(0, &mut bytes)?;
-            BlockRow::small(shared, hash, bytes.into())
+            let file = arrival.writer.data.file.clone();
+            let reading = shared.run_blocking(move |shared| {
+                let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
+                file.read_exact_at(0, &mut bytes)?;
+                Ok(BlockRow::small(shared, hash, bytes.into()))
+            });
+            reading.await?
         };
 
         let row = BlockRow {
@@ -216,11 +220,12 @@ impl Incoming {
             ..row
         };
         let commit = shared.queue.ask(|reply| Request::Block(row, Some(reply)));
-        Ok(Handle::current().block_on(commit)?)
+        Ok(commit.await?)
     }
 }
 
 /// One request of a transfer: the range of a block that it fetches, and the means to store it.
+#[derive(Clone)]
 pub struct RangeRequest {
     shared: Arc<Shared>,
     arrival: Arc<Arrival>,
@@ -251,58 +256,134 @@ impl RangeRequest {
         }
     }
 
-    /// Reads a peer's answer to this request: the bytes of [`Self::range`] with their Merkle proof
-    /// (Bao encoding). Verifies them, and writes them to the block's file. Ends early if a reader
-    /// needs other bytes more urgently. Blocks the thread.
-    pub fn receive(&self, encoded: impl Read) -> Result<(), ReceiveError> {
-        let mut sink = Sink::new(&self.shared, &self.arrival, self.range.start);
-        let decoded = self.decode(&self.range, encoded, &mut sink);
-        // The groups before a wrong or missing one are kept.
-        sink.flush().map_err(|error| self.on_write_error(error))?;
-        decoded?;
+    /// Takes a peer's answer to this request, in `chunks` of any length: the bytes of
+    /// [`Self::range`] with their Merkle proof (Bao encoding). Verifies them, and writes them to
+    /// the block's file. Ends early if a reader needs other bytes more urgently.
+    pub async fn receive(&self, chunks: impl Stream<Item = Bytes>) -> Result<(), ReceiveError> {
+        let mut chunks = pin!(chunks.fuse());
+        let mut decoder = Decoder::new(self.arrival.hash, self.arrival.size, &self.range);
+        let mut batch = self.next_batch(&mut chunks).await;
+        loop {
+            if batch.is_empty() {
+                return Err(ReceiveError::Ended);
+            }
+            let request = self.clone();
+            let job = spawn_blocking(move || {
+                let stop = request.store(&mut decoder, batch)?;
+                Ok((decoder, stop))
+            });
+
+            // If the request ends early, the next batch is not awaited. After its last byte it is,
+            // because a connection can be used again only if its answer was read to the end.
+            let storing = job.map(|joined| match joined {
+                Ok(Ok((_, Stop::Declined))) => Err(None),
+                Ok(Ok(stored)) => Ok(stored),
+                Ok(Err(error)) => Err(Some(error)),
+                Err(error) => Err(Some(ReceiveError::Local(error.into()))),
+            });
+            match try_join(storing, self.next_batch(&mut chunks).map(Ok)).await {
+                Ok(((_, Stop::Done), _)) | Err(None) => break,
+                Ok(((same_decoder, _), next_batch)) => {
+                    decoder = same_decoder;
+                    batch = next_batch;
+                }
+                Err(Some(error)) => return Err(error),
+            }
+        }
         self.shared.traffic.lock().parts += 1;
         Ok(())
     }
 
-    /// Takes a stripe that overlaps [`Self::range`]. Several threads may do so at once. Blocks the
-    /// thread.
-    pub fn receive_stripe(&self, stripe: &Stripe) -> Result<(), ReceiveError> {
-        let mut sink = Sink::new(&self.shared, &self.arrival, stripe.range.start);
-        self.decode(&stripe.range, &stripe.encoded[..], &mut sink)?;
-        sink.flush().map_err(|error| self.on_write_error(error))
+    /// Gathers the chunks for one write. Returns none at the end of the stream.
+    async fn next_batch(&self, chunks: &mut (impl Stream<Item = Bytes> + Unpin)) -> Vec<Bytes> {
+        let Some(first) = chunks.next().await else {
+            return Vec::new();
+        };
+        let deadline = Instant::now() + BATCH_TIME;
+        let mut length = first.len();
+        let mut batch = vec![first];
+        while length < BATCH_BYTES && batch.len() < BATCH_CHUNKS {
+            // Readers must not wait for bytes that are here already.
+            let next = if self.has_readers() {
+                chunks.next().now_or_never()
+            } else {
+                timeout_at(deadline, chunks.next()).await.ok()
+            };
+            let Some(Some(chunk)) = next else {
+                break;
+            };
+            length += chunk.len();
+            batch.push(chunk);
+        }
+        batch
     }
 
-    /// Verifies the Bao encoding of `range`, and writes its tree nodes to the outboard and its
-    /// groups to `sink`. Stops early if a reader needs other bytes.
-    fn decode(
-        &self,
-        range: &Range<u64>,
-        encoded: impl Read,
-        sink: &mut Sink<'_>,
-    ) -> Result<(), ReceiveError> {
-        let Arrival {
-            hash,
-            size,
-            outboard,
-            ..
-        } = &*self.arrival;
-        let ranges = chunks(range);
-        let tree = BaoTree::new(*size, BAO_GROUP);
-        let mut outboard = PostOrderOutboard {
-            root: hash.0.into(),
-            tree,
-            data: outboard.file.clone(),
-        };
+    fn has_readers(&self) -> bool {
+        self.arrival.readers.load(Ordering::Acquire) > 0
+    }
 
-        for item in DecodeResponseIter::new(hash.0.into(), tree, encoded, &ranges) {
-            let written = match item.map_err(|error| self.on_decode_error(&error))? {
-                BaoContentItem::Parent(parent) => outboard.save(parent.node, &parent.pair),
-                BaoContentItem::Leaf(leaf) if self.should_yield_at(leaf.offset) => break,
-                BaoContentItem::Leaf(leaf) => sink.push(&leaf.data),
-            };
-            written.map_err(|error| self.on_write_error(error))?;
+    /// Takes a stripe that overlaps [`Self::range`]. Several threads may do so at once. Blocks the
+    /// thread.
+    pub fn receive_stripe(&self, stripe: Stripe) -> Result<(), ReceiveError> {
+        let mut decoder = Decoder::new(self.arrival.hash, self.arrival.size, &stripe.range);
+        if self.store(&mut decoder, vec![stripe.encoded.into()])? == Stop::NeedsBytes {
+            return Err(ReceiveError::Ended);
         }
         Ok(())
+    }
+
+    /// Passes `chunks` to the decoder, and writes the groups that it verifies. Fails at an item
+    /// that does not match the hash; the groups before it are kept. Blocks the thread.
+    fn store(&self, decoder: &mut Decoder, chunks: Vec<Bytes>) -> Result<Stop, ReceiveError> {
+        let is_wanted = |offset| !self.should_yield_at(offset);
+        let (groups, stop) = decoder.decode(chunks, &self.arrival.tree, is_wanted);
+        if !groups.bytes.is_empty() {
+            self.write(&groups)
+                .map_err(|error| self.on_write_error(error))?;
+            self.count(&groups);
+        }
+        if let Stop::Mismatch(length) = stop {
+            self.shared.traffic.lock().wrong += length as u64;
+            return Err(ReceiveError::WrongBytes);
+        }
+        Ok(stop)
+    }
+
+    /// Writes verified groups. Those of a large kept copy bypass the page cache like an upload,
+    /// unless a client reads them.
+    fn write(&self, groups: &Groups) -> io::Result<()> {
+        let Self {
+            shared, arrival, ..
+        } = self;
+        let is_large_kept_copy = arrival.size > MEDIUM && !shared.space.is_for_cache(arrival.hash);
+        let mode = if is_large_kept_copy && !self.has_readers() {
+            WriteMode::DirectAndShared
+        } else {
+            WriteMode::Cached
+        };
+        arrival
+            .writer
+            .write(shared, groups.start, &groups.bytes, mode)
+    }
+
+    /// Records groups as written: in the checksums, the progress and the traffic counts.
+    fn count(&self, groups: &Groups) {
+        let Groups { start, bytes } = groups;
+        self.shared
+            .checksums
+            .learn(self.arrival.hash, *start, bytes);
+        let length = bytes.len() as u64;
+        let mut state = self.arrival.state();
+        let before = state.progress.received();
+        state.progress.insert(*start..start + length);
+        let new = state.progress.received() - before;
+        drop(state);
+
+        let mut traffic = self.shared.traffic.lock();
+        traffic.kept += new;
+        traffic.redundant += length - new;
+        drop(traffic);
+        self.arrival.notify_progress();
     }
 
     /// Returns whether to break off this request before `offset`, because all waiting readers need
@@ -321,38 +402,23 @@ impl RangeRequest {
     /// Converts the error of a write. If a further disk has failed, also forgets the partial block,
     /// so that the next transfer begins again on the disk that is best then.
     fn on_write_error(&self, error: io::Error) -> ReceiveError {
-        if !self.arrival.data.disk().is_further() {
+        if !self.arrival.disk().is_further() {
             return ReceiveError::Local(error);
         }
         tracing::debug!(%error, "cannot write a block from another node");
         self.shared.arrivals.forget(self.arrival.hash);
         ReceiveError::DiskLost
     }
-
-    /// Converts an error of the Bao decoder, and counts the bytes that did not match their hash.
-    fn on_decode_error(&self, error: &DecodeError) -> ReceiveError {
-        let wrong = match error {
-            DecodeError::ParentHashMismatch(_) => TREE_NODE as u64,
-            DecodeError::LeafHashMismatch(_) => GROUP,
-            DecodeError::ParentNotFound(_) | DecodeError::LeafNotFound(_) | DecodeError::Io(_) => {
-                return ReceiveError::Ended;
-            }
-        };
-        self.shared.traffic.lock().wrong += wrong;
-        ReceiveError::WrongBytes
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::FileExt as _;
-
     use gossip_cdn_protocol::{Content, Record, Store as _};
     use proptest::prelude::*;
 
     use super::super::Stalled;
-    use super::super::fixture::{Fixture, blob, content, noise, write};
-    use super::progress::MAX_REQUEST;
+    use super::super::fixture::{Fixture, at_once, blob, content, noise, write};
+    use super::progress::{GROUP, MAX_REQUEST};
     use super::*;
 
     fn read(file: &crate::FileReader, length: u64) -> Vec<u8> {
@@ -419,7 +485,7 @@ mod tests {
         let mut brought = 0;
         while let Next::Fetch(part) = incoming.next() {
             let sent = encoded(holder, hash, part.range());
-            part.receive(&sent[..]).unwrap();
+            part.receive(at_once(&sent)).await.unwrap();
             brought += sent.len() as u64;
         }
         incoming.finish().await.unwrap();
@@ -436,7 +502,9 @@ mod tests {
         let short = encoded(&holder, hash, 0..MAX_REQUEST);
         assert_eq!(part(&first).range(), 0..MAX_REQUEST);
         assert!(matches!(
-            part(&first).receive(&short[..short.len() / 2]),
+            part(&first)
+                .receive(at_once(&short[..short.len() / 2]))
+                .await,
             Err(ReceiveError::Ended)
         ));
         let here = first.received();
@@ -449,7 +517,7 @@ mod tests {
         bring_all(&holder, &node, hash, LARGE).await;
         assert!(node.bytes(hash) == Some(bytes));
         assert_eq!(node.store.missing(None, 9).unwrap(), []);
-        assert!(node.files("partial").is_empty());
+        assert!(node.files("tmp").is_empty());
         let traffic = node.store.traffic();
         assert_eq!(
             (
@@ -477,7 +545,8 @@ mod tests {
         let whole = part(&late);
         bring_all(&holder, &node, hash, SIZE).await;
         whole
-            .receive(&encoded(&holder, hash, whole.range())[..])
+            .receive(at_once(&encoded(&holder, hash, whole.range())))
+            .await
             .unwrap();
         late.finish().await.unwrap();
         assert_eq!(
@@ -502,17 +571,20 @@ mod tests {
         bad[fifth + 70] ^= 1;
         let incoming = begin(&node, hash, SIZE);
         assert!(matches!(
-            part(&incoming).receive(&bad[..]),
+            part(&incoming).receive(at_once(&bad)).await,
             Err(ReceiveError::WrongBytes)
         ));
         assert_eq!(incoming.received(), 5 * GROUP);
         assert!(matches!(
-            part(&incoming).receive(&self::bytes(SIZE, 9)[..]),
+            part(&incoming)
+                .receive(at_once(&self::bytes(SIZE, 9)))
+                .await,
             Err(ReceiveError::WrongBytes)
         ));
         let rest = part(&incoming);
         assert_eq!(rest.range(), 5 * GROUP..SIZE);
-        rest.receive(&encoded(&holder, hash, rest.range())[..])
+        rest.receive(at_once(&encoded(&holder, hash, rest.range())))
+            .await
             .unwrap();
         drop(rest);
         incoming.finish().await.unwrap();
@@ -532,7 +604,8 @@ mod tests {
             let incoming = begin(&node, hash, size);
             assert!(
                 part(&incoming)
-                    .receive(&encoded(&holder, hash, 0..SIZE)[..])
+                    .receive(at_once(&encoded(&holder, hash, 0..SIZE)))
+                    .await
                     .is_err(),
                 "{size}"
             );
@@ -553,68 +626,41 @@ mod tests {
         );
         drop(incoming);
         assert!(
-            node.files("partial").is_empty(),
+            node.files("tmp").is_empty(),
             "a transfer that brought nothing leaves nothing"
         );
     }
 
     #[tokio::test]
-    async fn after_a_crash_only_what_is_missing_or_was_spoilt_is_fetched() {
-        let bytes = bytes(LARGE, 1);
-        let hash = ContentHash::of(&bytes);
-        let (holder, node) = two_nodes(&bytes).await;
-        let incoming = begin(&node, hash, LARGE);
-        part(&incoming)
-            .receive(&encoded(&holder, hash, 0..MAX_REQUEST)[..])
-            .unwrap();
-        // The damaged group is found, whatever part of the tree was written.
-        let crashed = node.after_a_crash();
-        let files = crashed.files("partial");
-        assert_eq!(files.len(), 2);
-        let data = std::fs::OpenOptions::new()
-            .write(true)
-            .open(&files[0])
-            .unwrap();
-        data.write_all_at(&[0; 10], 3 * GROUP).unwrap();
-        let sent = bring_all(&holder, &crashed, hash, LARGE).await;
-        let missing = LARGE - MAX_REQUEST + GROUP;
-        assert!((missing..missing + missing / 50).contains(&sent), "{sent}");
-        let traffic = crashed.store.traffic();
-        assert_eq!(
-            (traffic.resumed, traffic.kept),
-            (MAX_REQUEST - GROUP, missing)
-        );
-        assert!(crashed.bytes(hash) == Some(bytes));
-        assert!(crashed.files("partial").is_empty());
-    }
-
-    #[tokio::test]
-    async fn a_start_sweeps_what_came_of_blocks_that_nobody_misses() {
+    async fn a_restart_removes_the_bytes_of_an_unfinished_block() {
         let bytes = bytes(SIZE, 1);
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
-        let stranger = holder.upload(&self::bytes(SIZE, 2)).await;
-        holder.drain().await;
-        for hash in [hash, stranger.hash] {
-            let incoming = begin(&node, hash, SIZE);
-            part(&incoming)
-                .receive(&half(&holder, hash)[..])
-                .unwrap_err();
-        }
-        assert_eq!(node.files("partial").len(), 4);
-        let node = node.reopened();
-        assert_eq!(node.files("partial").len(), 2);
+        part(&begin(&node, hash, SIZE))
+            .receive(at_once(&half(&holder, hash)))
+            .await
+            .unwrap_err();
+        assert_eq!(node.files("tmp").len(), 1);
+        let node = node.after_a_crash();
+        assert!(node.files("tmp").is_empty());
+        bring_all(&holder, &node, hash, SIZE).await;
+        assert!(node.bytes(hash) == Some(bytes));
+    }
+
+    #[tokio::test]
+    async fn bytes_are_stored_and_wrong_ones_are_found_while_the_holder_is_silent() {
+        let bytes = bytes(SIZE, 1);
+        let hash = ContentHash::of(&bytes);
+        let (holder, node) = two_nodes(&bytes).await;
         let incoming = begin(&node, hash, SIZE);
-        assert!(incoming.received() > SIZE / 3);
-        drop(incoming);
-        let deleted = write(
-            &node.store.blob(blob(1)).unwrap().unwrap(),
-            1,
-            9,
-            Content::Tombstone,
-        );
-        node.persist(&[(blob(1), &deleted)]).await;
-        assert!(node.files("partial").is_empty());
+        let mut sent = half(&holder, hash);
+        let wrong = sent.len() - 2 * usize::try_from(GROUP).unwrap();
+        sent[wrong] ^= 1;
+        let chunks = at_once(&sent).chain(futures_util::stream::pending());
+        let request = part(&incoming);
+        let result = request.receive(chunks).await;
+        assert!(matches!(result, Err(ReceiveError::WrongBytes)));
+        assert_eq!(incoming.received(), 8 * GROUP);
     }
 
     #[tokio::test]
@@ -623,12 +669,13 @@ mod tests {
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
         part(&begin(&node, hash, SIZE))
-            .receive(&half(&holder, hash)[..])
+            .receive(at_once(&half(&holder, hash)))
+            .await
             .unwrap_err();
         assert_eq!(begin(&node, hash, 2 * SIZE).received(), 0);
         let node = node.reopened();
         bring_all(&holder, &node, hash, SIZE).await;
-        assert!(node.bytes(hash) == Some(bytes) && node.files("partial").is_empty());
+        assert!(node.bytes(hash) == Some(bytes) && node.files("tmp").is_empty());
     }
 
     #[tokio::test]
@@ -640,7 +687,7 @@ mod tests {
                 .incoming(ContentHash([1; 32]), u64::MAX / 2)
                 .is_err()
         );
-        assert!(fixture.files("partial").is_empty());
+        assert!(fixture.files("tmp").is_empty());
     }
 
     #[tokio::test]
@@ -655,7 +702,8 @@ mod tests {
             let short = encoded(&holder, hash, 0..SIZE);
             let incoming = begin(&node, hash, SIZE);
             part(&incoming)
-                .receive(&short[..short.len() / 2])
+                .receive(at_once(&short[..short.len() / 2]))
+                .await
                 .unwrap_err();
             incoming
         };
@@ -665,7 +713,8 @@ mod tests {
         assert_eq!(verified, incoming.received());
         assert!(bytes.starts_with(&read(&reader.file(), verified)));
         part(&incoming)
-            .receive(&encoded(&holder, hash, verified..SIZE)[..])
+            .receive(at_once(&encoded(&holder, hash, verified..SIZE)))
+            .await
             .unwrap();
         assert_eq!(reader.wait_beyond(verified).await, Ok(SIZE));
         incoming.finish().await.unwrap();
@@ -682,9 +731,10 @@ mod tests {
         let incoming = begin(&node, hash, SIZE);
         let short = encoded(&holder, hash, 0..SIZE);
         part(&incoming)
-            .receive(&short[..short.len() / 2])
+            .receive(at_once(&short[..short.len() / 2]))
+            .await
             .unwrap_err();
-        incoming.arrival.data.file.write(0, &[!bytes[0]]).unwrap();
+        crate::fixture::flip(incoming.arrival.writer.data.path(), 0);
         let file = node.store.arriving(hash).unwrap().file();
         assert!(
             matches!(file.read(0, 1).await, Err(crate::ReadError::Damaged))
@@ -706,7 +756,8 @@ mod tests {
             let awaited = part(&incoming);
             assert_eq!(awaited.range(), 15 * GROUP..SIZE);
             awaited
-                .receive(&encoded(&holder, hash, awaited.range())[..])
+                .receive(at_once(&encoded(&holder, hash, awaited.range())))
+                .await
                 .unwrap();
         };
         assert_eq!(futures_util::future::join(read, fetch).await.0, Ok(SIZE));
@@ -730,7 +781,8 @@ mod tests {
             .progress
             .begin_wait(MAX_REQUEST - 1);
         first
-            .receive(&encoded(&holder, hash, first.range())[..])
+            .receive(at_once(&encoded(&holder, hash, first.range())))
+            .await
             .unwrap();
         assert_eq!(
             (incoming.received(), part(&incoming).range()),
@@ -743,7 +795,7 @@ mod tests {
         let node = Fixture::new();
         let hash = ContentHash([1; 32]);
         let incoming = begin(&node, hash, SIZE);
-        let start = tokio::time::Instant::now();
+        let start = Instant::now();
         assert_eq!(
             node.store.arriving(hash).unwrap().wait_beyond(0).await,
             Err(Stalled)
@@ -759,12 +811,13 @@ mod tests {
         let (holder, node) = two_nodes(&bytes).await;
         let incoming = begin(&node, hash, SIZE);
         part(&incoming)
-            .receive(&half(&holder, hash)[..])
+            .receive(at_once(&half(&holder, hash)))
+            .await
             .unwrap_err();
         let mut reader = node.store.arriving(hash).unwrap();
         drop(incoming);
         assert!(node.store.arriving(hash).is_none(), "nobody is at it");
-        assert_eq!(node.files("partial").len(), 2);
+        assert_eq!(node.files("tmp").len(), 1);
         let deleted = write(
             &node.store.blob(blob(1)).unwrap().unwrap(),
             1,
@@ -772,7 +825,7 @@ mod tests {
             Content::Tombstone,
         );
         node.persist(&[(blob(1), &deleted)]).await;
-        assert!(node.files("partial").is_empty());
+        assert!(node.files("tmp").is_empty());
         let verified = reader.wait_beyond(0).await.unwrap();
         assert_eq!(reader.wait_beyond(verified).await, Err(Stalled));
         assert!(bytes.starts_with(&read(&reader.file(), verified)));
@@ -793,17 +846,18 @@ mod tests {
         );
         node.persist(&[(blob(1), &deleted)]).await;
         part(&incoming)
-            .receive(&half(&holder, hash)[..])
+            .receive(at_once(&half(&holder, hash)))
+            .await
             .unwrap_err();
         drop(reader);
         incoming.pointless().await;
         assert!(matches!(incoming.next(), Next::Over));
         assert!(matches!(incoming.finish().await, Err(PutError::Incomplete)));
-        assert!(node.files("partial").is_empty());
+        assert!(node.files("tmp").is_empty());
     }
 
     #[tokio::test]
-    async fn of_the_blocks_that_nobody_is_at_few_stay_open_and_all_stay() {
+    async fn of_the_blocks_that_nobody_is_at_only_the_latest_stay() {
         let holder = Fixture::new();
         let node = Fixture::new();
         let size = 2 * GROUP;
@@ -819,19 +873,16 @@ mod tests {
             let encoded = encoded(&holder, stored.hash, 0..size);
             let incoming = begin(&node, stored.hash, size);
             part(&incoming)
-                .receive(&encoded[..encoded.len() - 1])
+                .receive(at_once(&encoded[..encoded.len() - 1]))
+                .await
                 .unwrap_err();
             hashes.push(stored.hash);
         }
-        assert_eq!(node.files("partial").len(), 2 * hashes.len());
-        for hash in hashes.into_iter().rev() {
-            assert_eq!(begin(&node, hash, size).received(), GROUP);
+        assert_eq!(node.files("tmp").len(), arrivals::MAX_KEPT);
+        for (n, hash) in hashes.into_iter().enumerate().rev() {
+            let expected = if n < 3 { 0 } else { GROUP };
+            assert_eq!(begin(&node, hash, size).received(), expected);
         }
-        assert_eq!(
-            node.store.traffic().resumed,
-            3 * GROUP,
-            "three were closed, and read again"
-        );
     }
 
     #[tokio::test]
@@ -841,7 +892,7 @@ mod tests {
             let (holder, node) = two_nodes(&bytes).await;
             bring_all(&holder, &node, ContentHash::of(&bytes), size).await;
             assert!(node.bytes(ContentHash::of(&bytes)) == Some(bytes), "{size}");
-            assert!(node.files("blocks").is_empty() && node.files("partial").is_empty());
+            assert!(node.files("blocks").is_empty() && node.files("tmp").is_empty());
         }
     }
 
@@ -852,8 +903,8 @@ mod tests {
         /// That many bytes of the next part arrive, the last one perhaps flipped. Then the holder
         /// dies.
         Bring(usize, bool),
-        /// The node is closed and opened again.
-        Restart,
+        /// All transfers are given up.
+        GiveUp,
     }
 
     fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
@@ -862,7 +913,7 @@ mod tests {
             Just(Step::Begin),
             (0..3 * group, any::<bool>()).prop_map(|(count, flipped)| Step::Bring(count, flipped)),
             (0..200 * group).prop_map(|count| Step::Bring(count, false)),
-            Just(Step::Restart),
+            Just(Step::GiveUp),
         ];
         proptest::collection::vec((0..4_usize, step), 1..20)
     }
@@ -870,7 +921,7 @@ mod tests {
     proptest! {
         #![proptest_config(crate::fixture::cases(8))]
 
-        /// However transfers begin, lie, die and are restarted: every byte is kept once, no wrong
+        /// However transfers begin, lie, die and are given up: every byte is kept once, no wrong
         /// byte is ever kept, and the block ends up whole.
         #[test]
         fn any_history_of_transfers_ends_with_the_block_and_each_byte_kept_once(steps in steps()) {
@@ -878,17 +929,12 @@ mod tests {
             runtime.block_on(async {
                 let bytes = bytes(LARGE, 1);
                 let hash = ContentHash::of(&bytes);
-                let (holder, mut node) = two_nodes(&bytes).await;
+                let (holder, node) = two_nodes(&bytes).await;
                 let mut transfers = Vec::new();
-                let mut kept = 0;
                 for (which, step) in steps {
                     match step {
                         Step::Begin => transfers.push(begin(&node, hash, LARGE)),
-                        Step::Restart => {
-                            transfers.clear();
-                            kept += node.store.traffic().kept;
-                            node = node.reopened();
-                        }
+                        Step::GiveUp => transfers.clear(),
                         Step::Bring(count, flipped) => {
                             let Some(Next::Fetch(part)) = transfers.get(which).map(Incoming::next) else { continue };
                             let mut sent = encoded(&holder, hash, part.range());
@@ -896,14 +942,14 @@ mod tests {
                             if let Some(byte) = sent.last_mut().filter(|_| flipped) {
                                 *byte ^= 1;
                             }
-                            let result = part.receive(&sent[..]);
+                            let result = part.receive(at_once(&sent)).await;
                             assert!(!flipped || count == 0 || result.is_err());
                         }
                     }
                 }
                 transfers.clear();
                 bring_all(&holder, &node, hash, LARGE).await;
-                assert_eq!(kept + node.store.traffic().kept, LARGE);
+                assert_eq!(node.store.traffic().kept, LARGE);
                 assert!(node.bytes(hash) == Some(bytes));
             });
         }

@@ -32,8 +32,9 @@
 //! - `view`: snapshot reads (MVCC) over the tables and the memtables
 //! - `writer`: the write queue, group commit, checkpoints, garbage collection, cache eviction
 //! - `upload`: blocks from clients
-//! - `incoming`: resumable transfers of large blocks from peers
-//! - `blocks`: verified reads, Merkle trees, guards, the memory cache, and files that are gone
+//! - `incoming`: transfers of large blocks from peers
+//! - `blocks`: the writer of block files, verified reads, Merkle trees, guards, the memory cache,
+//!   and files that are gone
 //! - `shards`: the shards of erasure-coded blocks: their format, and their computation
 //! - `scrub`: the periodic check for bit rot
 //! - `suspects`: pieces that failed a read or a check: how they are kept, read, checked again and

@@ -44,7 +44,7 @@ use super::database::health::Health;
 use super::database::triage::unchecked_path;
 use super::database::{self, Database};
 use super::disks::removal::{Reason, Removal};
-use super::disks::{Disks, upkeep};
+use super::disks::Disks;
 use super::folder::faults::Faults;
 use super::folder::{Folder, at};
 use super::incoming::arrivals::Arrivals;
@@ -725,15 +725,13 @@ fn mark_gone_files_missing(shared: &Shared, committer: &mut Committer) -> Result
     Ok(())
 }
 
-/// Removes the block files that nothing needs, and registers the unfinished transfers that can be
-/// resumed.
+/// Removes the block files that nothing needs.
 fn sweep_at_start(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
     let disk = &shared.folder.disk;
     let has_remote_tier = shared.usage.lock().remote.is_some();
     shared.folder.sweep(|hash| {
-        // A crash may have left the file of a block that was evicted to the remote tier. Only its
-        // tree is still needed.
+        // A crash may have left the file of a block that was evicted to the remote tier.
         let is_only_remote = has_remote_tier
             && view.has(tables::OFFLOADED, &hash.0)?
             && !view.has(tables::SPARE, &hash.0)?;
@@ -745,8 +743,7 @@ fn sweep_at_start(shared: &Shared) -> Result<(), Error> {
             });
         }
         needs_file(&view, hash)
-    })?;
-    upkeep::keep_partials(shared, disk, disk.find_partials()?)
+    })
 }
 
 #[cfg(test)]
@@ -991,7 +988,6 @@ mod tests {
         fixture.drain().await;
         let rowless = ContentHash::of(b"rowless");
         std::fs::write(fixture.store.shared.folder.disk.block(rowless), b"rowless").unwrap();
-        std::fs::write(fixture.store.shared.folder.disk.outboard(rowless), b"").unwrap();
         assert!(!fixture.files("tmp").is_empty());
 
         let crashed = fixture.after_a_crash();

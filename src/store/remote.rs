@@ -10,8 +10,8 @@
 //!    has recorded the success.
 //! 2. An object's name is the block's hash plus a serial number. A block that is deleted and
 //!    stored again gets a new name, so a delayed delete cannot remove the new copy.
-//! 3. Bytes from the remote tier are verified on every read. Merkle trees and small blocks stay
-//!    on the local disk.
+//! 3. An object is a copy of a block's file, with its Merkle tree. Its bytes are verified on every
+//!    read. Small blocks stay on the local disk.
 //! 4. Each node needs its own prefix in the object store. A marker object under the prefix holds
 //!    the id of the node that owns it, and no other node will use the prefix. An outage of the
 //!    object store does not count as data loss.

@@ -31,6 +31,7 @@ use quick_cache::sync::Cache;
 use redb::Error;
 
 use self::striping::{LABEL, Striping};
+use crate::blocks::tree;
 use crate::disks::file::DiskFile;
 use crate::view::View;
 use crate::writer::queue::Request;
@@ -298,7 +299,9 @@ fn row_from_label(
     hash: ContentHash,
     file: &DiskFile,
 ) -> io::Result<Option<ShardRow>> {
-    let Some(label_offset) = file.length()?.checked_sub(LABEL as u64) else {
+    // The label ends the bytes of a shard, which its Merkle tree may follow.
+    let size = tree::size_in_file(file.length()?);
+    let Some(label_offset) = size.and_then(|size| size.checked_sub(LABEL as u64)) else {
         return Ok(None);
     };
     let mut label = [0; LABEL];

@@ -17,22 +17,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{Block, ContentHash, StoreError};
-use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::blocks::guards::BlockGuard;
-use super::blocks::tree::{GROUP, TREELESS_MAX};
-use super::disks::spill::Spill;
+use super::blocks::tree::GROUP;
+use super::blocks::writer::aligned::AlignedBuffer;
+use super::blocks::writer::{Appender, run_to_end};
 use super::writer::queue::{BlockRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 
-/// Most bytes that are buffered before they are written at once. A block that needs a tree has
-/// several buffers.
-const BUFFER: usize = TREELESS_MAX;
+/// Most bytes that are buffered before they are written at once.
+const BUFFER: usize = 1 << 20;
 /// The bytes that every upload may buffer without a loan.
 const SMALL_BUFFER: usize = 64 << 10;
 const _: () = assert!(SMALL_BUFFER > INLINE_MAX && SMALL_BUFFER.is_multiple_of(GROUP));
@@ -77,7 +74,7 @@ pub struct Upload {
     observer: Option<Observer>,
     size: u64,
     /// The last bytes that arrived, at most a buffer.
-    buffered: Vec<u8>,
+    buffered: AlignedBuffer,
     /// Lets `buffered` grow beyond [`SMALL_BUFFER`].
     loan: Option<Loan>,
     /// Whether the buffer before was a full one.
@@ -85,9 +82,8 @@ pub struct Upload {
     booking: Booking,
     /// The bytes that it has booked.
     booked: u64,
-    /// The task that writes the earlier buffers. `None` if there are none, or if a write has
-    /// failed.
-    spilling: Option<JoinHandle<io::Result<Spill>>>,
+    /// Writes the earlier buffers. `None` if there are none.
+    appender: Option<Appender>,
 }
 
 /// A share of [`BUFFER_BUDGET`].
@@ -95,6 +91,18 @@ struct Loan {
     /// One permit for each byte of the buffer.
     bytes: OwnedSemaphorePermit,
     until: Instant,
+}
+
+/// A buffer that is complete. It counts against [`BUFFER_BUDGET`] for as long as anything uses it.
+struct FullBuffer {
+    bytes: AlignedBuffer,
+    _loan: Option<Loan>,
+}
+
+impl AsRef<[u8]> for FullBuffer {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes.as_ref()
+    }
 }
 
 impl Store {
@@ -106,12 +114,12 @@ impl Store {
             shared,
             observer: None,
             size: 0,
-            buffered: Vec::new(),
+            buffered: AlignedBuffer::default(),
             loan: None,
             is_fast: false,
             booking,
             booked: 0,
-            spilling: None,
+            appender: None,
         }
     }
 
@@ -230,80 +238,57 @@ impl Upload {
             None => Instant::now() + MAX_LOAN,
         };
         self.loan = Some(Loan { bytes, until });
-        self.buffered.reserve_exact(size - self.buffered.len());
+        self.buffered.enlarge(size);
         true
     }
 
-    /// Waits until the previous buffer is written, and then starts a task that hashes the first
-    /// `length` buffered bytes and appends them to the block's temporary file. Except at the end of
-    /// the block, `length` must be a multiple of the 16 KiB group.
+    /// Passes the first `length` buffered bytes to the writer of the block's file, once that has
+    /// written the previous buffer. Except at the end of the block, `length` must be a multiple of
+    /// the 16 KiB group, so that the next write begins at a page boundary.
     async fn spill(&mut self, length: usize) -> io::Result<()> {
-        let previous = match self.spilling.take() {
-            Some(spilling) => Some(spilling.await.map_err(io::Error::other)??),
-            None => None,
-        };
-
         let rest = self.buffered.split_off(length);
-        let shared = Arc::clone(&self.shared);
-        let buffer = std::mem::replace(&mut self.buffered, rest);
-        let loan = self.loan.take();
+        let buffer = Bytes::from_owner(FullBuffer {
+            bytes: std::mem::replace(&mut self.buffered, rest),
+            _loan: self.loan.take(),
+        });
         self.is_fast = length == BUFFER;
+        if let Some(appender) = &mut self.appender {
+            return appender.append(buffer).await;
+        }
         let observer = self.observer.clone();
-        self.spilling = Some(spawn_blocking(move || {
-            // The buffer counts against the shared memory budget until it is written.
-            let _loan = loan;
-            observe(observer.as_ref(), &buffer);
-            let spill = match previous {
-                Some(spill) => spill,
-                None => Spill::new(&shared, buffer.len() as u64)?,
-            };
-            spill.absorb(&shared, &buffer)
-        }));
+        self.appender = Some(Appender::start(&self.shared, length as u64, buffer, observer));
         Ok(())
     }
 
     /// Ends the upload. A large block's file becomes durable and its row is queued. A small
     /// block waits for its record.
     pub async fn finish(mut self) -> io::Result<Stored> {
-        // If earlier bytes have gone to a file already, the rest follows them.
-        if self.size > self.buffered.len() as u64 {
+        if self.size > INLINE_MAX as u64 {
             self.spill(self.buffered.len()).await?;
         }
         let Self {
             shared,
             observer,
-            buffered: mut bytes,
+            buffered,
             size,
-            spilling,
+            appender,
             booking,
-            loan: _loan,
             ..
         } = self;
-
-        // A block of several buffers.
-        if let Some(spilling) = spilling {
-            let spill = spilling.await.map_err(io::Error::other)??;
-            return spawn_blocking(move || finish_spill(&shared, spill, size, booking))
-                .await
-                .map_err(io::Error::other)?;
-        }
-        // A block of one buffer, which is too large for the database.
-        if size > INLINE_MAX as u64 {
-            let finish = move || {
-                observe(observer.as_ref(), &bytes);
-                finish_buffer(&shared, &bytes, booking)
-            };
-            return spawn_blocking(finish).await.map_err(io::Error::other)?;
+        if let Some(appender) = appender {
+            return run_to_end(finish_file(shared, appender, booking)).await?;
         }
 
-        // A small block.
         shared.require_room(size)?;
+        // This frees the spare capacity, because the bytes stay in memory until the next
+        // checkpoint.
+        let bytes = buffered.into_vec();
         let hash = ContentHash::of(&bytes);
-        observe(observer.as_ref(), &bytes);
+        if let Some(observer) = observer {
+            observer(&bytes);
+        }
         let guard = BlockGuard::new(&shared, hash).with(booking);
         let generation = shared.generation();
-        // Free the spare capacity, because the bytes stay in memory until the next checkpoint.
-        bytes.shrink_to_fit();
         // If too many small blocks are waiting for their records, this one is queued at once.
         if let Err(bytes) = shared.guards.await_record(hash, bytes.into()) {
             let row = BlockRow::small(&shared, hash, bytes);
@@ -322,52 +307,23 @@ impl Upload {
     }
 }
 
-fn observe(observer: Option<&Observer>, bytes: &[u8]) {
-    if let Some(observer) = observer {
-        observer(bytes);
-    }
-}
-
-/// Writes a block of one buffer to a durable file, and queues its row. Such a block has no tree.
-fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::Result<Stored> {
-    let hash = ContentHash::of(buffer);
-    let size = buffer.len() as u64;
-    let generation = shared.generation();
-    let row = shared.on_any_disk(size, &mut Vec::new(), |disk| {
-        let data = disk.temporary()?;
-        let room = shared.reserve_room_in(&data, size, size)?;
-        data.file.write_around_cache(0, buffer)?;
-        drop(room);
-        shared.place(hash, size, &data, None)
-    })?;
-    queue(shared, row.with(booking), generation)
-}
-
-/// Makes a block of several buffers durable after its last buffer was written, and queues its row.
-fn finish_spill(
-    shared: &Arc<Shared>,
-    spill: Spill,
-    size: u64,
+/// Makes the file of a large block durable, queues its row, and guards the block.
+async fn finish_file(
+    shared: Arc<Shared>,
+    appender: Appender,
     booking: Booking,
 ) -> io::Result<Stored> {
-    if spill.length() != size {
-        return Err(io::Error::other("an earlier write of this upload failed"));
-    }
+    // If the store is reopened from now on, the file may be swept away.
     let generation = shared.generation();
-    queue(shared, spill.place(shared)?.with(booking), generation)
-}
-
-/// Queues the row of a file that got its final name in `generation`, and guards its block.
-fn queue(shared: &Arc<Shared>, row: BlockRow, generation: Generation) -> io::Result<Stored> {
+    let row = appender.finish().await?.with(booking);
     let stored = Stored {
         hash: row.hash,
         size: row.size,
         generation,
-        guard: BlockGuard::new(shared, row.hash),
+        guard: BlockGuard::new(&shared, row.hash),
     };
-    Handle::current()
-        .block_on(shared.queue.send(Request::Block(row, None)))
-        .map_err(io::Error::other)?;
+    let queueing = shared.queue.send(Request::Block(row, None));
+    queueing.await.map_err(io::Error::other)?;
     Ok(stored)
 }
 
@@ -418,11 +374,7 @@ mod tests {
             }
         }
         assert!(fixture.files("tmp").is_empty());
-        assert_eq!(
-            fixture.files("blocks").len(),
-            3 + 2 * 2,
-            "three that stand alone, and two with a tree"
-        );
+        assert_eq!(fixture.files("blocks").len(), 5);
     }
 
     #[tokio::test]
@@ -456,9 +408,11 @@ mod tests {
             )])
             .await;
         assert!(fixture.after_a_crash().bytes(stored.hash).as_deref() == Some(bytes));
+        let files = fixture.files("blocks");
+        assert_eq!(files.len(), 1);
         assert_eq!(
-            fixture.files("blocks").len(),
-            1 + usize::from(bytes.len() > TREELESS_MAX)
+            files[0].metadata().unwrap().len() > stored.size,
+            bytes.len() > BUFFER
         );
     }
 
@@ -532,9 +486,9 @@ mod tests {
         for _ in 0..4 {
             upload.write(noise(BUFFER, 1).into()).await.unwrap();
         }
-        let spill = upload.spilling.take().unwrap().await.unwrap().unwrap();
-        assert_eq!(fixture.files("tmp").len(), 2);
-        drop((upload, spill));
+        assert_eq!(fixture.files("tmp").len(), 1);
+        upload.appender.take().unwrap().abandon().await;
+        drop(upload);
         assert!(fixture.files("tmp").is_empty() && fixture.files("blocks").is_empty());
         assert_eq!(fixture.store.usage().blocks, 0);
     }

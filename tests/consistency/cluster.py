@@ -105,8 +105,8 @@ class Member(harness.Node):
         found = set()
         for path in self.data.glob("blocks/*/" + "?" * 64):
             with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
-                file.seek(-51, os.SEEK_END)
-                label = file.read()
+                file.seek(harness.block_size(file.seek(0, os.SEEK_END)) - 51)
+                label = file.read(51)
                 found.add((label[:32].hex(), tuple(label[40:43])) if label.endswith(b"gcshard1") else (path.name, None))
         return found
 

@@ -23,7 +23,7 @@ import boto3
 from boto3.s3.transfer import TransferConfig
 from client import BUCKET, KEY, SECRET
 from cluster import Cluster, argument_parser
-from harness import Connection, expect, now, peak_mib, wait_until
+from harness import Connection, block_size, expect, now, peak_mib, wait_until
 from network import CUT, Network
 
 MIB, GIB = 1 << 20, 1 << 30
@@ -303,7 +303,7 @@ def leftovers(cluster, _):
             churn(cluster, number, live)
     blocks = [size for sizes in live.values() for size in sizes]
     counts = lambda node: (node.status()["blocks"], node.status()["block_bytes"], node.placement()["unfinished_bytes"])
-    files = lambda node: sorted(size for file in node.data.glob("blocks/**/*") if (size := file.stat().st_size) >= 2 * MIB)
+    files = lambda node: sorted(size for file in node.data.glob("blocks/**/*") if (size := block_size(file.stat().st_size)) >= 2 * MIB)
     for node in cluster.nodes:
         wait_until(f"{node} keeps only live blocks", lambda: counts(node) == (len(blocks), sum(blocks), 0), 120, 0.1)
         wait_until(f"{node} has no other files", lambda: files(node) == sorted(size for size in blocks if size >= 2 * MIB), 120, 0.1)

@@ -25,7 +25,7 @@ from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 
 from cluster import Cluster, argument_parser, wait_until
-from harness import NO_ANSWER, NOT_SENT, Failure, expect, now
+from harness import NO_ANSWER, NOT_SENT, Failure, block_in, expect, now
 from network import Network
 from volatile_disk import VolatileDisk
 
@@ -93,7 +93,7 @@ class Run:
         """Empties the nodes' memory and the page cache, and removes the whole copies of the blocks that have shards."""
         for node, disk in self.disks.items():
             node.stop(signal.SIGTERM)
-            labels = [file.read_bytes()[-51:] for file in block_files(disk)]
+            labels = [block_in(file)[-51:] for file in block_files(disk)]
             coded = {label[:32].hex() for label in labels if label.endswith(b"gcshard1")}
             for file in [file for file in block_files(disk) if file.name in coded]:
                 file.unlink()
@@ -107,7 +107,7 @@ class Run:
     def is_piece(self, file):
         """Whether a file is a shard, or the copy of an object. The bytes of an upload that has failed are neither."""
         with contextlib.suppress(FileNotFoundError):
-            content = file.read_bytes()
+            content = block_in(file)
             return content.endswith(b"gcshard1") or content in self.objects.values()
 
     def read(self, node):

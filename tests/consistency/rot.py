@@ -22,7 +22,7 @@ from collections import Counter
 
 from client import BUCKET
 from cluster import Cluster, argument_parser, wait_until
-from harness import NO_ANSWER, Connection, Failure, expect
+from harness import NO_ANSWER, Connection, Failure, block_size, expect
 from network import Network
 
 BITS_PER_ROUND = 10
@@ -33,7 +33,7 @@ SIZES = 300, 20_000, 100_000, 1_200_000
 REFUSALS = 500, 503, NO_ANSWER
 SITE = "cached.example"
 PAGES = {f"/page{number}.css": random.randbytes(30_000) for number in range(4)}
-PLACES = {"database": "store.[rs]*", "journal": "journal", "file": "blocks/*/" + "?" * 64, "tree": "blocks/*/*.obao", "cache": "cache/**/*.*"}
+PLACES = {"database": "store.[rs]*", "journal": "journal", "file": "blocks/*/" + "?" * 64, "tree": "blocks/*/" + "?" * 64, "cache": "cache/**/*.*"}
 
 
 class Origin(http.server.BaseHTTPRequestHandler):
@@ -63,6 +63,12 @@ def random_bit(file):
     lengths = [len(data[start : start + BLOCK].rstrip(b"\0")) for start in range(0, len(data), BLOCK)]
     (block,) = random.choices(range(len(lengths)), lengths)
     return block * BLOCK * 8 + random.randrange(lengths[block] * 8)
+
+
+def tree_bits(file):
+    """The bits of the Merkle tree at the end of a block's file."""
+    length = file.stat().st_size
+    return range(block_size(length) * 8, length * 8)
 
 
 class Run:
@@ -147,8 +153,10 @@ class Run:
         # Most bits in the journal of a killed node keep it from starting, and would spoil every such round.
         for place in random.choices(list(PLACES), [8, 1, 4, 2, 2], k=BITS_PER_ROUND):
             files = [file for file in self.victim.data.glob(PLACES[place]) if file.read_bytes().strip(b"\0")]
+            if place == "tree":
+                files = [file for file in files if tree_bits(file)]
             file = random.choice(files or [self.victim.data / "store.redb"])
-            self.flip(file, random_bit(file))
+            self.flip(file, random.choice(tree_bits(file)) if files and place == "tree" else random_bit(file))
             self.tally[f"bits in the {place if files else 'database'}"] += 1
 
     def flip_in_field(self, field):

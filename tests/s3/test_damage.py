@@ -9,7 +9,7 @@ import uuid
 import zipfile
 
 from botocore.exceptions import BotoCoreError, ClientError
-from harness import Failure, wait_until
+from harness import Failure, block_size, wait_until
 from nodes import FOLDER, KEY, MIB, SECRET, Node, network, send
 
 # The place of the flipped bit. An answer has begun by the time that the node reads it.
@@ -69,6 +69,10 @@ def backup(node, at):
     return b"".join(file.read_bytes() for file in files_of_size(folder, size))
 
 
+def block_files(node, size):
+    return [file for file in node.data.glob("blocks/*/*") if block_size(file.stat().st_size) == size]
+
+
 def files_of_size(folder, size):
     return [file for file in folder.rglob("*") if file.is_file() and file.stat().st_size == size]
 
@@ -83,10 +87,10 @@ class Damage(unittest.TestCase):
         at, body = {"Bucket": uuid.uuid4().hex, "Key": "key"}, os.urandom(next(SIZES))
         nodes[0].s3.create_bucket(Bucket=at["Bucket"])
         nodes[0].s3.put_object(**at, Body=body)
-        wait_until("all nodes have the file", lambda: all(files_of_size(node.data / "blocks", len(body)) for node in nodes), pause=0.05)
+        wait_until("all nodes have the file", lambda: all(block_files(node, len(body)) for node in nodes), pause=0.05)
         if was_read:
             self.assertTrue(s3_get(nodes[0], at) == body)
-        with open(files_of_size(nodes[0].data / "blocks", len(body))[0], "r+b") as file:
+        with open(block_files(nodes[0], len(body))[0], "r+b") as file:
             os.pwrite(file.fileno(), bytes([body[ROTTEN] ^ 1]), ROTTEN)
         return at, body
 

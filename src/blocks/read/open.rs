@@ -447,7 +447,9 @@ pub(super) mod tests {
             let Next::Fetch(part) = second.next() else {
                 panic!("nothing is here")
             };
-            part.receive(&encoded[..]).unwrap();
+            part.receive(futures_util::stream::iter([encoded.into()]))
+                .await
+                .unwrap();
             second
         };
         let (found, _second) =

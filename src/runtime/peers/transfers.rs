@@ -14,9 +14,9 @@
 //! background repair pauses between its chunks to stay within its rate limit ([`Throttle`]). The
 //! core lifts this limit when, for example, a client needs the block.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use awc::error::PayloadError;
 use awc::http::{Method, StatusCode};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::ContentHash;
@@ -56,8 +56,6 @@ pub(super) const SLOWEST: u64 = 64 << 10;
 const GRACE: Duration = Duration::from_secs(30);
 /// How often to log that there is no room.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
-/// Most chunks of a body that wait between the network and the disk.
-const MAX_BUFFERED_CHUNKS: usize = 16;
 /// Bytes of the length that stands before each small block, big-endian.
 const FRAME_HEAD: usize = 4;
 /// The length that stands for a block that is not here.
@@ -441,7 +439,6 @@ async fn fetch_large(
     if store.adopt(hash).await {
         return Ok(());
     }
-    // This reads what an earlier transfer has left of the block.
     let incoming = spawn_blocking(move || store.incoming(hash, size));
     let incoming = incoming.await.map_err(|_| FetchError::Local)?;
     let incoming = incoming.map_err(|error| local(missing, &error))?;
@@ -499,39 +496,26 @@ async fn fetch_range(
         offset: part.range().start,
         end: part.range().end,
     };
-    let mut pace = Pace::start();
-    let mut response = post(route, "/gossip/block", request).await?;
+    let pace = Pace::start();
+    let response = post(route, "/gossip/block", request).await?;
     if response.status() == ONLY_SHARDS {
         return join_range(shards, missing, part).await;
     }
 
-    let (chunks, received) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-    let receiving = spawn_blocking(move || {
-        part.receive(ChunkReader {
-            received,
-            rest: Bytes::new(),
-        })
+    // The error to report if the body has too few bytes.
+    let cut = Cell::new(FetchError::ShortBody);
+    let chunks = stream::unfold((response, pace), async |(mut response, mut pace)| {
+        let chunk = next(&mut response, &mut pace)
+            .await
+            .unwrap_or_else(|silence| {
+                cut.set(silence);
+                None
+            })?;
+        shards.store.received(chunk.len());
+        Some((chunk, (response, pace)))
     });
-    // Feed the body to the receiver. `cut` is the error to report if it gets too few bytes.
-    let cut = loop {
-        match next(&mut response, &mut pace).await {
-            Err(silent) => break silent,
-            Ok(None) => break FetchError::ShortBody,
-            Ok(Some(chunk)) => {
-                shards.store.received(chunk.len());
-                // The receiver stops at the last byte or the first wrong one.
-                if chunks.send(chunk).await.is_err() {
-                    break FetchError::ShortBody;
-                }
-            }
-        }
-    };
-    drop(chunks);
-
-    receiving
-        .await
-        .map_err(|_| FetchError::Local)?
-        .map_err(|error| failure_of(missing, error, cut))
+    let received = part.receive(chunks).await;
+    received.map_err(|error| failure_of(missing, error, cut.get()))
 }
 
 /// Decodes the beginning of `part`, a range of a large block, from shards, and writes it. The
@@ -544,7 +528,7 @@ async fn join_range(
     let part = Arc::new(part.shortened());
     let reads = runs(Stripe::covering(&part.range()), MAX_STRIPES).map(|stripes| {
         let part = Arc::clone(&part);
-        shards.read(stripes, move |stripe| part.receive_stripe(&stripe))
+        shards.read(stripes, move |stripe| part.receive_stripe(stripe))
     });
     try_join_all(reads)
         .await
@@ -567,26 +551,6 @@ fn failure_of(missing: &Missing, error: ReceiveError, cut: FetchError) -> FetchE
 fn local(missing: &Missing, error: &dyn std::fmt::Display) -> FetchError {
     tracing::error!(hash = %missing.hash, "cannot store a block from another node: {error}");
     FetchError::Local
-}
-
-/// The chunks of a body as a blocking reader.
-struct ChunkReader {
-    received: mpsc::Receiver<Bytes>,
-    rest: Bytes,
-}
-
-impl io::Read for ChunkReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.rest.is_empty() {
-            match self.received.blocking_recv() {
-                Some(chunk) => self.rest = chunk,
-                None => return Ok(0),
-            }
-        }
-        let count = self.rest.len().min(buffer.len());
-        self.rest.copy_to_slice(&mut buffer[..count]);
-        Ok(count)
-    }
 }
 
 /// Downloads a batch of small blocks in one request, and stores them.
@@ -717,7 +681,7 @@ mod tests {
         every: Duration,
         count: usize,
     ) -> impl Stream<Item = Result<Bytes, PayloadError>> + Unpin {
-        let chunks = futures_util::stream::unfold(0, move |n| async move {
+        let chunks = stream::unfold(0, move |n| async move {
             tokio::time::sleep(every).await;
             (n < count).then(|| (Ok(Bytes::from(vec![0; chunk])), n + 1))
         });

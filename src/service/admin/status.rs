@@ -142,14 +142,13 @@ pub fn misbehaviour(strangers: &Strangers, status: &Status) -> Vec<Misbehaved> {
 
 /// Lists the counters of block transfers, each as its name in JSON and in the metrics, its help
 /// text, and its value.
-pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 7] {
+pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 6] {
     let TrafficCounts {
         received,
         kept,
         redundant,
         wrong,
         parts,
-        resumed,
         computed_shards,
     } = *traffic;
     [
@@ -177,11 +176,6 @@ pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static st
             "block_parts",
             "Parts fetched in multi-part transfers of large blocks",
             parts,
-        ),
-        (
-            "block_bytes_resumed",
-            "Bytes of partial transfers that were reused after a restart",
-            resumed,
         ),
         (
             "shards_computed",

@@ -22,11 +22,11 @@ use tokio::sync::mpsc;
 use super::{missing_blocks, predecessor, stored_blocks};
 use crate::blocks::damage::{Evidence, Noted};
 use crate::blocks::presence;
-use crate::blocks::tree::{TREELESS_MAX, TreeFile};
+use crate::blocks::tree;
+use crate::blocks::writer::BlockWriter;
 use crate::database::Database;
 use crate::disks::Location;
 use crate::disks::disk::Disk;
-use crate::disks::file::TempFile;
 use crate::folder::faults::Faults;
 use crate::folder::{self, Folder, at};
 use crate::view::{Memtables, View};
@@ -75,9 +75,9 @@ enum BackupCopy {
 
 /// A large block that was copied out of the backup, and does not have its final name yet.
 struct CopiedBlock {
-    data: TempFile,
-    /// `None` if the block is too short to need a Merkle tree.
-    tree: Option<TempFile>,
+    writer: BlockWriter,
+    /// The nodes of its Merkle tree.
+    nodes: Bytes,
 }
 
 /// What became of the blocks of a backup.
@@ -435,9 +435,7 @@ fn copy_to_folder(
     let Some(copied) = copy_file(&folder.disk, block, &file)? else {
         return Ok(BackupCopy::Corrupt);
     };
-    folder
-        .disk
-        .place(block.hash, &copied.data, copied.tree.as_ref())?;
+    copied.writer.seal(block.hash, block.size, &copied.nodes)?;
     Ok(BackupCopy::Intact)
 }
 
@@ -459,17 +457,18 @@ fn copy_to_any_disk(
     file: &File,
 ) -> io::Result<Option<BlockRow>> {
     shared.on_any_disk(block.size, &mut Vec::new(), |disk| {
-        let Some(CopiedBlock { data, tree }) = copy_file(disk, block, file)? else {
+        let Some(CopiedBlock { writer, nodes }) = copy_file(disk, block, file)? else {
             return Ok(None);
         };
         // The bytes are written already, but do not count against the disk's limit yet.
-        data.grow(shared.usage_of(disk), block.size, 0)?;
-        let row = shared.place(block.hash, block.size, &data, tree.as_ref())?;
-        Ok(Some(row))
+        writer.data.grow(shared.usage_of(disk), block.size, 0)?;
+        // No deletion is under way, because the restoration makes all commits itself.
+        writer.seal(block.hash, block.size, &nodes)?;
+        Ok(Some(writer.row(shared, block.hash, block.size)))
     })
 }
 
-/// Copies a large block from `source` into temporary files on `disk`. Returns `None` if `source`
+/// Copies a large block from `source` into a temporary file on `disk`. Returns `None` if `source`
 /// does not match the block's size and hash.
 fn copy_file(
     disk: &Arc<Disk>,
@@ -480,16 +479,8 @@ fn copy_file(
         return Ok(None);
     }
 
-    let data = disk.temporary()?;
-    let write_chunk = |offset, chunk: &[u8]| data.file.write(offset, chunk);
-    let (hash, tree) = TreeFile::of(source, block.size, disk.temporary()?, write_chunk)?;
-    if hash != block.hash {
-        return Ok(None);
-    }
-
-    let needs_tree = block.size > TREELESS_MAX as u64;
-    Ok(Some(CopiedBlock {
-        data,
-        tree: needs_tree.then_some(tree),
-    }))
+    let writer = BlockWriter::create(disk)?;
+    let write_chunk = |offset, chunk: &Bytes| writer.data.file.write(offset, chunk);
+    let (hash, nodes) = tree::compute(source, block.size, write_chunk)?;
+    Ok((hash == block.hash).then_some(CopiedBlock { writer, nodes }))
 }

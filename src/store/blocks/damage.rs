@@ -25,7 +25,7 @@ use crate::remote::ObjectName;
 pub(crate) struct SuspectRow {
     /// The length that it should have, in bytes.
     pub(crate) size: u64,
-    /// Where its file and its tree are, unless it is small enough for the database.
+    /// Where its file is, unless it is small enough for the database.
     pub(crate) location: Location,
     /// The serial of its object, if only the remote tier has its bytes.
     pub(crate) object: Option<u64>,
@@ -41,11 +41,11 @@ pub(crate) struct SuspectRow {
 pub(crate) enum Evidence {
     /// The bytes inside the database.
     Inline,
-    /// This file, or the tree beside it.
+    /// The bytes or the tree in this file.
     File(Location, SuspectCause),
     /// This file is gone from a disk that works, or the operator has given up its disk.
     NoFile(Location),
-    /// This object of the remote tier, or its tree.
+    /// The bytes or the tree in this object of the remote tier.
     Object(ObjectName),
     /// This file of a missing block, which the database does not list.
     Unlisted(SuspectRow),

@@ -36,7 +36,7 @@ struct Encoded<T> {
 }
 
 impl Store {
-    /// Opens a block and its tree for a peer; `None` if the block is not here.
+    /// Opens a block for a peer; `None` if the block is not here.
     pub fn encoder(&self, hash: ContentHash) -> io::Result<Option<Encoder>> {
         let block = self.block(hash).map_err(io::Error::other)?;
         Ok(block.map(|block| Encoder { hash, block }))

@@ -23,11 +23,11 @@ use super::BlockReader;
 use super::buffers::Buffer;
 use super::checksums::Checksums;
 use super::medium::{Medium, Readable};
-use super::tree::{self, TREELESS_MAX};
+use super::tree::{self, Trailer};
 use crate::Shared;
 use crate::disks::Location;
-use crate::disks::disk::Disk;
 use crate::disks::file::DiskFile;
+use crate::incoming::decoder::ReceivedTree;
 use crate::remote::object::RemoteObject;
 
 /// Why bytes cannot be read.
@@ -51,43 +51,9 @@ pub struct FileReader {
     checksums: Arc<Checksums>,
     hash: ContentHash,
     size: u64,
-    files: Arc<OnceLock<Files>>,
-}
-
-/// A block that is open.
-#[derive(Clone)]
-pub(super) struct Files {
-    pub(super) medium: Medium,
-    /// `None` if the block is so short that it has no tree. Then its hash is compared with all of
-    /// it.
-    pub(super) tree: Option<DiskFile>,
-}
-
-impl Files {
-    /// Opens the Merkle tree of a block on `disk`, if the block needs one, and pairs it with
-    /// `medium`. If the tree is gone or the block's file has the wrong length, reports the damage
-    /// and returns `None`.
-    pub(super) fn with_tree(
-        shared: &Shared,
-        disk: &Arc<Disk>,
-        hash: ContentHash,
-        size: u64,
-        medium: Medium,
-    ) -> io::Result<Option<Self>> {
-        let needs_tree = size > TREELESS_MAX as u64;
-        let tree = if needs_tree {
-            disk.open(disk.outboard(hash))?
-        } else {
-            None
-        };
-
-        let lacks_tree = needs_tree && tree.is_none();
-        if lacks_tree || medium.has_other_length_than(size) {
-            shared.note_damage(hash, medium.evidence());
-            return Ok(None);
-        }
-        Ok(Some(Self { medium, tree }))
-    }
+    medium: Arc<OnceLock<Medium>>,
+    /// The tree of a block that is still arriving. Its file gets the tree only at the end.
+    received_tree: Option<ReceivedTree>,
 }
 
 impl std::fmt::Debug for FileReader {
@@ -100,15 +66,15 @@ impl std::fmt::Debug for FileReader {
 }
 
 impl FileReader {
-    /// Creates a reader of a stored block. If `files` is `None`, the first read opens them.
+    /// Creates a reader of a stored block. If `medium` is `None`, the first read opens it.
     pub(super) fn new(
         shared: &Arc<Shared>,
         hash: ContentHash,
         size: u64,
-        files: Option<Files>,
+        medium: Option<Medium>,
     ) -> Self {
-        let files = match files {
-            Some(files) => OnceLock::from(files),
+        let medium = match medium {
+            Some(medium) => OnceLock::from(medium),
             None => OnceLock::new(),
         };
         Self {
@@ -116,7 +82,8 @@ impl FileReader {
             checksums: Arc::clone(&shared.checksums),
             hash,
             size,
-            files: Arc::new(files),
+            medium: Arc::new(medium),
+            received_tree: None,
         }
     }
 
@@ -127,25 +94,23 @@ impl FileReader {
         hash: ContentHash,
         size: u64,
         file: DiskFile,
-        tree: DiskFile,
+        tree: ReceivedTree,
     ) -> Self {
-        let files = Files {
-            medium: Medium::File(file, Location::default()),
-            tree: Some(tree),
-        };
+        let medium = Medium::File(file, Location::default());
         Self {
             shared: Weak::new(),
             checksums,
             hash,
             size,
-            files: Arc::new(files.into()),
+            medium: Arc::new(medium.into()),
+            received_tree: Some(tree),
         }
     }
 
-    /// Returns the block's files, and opens them first if necessary. Blocks the thread.
-    fn files(&self) -> Result<&Files, ReadError> {
-        if let Some(files) = self.files.get() {
-            return Ok(files);
+    /// Returns the block's file or object, and opens it first if necessary. Blocks the thread.
+    fn medium(&self) -> Result<&Medium, ReadError> {
+        if let Some(medium) = self.medium.get() {
+            return Ok(medium);
         }
 
         let shared = self.shared.upgrade().ok_or(ReadError::Damaged)?;
@@ -153,11 +118,11 @@ impl FileReader {
         let Some(BlockReader::File(opened)) = block else {
             return Err(ReadError::Damaged);
         };
-        let files = opened.files.get().cloned().ok_or(ReadError::Damaged)?;
+        let medium = opened.medium.get().cloned().ok_or(ReadError::Damaged)?;
 
         // Offer the block to the memory cache, which could not read the file before it was open.
         shared.hot.keep(self.hash, BlockReader::File(opened));
-        Ok(self.files.get_or_init(|| files))
+        Ok(self.medium.get_or_init(|| medium))
     }
 
     /// Runs `work` on the blocking pool. It may read the bytes that are needed to verify `wanted`.
@@ -191,11 +156,10 @@ impl FileReader {
         &self,
         work: impl FnOnce(&Self, &Readable) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<Option<T>, ReadError> {
-        let files = self.files()?;
-        let Medium::File(file, _) = &files.medium else {
+        let Medium::File(file, _) = self.medium()? else {
             return Ok(None);
         };
-        let block = self.readable(files, Box::new(file.clone()));
+        let block = self.readable(Box::new(file.clone()), self.tree_of(file));
         if file.disk().is_usable_from_this_thread() {
             return work(self, &block).map(Some);
         }
@@ -209,30 +173,42 @@ impl FileReader {
 
     /// Fetches from the block's object all that is needed to verify `wanted`.
     async fn fetch(&self, wanted: &Range<u64>) -> io::Result<Readable> {
-        let (Some(files), Some(object)) = (self.files.get(), self.object()) else {
+        let Some(object) = self.object() else {
             return Err(io::Error::other("the block is not in the object store"));
         };
         let excerpt = object.read(self.range_to_hash(wanted)).await?;
-        Ok(self.readable(files, Box::new(excerpt)))
+        let tree = object.tree().await?;
+        Ok(self.readable(Box::new(excerpt), Box::new(tree)))
     }
 
-    /// Pairs the block's bytes, `data`, with its Merkle tree.
-    fn readable(&self, files: &Files, data: Box<dyn ReadAt + Send>) -> Readable {
-        let tree: Option<Box<dyn ReadAt + Send>> = match &files.tree {
-            Some(tree) => Some(Box::new(tree.clone())),
-            None => None,
-        };
+    fn has_tree(&self) -> bool {
+        self.received_tree.is_some() || tree::is_stored(self.size)
+    }
+
+    /// Returns where the nodes of the Merkle tree are, if the block's bytes are in `file`.
+    fn tree_of(&self, file: &DiskFile) -> Box<dyn ReadAt + Send> {
+        match &self.received_tree {
+            Some(tree) => Box::new(tree.clone()),
+            None => Box::new(Trailer {
+                file: file.clone(),
+                size: self.size,
+            }),
+        }
+    }
+
+    /// Pairs the block's bytes, `data`, with its Merkle tree if it has one.
+    fn readable(&self, data: Box<dyn ReadAt + Send>, tree: Box<dyn ReadAt + Send>) -> Readable {
         Readable {
             hash: self.hash,
             size: self.size,
             data,
-            tree,
+            tree: self.has_tree().then_some(tree),
         }
     }
 
     /// Returns the object in the remote tier, if the block is read from there.
     pub(crate) fn object(&self) -> Option<&RemoteObject> {
-        match &self.files.get()?.medium {
+        match self.medium.get()? {
             Medium::Object(object) => Some(object),
             Medium::File(..) => None,
         }
@@ -280,7 +256,7 @@ impl FileReader {
     /// Reads and verifies `length` bytes from `offset` on without blocking. Returns `None` unless
     /// they are all in the page cache, and their checksums are known and match.
     pub fn read_if_cached(&self, offset: u64, length: usize) -> Option<Bytes> {
-        let Medium::File(file, _) = &self.files.get()?.medium else {
+        let Medium::File(file, _) = self.medium.get()? else {
             return None;
         };
         let wanted = self.range(offset, length).ok()?;
@@ -314,6 +290,25 @@ impl FileReader {
         .await
     }
 
+    /// Reads and verifies the Merkle tree at the end of the block's file. It is empty if the block
+    /// is too short to have one.
+    pub(crate) async fn read_tree(&self) -> Result<Bytes, ReadError> {
+        self.run(0..1, |reader, block| {
+            let Some(stored) = &block.tree else {
+                return Ok(Bytes::new());
+            };
+            let mut nodes = vec![0; length_of(&(block.size..tree::file_length(block.size)))];
+            stored
+                .read_exact_at(0, &mut nodes)
+                .map_err(|error| reader.classify_error(error))?;
+            if !tree::are_nodes_right(block.hash, block.size, &nodes) {
+                return Err(reader.classify_error(io::ErrorKind::InvalidData.into()));
+            }
+            Ok(nodes.into())
+        })
+        .await
+    }
+
     /// Converts an offset and a length into a range. Fails if that is empty or outside the block.
     fn range(&self, offset: u64, length: usize) -> io::Result<Range<u64>> {
         let end = offset.saturating_add(length as u64);
@@ -327,7 +322,7 @@ impl FileReader {
     /// Returns the bytes that must be hashed in order to verify `wanted`: the groups that it
     /// touches, or the whole block if that has no Merkle tree.
     fn range_to_hash(&self, wanted: &Range<u64>) -> Range<u64> {
-        if self.files.get().is_some_and(|files| files.tree.is_some()) {
+        if self.has_tree() {
             tree::groups(wanted, self.size)
         } else {
             0..self.size
@@ -360,8 +355,8 @@ impl FileReader {
     /// Converts an error of a read. If the error means that the copy is damaged, also reports the
     /// damage to the store.
     pub(super) fn classify_error(&self, error: io::Error) -> ReadError {
-        if let Some(files) = self.files.get()
-            && let Some(evidence) = files.medium.evidence_of_error(&error)
+        if let Some(medium) = self.medium.get()
+            && let Some(evidence) = medium.evidence_of_error(&error)
         {
             if let Some(shared) = self.shared.upgrade() {
                 shared.note_damage(self.hash, evidence);

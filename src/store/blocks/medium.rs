@@ -43,10 +43,10 @@ pub(crate) struct Excerpt {
 }
 
 impl Medium {
-    /// Returns whether this is a file that is known not to have `size` bytes.
-    pub(crate) fn has_other_length_than(&self, size: u64) -> bool {
+    /// Returns whether this is a file that is known not to have that length.
+    pub(crate) fn has_other_length_than(&self, length: u64) -> bool {
         match self {
-            Self::File(file, _) => file.length().is_ok_and(|length| length != size),
+            Self::File(file, _) => file.length().is_ok_and(|actual| actual != length),
             Self::Object(_) => false,
         }
     }
@@ -65,7 +65,7 @@ impl Medium {
         match (self, cause_of(error)?) {
             (Self::File(_, location), cause) => Some(Evidence::File(*location, cause)),
             (Self::Object(object), SuspectCause::Mismatch) => Some(Evidence::Object(object.name)),
-            // The local disk has failed to read the tree, which says nothing about the object.
+            // Only the object store itself can say that an object is gone or wrong.
             (Self::Object(_), SuspectCause::Offline | SuspectCause::ReadError) => None,
         }
     }

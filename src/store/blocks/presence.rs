@@ -10,7 +10,7 @@
 //!    for one file in the data folder each second, so it notices if most files are gone.
 //! 3. The file of a missing block is never swept. If its bytes match its name, it counts as the
 //!    node's copy again. So nothing is lost if the folder was only moved away for a while.
-//! 4. A tree that is gone is computed again from its file.
+//! 4. A tree that is wrong or cut off is computed again from its file.
 //! 5. A further disk has too many files to read them all when it returns. There a file of the right
 //!    length counts again at once, and is verified when it is read, like any other. That does not
 //!    hold for a file that has failed a read or a check before.
@@ -25,9 +25,8 @@ use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 
 use super::damage::{Evidence, SuspectRow};
-use super::guards::BlockGuard;
 use super::medium::cause_of;
-use super::tree::{self, TREELESS_MAX};
+use super::tree;
 use crate::disks::disk::Disk;
 use crate::disks::file::DiskFile;
 use crate::disks::{DiskId, Location, upkeep};
@@ -45,9 +44,9 @@ pub(crate) const AT_ONCE: usize = 1024;
 pub(crate) struct Differences {
     /// Blocks that should have a file, and have none.
     pub(crate) gone: Vec<(ContentHash, Evidence)>,
-    /// Files of missing blocks, and files without their tree.
-    incomplete: Vec<ContentHash>,
-    /// Files and trees that the database does not list on this disk.
+    /// Files of missing blocks.
+    needed: Vec<ContentHash>,
+    /// Files that the database does not list on this disk.
     strays: Vec<ContentHash>,
 }
 
@@ -72,19 +71,13 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
             continue;
         }
 
-        let has_tree = shelf.trees.remove(&hash);
-        let has_file = shelf.files.remove(&hash);
-        if has_file {
-            if size > TREELESS_MAX as u64 && !has_tree {
-                differences.incomplete.push(hash);
-            }
-        } else if let Some(evidence) = confirm_absence(&view, disk, hash)? {
+        if !shelf.remove(&hash) && let Some(evidence) = confirm_absence(&view, disk, hash)? {
             differences.gone.push((hash, evidence));
         }
     }
 
     // The database does not list the remaining files on this disk.
-    for &hash in shelf.files.union(&shelf.trees) {
+    for hash in shelf {
         if let Some(suspect) = view.suspect(hash)?
             && suspect.location.disk == disk.id
             && suspect.cause != SuspectCause::Offline
@@ -92,9 +85,8 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
             // A file that has failed a read or a check has its own schedule of checks.
             continue;
         }
-        let is_needed = shelf.files.contains(&hash) && view.lacks(hash)?;
-        if is_needed {
-            differences.incomplete.push(hash);
+        if view.lacks(hash)? {
+            differences.needed.push(hash);
         } else {
             differences.strays.push(hash);
         }
@@ -162,7 +154,8 @@ pub(crate) fn is_sample_file_gone(shared: &Shared, byte: u8) -> Result<bool, Err
 }
 
 /// Checks a file that `disk` already has under the name of a block, and returns the row that makes
-/// it this node's copy. The caller queues the row. Blocks the thread.
+/// it this node's copy. The caller queues the row. No deletion of the block may be under way, or
+/// begin meanwhile. Blocks the thread.
 ///
 /// Returns `None` if there is no such file. Fails with [`io::ErrorKind::InvalidData`] if the file
 /// has the wrong bytes.
@@ -171,40 +164,38 @@ pub(crate) fn adopt_file(
     disk: &Arc<Disk>,
     hash: ContentHash,
 ) -> io::Result<Option<BlockRow>> {
-    // No deletion of the file may be pending when it is opened, or begin afterwards.
-    let _guard = BlockGuard::new(shared, hash);
-    if shared.guards.is_condemned(hash) {
-        tokio::runtime::Handle::current().block_on(shared.guards.wait_for_deletion(hash));
-    }
     disk.await_deletions()?;
-
     let Some(file) = disk.open(disk.block(hash))? else {
         return Ok(None);
     };
-    let size = file.length()?;
-    if size <= INLINE_MAX as u64 {
-        return Err(wrong_bytes());
-    }
+    let length = file.length()?;
+
+    let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
+    let expected_size = match suspect {
+        Some(suspect) => Some(suspect.size),
+        None => reading(|| shared.view()?.size_of_missing(hash)).map_err(io::Error::other)?,
+    };
+    // The length of a file gives the size of its block, unless the tree is cut off.
+    let mut sizes = Vec::from_iter(expected_size.into_iter().chain(tree::size_in_file(length)));
+    sizes.retain(|size| (INLINE_MAX as u64 + 1..=length).contains(size));
+    sizes.dedup();
 
     // A further disk has too many files to hash them all when it returns. There the right length
     // suffices, unless the file has failed a read or a check before.
-    let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
-    // The length that suffices, or `None` if the file must be hashed.
-    let trusted_size = match suspect {
-        Some(suspect) => {
-            let was_only_offline =
-                suspect.cause == SuspectCause::Offline && suspect.location.disk == disk.id;
-            was_only_offline.then_some(suspect.size)
+    let has_never_failed = suspect.is_none_or(|suspect| {
+        suspect.cause == SuspectCause::Offline && suspect.location.disk == disk.id
+    });
+    let size = match sizes[..] {
+        [size]
+            if disk.is_further()
+                && has_never_failed
+                && expected_size == Some(size)
+                && tree::file_length(size) == length =>
+        {
+            size
         }
-        None => reading(|| shared.view()?.size_of_missing(hash)).map_err(io::Error::other)?,
+        _ => verify_and_sync(disk, hash, &sizes, &file)?,
     };
-    let mut is_trusted = disk.is_further() && trusted_size == Some(size);
-    if is_trusted && size > TREELESS_MAX as u64 {
-        is_trusted = disk.open(disk.outboard(hash))?.is_some();
-    }
-    if !is_trusted {
-        verify_and_sync(disk, hash, size, &file)?;
-    }
 
     let row = BlockRow::of_file(shared, hash, size, shared.disks.locate(disk));
     let is_cache = suspect.is_some_and(|suspect| suspect.is_cache);
@@ -212,29 +203,35 @@ pub(crate) fn adopt_file(
 }
 
 /// Verifies all bytes of a block's file, writes its Merkle tree if that is absent or wrong, and
-/// makes both durable.
+/// makes the file durable. Returns the size of the block, which must be one of `sizes`.
 fn verify_and_sync(
     disk: &Arc<Disk>,
     hash: ContentHash,
-    size: u64,
+    sizes: &[u64],
     file: &DiskFile,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     // The page cache may still hold what a faulty controller once returned.
     file.drop_page_cache()?;
-    let (actual_hash, outboard) = tree::compute(file, size)?;
-    if actual_hash != hash {
-        return Err(wrong_bytes());
-    }
+    for &size in sizes {
+        let (actual_hash, nodes) = tree::compute(file, size, |_, _| Ok(()))?;
+        if actual_hash != hash {
+            continue;
+        }
 
-    let needs_tree = size > TREELESS_MAX as u64;
-    if needs_tree && !has_tree(disk, hash, &outboard) {
-        let tree = disk.temporary()?;
-        tree.file.write(0, &outboard)?;
-        disk.adopt(hash, file, Some(&tree))?;
-    } else if !disk.is_read_only() {
-        disk.adopt(hash, file, None)?;
+        let has_right_length = file.length()? == tree::file_length(size);
+        let lacks_tree = tree::is_stored(size) && !has_tree(file, size, &nodes);
+        if lacks_tree || !has_right_length {
+            let writable = disk.open_for_repair(hash, size)?;
+            if lacks_tree {
+                writable.write(size, &nodes)?;
+            }
+            disk.adopt(hash, &writable)?;
+        } else if !disk.is_read_only() {
+            disk.adopt(hash, file)?;
+        }
+        return Ok(size);
     }
-    Ok(())
+    Err(wrong_bytes())
 }
 
 fn wrong_bytes() -> io::Error {
@@ -244,21 +241,20 @@ fn wrong_bytes() -> io::Error {
     )
 }
 
-/// Returns whether the Merkle tree that `disk` has for a block can be read, and equals `outboard`.
-fn has_tree(disk: &Arc<Disk>, hash: ContentHash, outboard: &[u8]) -> bool {
-    let Ok(Some(file)) = disk.open(disk.outboard(hash)) else {
-        return false;
-    };
-    let mut stored = vec![0; outboard.len()];
-    file.read_exact_at(0, &mut stored).is_ok() && stored == outboard
+/// Returns whether the Merkle tree in the file of a block of `size` bytes can be read, and equals
+/// `nodes`.
+fn has_tree(file: &DiskFile, size: u64, nodes: &[u8]) -> bool {
+    let mut stored = vec![0; nodes.len()];
+    file.read_exact_at(size, &mut stored).is_ok() && stored == nodes
 }
 
-/// Runs [`adopt_file`] as a blocking job.
-async fn prepare_adoption(
+/// Runs [`adopt_file`] in a running store.
+pub(crate) async fn prepare_adoption(
     shared: &Arc<Shared>,
     disk: &Arc<Disk>,
     hash: ContentHash,
 ) -> io::Result<Option<BlockRow>> {
+    let _guard = shared.guard(hash).await;
     let disk = Arc::clone(disk);
     shared
         .run_blocking(move |shared| adopt_file(shared, &disk, hash))
@@ -294,7 +290,7 @@ pub(crate) async fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), 
         for gone in differences.gone.chunks(AT_ONCE) {
             report_damage(shared, gone).await?;
         }
-        to_adopt.extend(differences.incomplete);
+        to_adopt.extend(differences.needed);
 
         // On the disk of an earlier node, an unknown file may be a shard.
         let mut strays = differences.strays;
@@ -355,12 +351,12 @@ pub(crate) async fn keep_as_suspect(
         let file = measured.open(measured.block(hash))?;
         file.map(|file| file.length()).transpose()
     });
-    let Some(size) = measure.await? else {
+    let Some(length) = measure.await? else {
         return Ok(());
     };
 
     let suspect = SuspectRow {
-        size,
+        size: tree::size_in_file(length).unwrap_or(length),
         location: shared.disks.locate(disk),
         object: None,
         // Never store the cause `Offline`, with which the file would later be accepted without
@@ -459,7 +455,7 @@ mod tests {
     /// A store with a block in the database, one in a file, and one in a file with a tree.
     async fn filled() -> (Fixture, [Vec<u8>; 3]) {
         let fixture = Fixture::new();
-        let all = [10, 100_000, TREELESS_MAX + 5].map(|size| noise(size, 1));
+        let all = [10, 100_000, tree::TREELESS_MAX + 5].map(|size| noise(size, 1));
         for (n, bytes) in (0..).zip(&all) {
             let _stored = fixture.upload(bytes).await;
             fixture
@@ -550,12 +546,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_running_store_gives_up_a_file_that_is_gone_and_computes_a_tree_again() {
+    async fn a_running_store_gives_up_a_file_that_is_gone() {
         let (fixture, all) = filled().await;
         let folder = &fixture.store.shared.folder;
         let hashes = all.each_ref().map(|bytes| ContentHash::of(bytes));
         std::fs::remove_file(folder.disk.block(hashes[1])).unwrap();
-        std::fs::remove_file(folder.disk.outboard(hashes[2])).unwrap();
         run_check(&fixture).await;
         assert_eq!(
             (held(&fixture, &all), fixture.store.usage().damaged),

@@ -1,19 +1,16 @@
 //! Builds the BLAKE3 Merkle tree of a block during an upload, and verifies byte ranges against
 //! that tree.
 //!
-//! The tree is stored in a separate file, the *outboard*, in the format of the bao-tree crate:
+//! The tree follows the block's bytes in its file, in the *outboard* format of the bao-tree crate:
 //! leaves are groups of 16 KiB, and each inner node is stored as the hashes of its two children, in
-//! post-order, without a length prefix.
+//! post-order, without a length prefix. So the size of a block gives the length of its file
+//! ([`file_length`]), and the other way round ([`size_in_file`]).
 //!
 //! bao-tree can build an outboard only from a complete file, which would mean reading every upload
 //! twice. So the tree is built incrementally, as in the BLAKE3 paper (O'Connor, Aumasson, Neves,
 //! Wilcox-O'Hearn, section 5.1.2). A stack holds the hashes of the complete subtrees, one for each
 //! set bit in the number of groups so far. Two subtrees of equal size are merged as soon as more
 //! data shows that their parent is not the root.
-//!
-//! [`Tree::verified`] finds the valid groups of a partly transferred block by checking them
-//! against the tree. So there is no separate list of received ranges that a crash could leave out
-//! of date.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -26,9 +23,8 @@ use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges, TreeNode};
 use blake3::hazmat::{
     ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root,
 };
+use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
-
-use crate::disks::file::TempFile;
 
 /// The size of a group, which is verified as a whole, in the terms of bao-tree: 2^4 chunks of 1
 /// KiB.
@@ -38,9 +34,47 @@ pub(crate) const GROUP: usize = 16 << 10;
 /// Length of an inner node of a tree in bytes: the hashes of its two children.
 pub(crate) const TREE_NODE: usize = 64;
 
-/// Longest block whose file has no tree beside it, in bytes. Hashing all of it when a tree is
-/// needed costs less than a second file at every upload.
+/// Longest block whose file has no tree, in bytes. Hashing all of it when a tree is needed takes
+/// less than a millisecond.
 pub(crate) const TREELESS_MAX: usize = 1 << 20;
+
+/// Returns whether the file of a block of `size` bytes has the block's tree.
+pub(crate) fn is_stored(size: u64) -> bool {
+    size > TREELESS_MAX as u64
+}
+
+/// Returns the length of the file of a block of `size` bytes.
+pub(crate) fn file_length(size: u64) -> u64 {
+    if !is_stored(size) {
+        return size;
+    }
+    let nodes = size.div_ceil(GROUP as u64) - 1;
+    size.saturating_add(nodes * TREE_NODE as u64)
+}
+
+/// Returns the size of the block in a file of `length` bytes, or `None` if no block has such a
+/// file.
+pub(crate) fn size_in_file(length: u64) -> Option<u64> {
+    if !is_stored(length) {
+        return Some(length);
+    }
+    // Each group but the last is whole, and adds one node to the tree.
+    let nodes = (length - 1) / (GROUP + TREE_NODE) as u64;
+    let size = length - nodes * TREE_NODE as u64;
+    (file_length(size) == length).then_some(size)
+}
+
+/// The tree at the end of the `file` of a block of `size` bytes.
+pub(crate) struct Trailer<F> {
+    pub(crate) file: F,
+    pub(crate) size: u64,
+}
+
+impl<F: ReadAt> ReadAt for Trailer<F> {
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(self.size + position, buffer)
+    }
+}
 
 /// Hashes a block of several groups in one pass, and writes its outboard meanwhile.
 pub(crate) struct TreeHasher<W> {
@@ -125,82 +159,95 @@ impl<W: Write> TreeHasher<W> {
     }
 }
 
-/// A [`TreeHasher`] that writes its outboard to a temporary file.
-pub(crate) struct TreeFile {
-    hasher: TreeHasher<Vec<u8>>,
-    outboard: TempFile,
-    length: u64,
-}
-
-impl TreeFile {
-    /// How many bytes of the outboard are buffered before they are written.
-    const BUFFER: usize = 64 << 10;
-
-    pub(crate) fn new(outboard: TempFile) -> Self {
-        Self {
-            hasher: TreeHasher::new(Vec::new()),
-            outboard,
-            length: 0,
-        }
-    }
-
-    /// Hashes the next bytes of the block, and writes the new tree nodes once there are enough.
-    pub(crate) fn update(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.hasher.update(bytes)?;
-        if self.hasher.outboard.len() >= Self::BUFFER {
-            let nodes = std::mem::take(&mut self.hasher.outboard);
-            self.outboard.file.write(self.length, &nodes)?;
-            self.length += nodes.len() as u64;
-        }
-        Ok(())
-    }
-
-    /// Returns the hash of the block and its finished outboard. The block must have several groups.
-    pub(crate) fn finish(self) -> io::Result<(ContentHash, TempFile)> {
-        let (hash, nodes) = self.hasher.finish()?;
-        self.outboard.file.write(self.length, &nodes)?;
-        Ok((hash, self.outboard))
-    }
-
-    /// Hashes the `size` bytes of `data`, which must be several groups, and writes their tree to
-    /// `outboard`. Also passes each chunk that it reads, with its offset, to `on_chunk`.
-    pub(crate) fn of(
-        data: &dyn ReadAt,
-        size: u64,
-        outboard: TempFile,
-        on_chunk: impl Fn(u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<(ContentHash, TempFile)> {
-        let mut tree = Self::new(outboard);
-        read_chunks(data, size, |offset, chunk| {
-            on_chunk(offset, chunk)?;
-            tree.update(chunk)
-        })?;
-        tree.finish()
-    }
-}
-
-/// Hashes a block of `size` bytes and several groups. Returns its hash, and its outboard in
-/// memory. Blocks the thread.
-pub(crate) fn compute(data: &dyn ReadAt, size: u64) -> io::Result<(ContentHash, Vec<u8>)> {
-    let mut hasher = TreeHasher::new(Vec::new());
-    read_chunks(data, size, |_, chunk| hasher.update(chunk))?;
-    hasher.finish()
-}
-
-/// Reads `size` bytes in chunks of 1 MiB, and passes each chunk with its offset to `on_chunk`.
-fn read_chunks(
+/// Hashes a block of `size` bytes and several groups. Returns its hash, and the nodes of its tree.
+/// Also passes each chunk that it reads, with its offset, to `on_chunk`. Blocks the thread.
+pub(crate) fn compute(
     data: &dyn ReadAt,
     size: u64,
-    mut on_chunk: impl FnMut(u64, &[u8]) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut chunk = vec![0; TREELESS_MAX];
+    on_chunk: impl Fn(u64, &Bytes) -> io::Result<()>,
+) -> io::Result<(ContentHash, Bytes)> {
+    let mut hasher = TreeHasher::new(Vec::new());
     for offset in (0..size).step_by(TREELESS_MAX) {
-        // The last chunk may be shorter.
-        chunk.truncate(usize::try_from(size - offset).unwrap_or(usize::MAX));
+        let rest = usize::try_from(size - offset).unwrap_or(usize::MAX);
+        let mut chunk = vec![0; rest.min(TREELESS_MAX)];
         data.read_exact_at(offset, &mut chunk)?;
-        on_chunk(offset, &chunk)?;
+        hasher.update(&chunk)?;
+        on_chunk(offset, &chunk.into())?;
     }
-    Ok(())
+    let (hash, nodes) = hasher.finish()?;
+    Ok((hash, nodes.into()))
+}
+
+/// Verifies the nodes and the groups of a block in the order of their Bao encoding, in which each
+/// is vouched for by an earlier one.
+pub(crate) struct Verifier {
+    /// The hashes of the subtrees that are still to come, the next one last.
+    expected: Vec<ChainingValue>,
+}
+
+impl Verifier {
+    pub(crate) fn new(hash: ContentHash) -> Self {
+        Self {
+            expected: vec![hash.0],
+        }
+    }
+
+    /// Returns whether `bytes` are right for the next `item`. After a wrong item, the verifier can
+    /// only be dropped.
+    pub(crate) fn accepts(&mut self, item: &BaoChunk, bytes: &[u8]) -> bool {
+        let expected = self.expected.pop();
+        let actual = match *item {
+            BaoChunk::Parent {
+                is_root,
+                left: has_left,
+                right: has_right,
+                ..
+            } => {
+                let ([left, right], []) = bytes.as_chunks() else {
+                    return false;
+                };
+                if has_right {
+                    self.expected.push(*right);
+                }
+                if has_left {
+                    self.expected.push(*left);
+                }
+                if is_root {
+                    merge_subtrees_root(left, right, Mode::Hash).into()
+                } else {
+                    merge_subtrees_non_root(left, right, Mode::Hash)
+                }
+            }
+            BaoChunk::Leaf { is_root: true, .. } => blake3::hash(bytes).into(),
+            BaoChunk::Leaf { start_chunk, .. } => blake3::Hasher::new()
+                .set_input_offset(start_chunk.to_bytes())
+                .update(bytes)
+                .finalize_non_root(),
+        };
+        expected == Some(actual)
+    }
+}
+
+/// Returns whether `nodes` are the tree of the block with that hash and size.
+pub(crate) fn are_nodes_right(hash: ContentHash, size: u64, nodes: &[u8]) -> bool {
+    let shape = BaoTree::new(size, BAO_GROUP);
+    let (pairs, _) = nodes.as_chunks::<TREE_NODE>();
+    let everything = ChunkRanges::all();
+    let mut verifier = Verifier::new(hash);
+    for item in shape.ranges_pre_order_chunks_iter_ref(&everything, 0) {
+        let BaoChunk::Parent { node, .. } = item else {
+            // The groups are not checked.
+            verifier.expected.pop();
+            continue;
+        };
+        let pair = shape
+            .post_order_offset(node)
+            .and_then(|index| pairs.get(usize::try_from(index.value()).ok()?));
+        if !pair.is_some_and(|pair| verifier.accepts(&item.without_ranges(), pair)) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Returns the BLAKE3 chunks that a range of bytes touches.
@@ -229,7 +276,7 @@ pub(crate) fn proof_shared_with_earlier_bytes(size: u64, range: &Range<u64>) -> 
     shared_nodes * TREE_NODE
 }
 
-/// A block and the outboard beside it.
+/// A block and the nodes of its tree.
 #[derive(Clone, Copy)]
 pub(crate) struct Tree<'a> {
     pub(crate) hash: ContentHash,
@@ -263,38 +310,6 @@ impl Tree<'_> {
         };
         // Encoding verifies the bytes. The encoding itself is not needed.
         self.encode(data, &range, io::sink())
-    }
-
-    /// Returns the ranges of `data`, a file of `length` bytes, that match the block's hash, in
-    /// order. Any bytes of the file and of the outboard may be missing.
-    ///
-    /// It reads little besides those ranges, because it skips all bytes below a wrong tree node.
-    pub(crate) fn verified(self, data: &dyn ReadAt, length: u64) -> io::Result<Vec<Range<u64>>> {
-        // A group that is cut off cannot be verified.
-        let end = if length < self.size {
-            length - length % GROUP as u64
-        } else {
-            self.size
-        };
-
-        let mut valid_ranges = Vec::new();
-        let mut start = 0;
-        while start < end {
-            // Encoding stops at the first group or tree node that is wrong.
-            let invalid = match self.encode(data, &(start..end), io::sink()) {
-                Ok(()) => end..end,
-                Err(EncodeError::LeafHashMismatch(chunk)) => {
-                    chunk.to_bytes()..chunk.to_bytes() + GROUP as u64
-                }
-                Err(EncodeError::ParentHashMismatch(node)) => bytes_below(node),
-                Err(error) => return Err(error.into()),
-            };
-            if start < invalid.start {
-                valid_ranges.push(start..invalid.start);
-            }
-            start = invalid.end;
-        }
-        Ok(valid_ranges)
     }
 }
 
@@ -358,8 +373,6 @@ pub fn decode(
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
-
     use super::*;
 
     #[test]
@@ -410,10 +423,20 @@ mod tests {
         }
     }
 
-    fn file(bytes: &[u8]) -> File {
-        let mut file = tempfile::tempfile().unwrap();
-        file.write_all(bytes).unwrap();
-        file
+    #[test]
+    fn the_length_of_a_file_gives_the_size_of_its_block() {
+        let around = |groups: u64| groups * GROUP as u64 - 200..groups * GROUP as u64 + 200;
+        for groups in [1, 63, 64, 65, 66, 1024, 1 << 16] {
+            for size in around(groups) {
+                let length = file_length(size);
+                assert_eq!(size_in_file(length), Some(size));
+                let tree = BaoTree::new(size, BAO_GROUP).outboard_size();
+                assert_eq!(length - size, if is_stored(size) { tree } else { 0 });
+                for impossible in length + 1..file_length(size + 1) {
+                    assert_eq!(size_in_file(impossible), None);
+                }
+            }
+        }
     }
 
     #[test]
@@ -421,82 +444,39 @@ mod tests {
         let bytes: Vec<u8> = (0..40 * GROUP)
             .map(|n| u8::try_from(n * 31 % 251).unwrap_or_default())
             .collect();
-        for groups in 1..40_u64 {
-            let size = groups * GROUP as u64 - groups % 3;
-            let bytes = &bytes[..usize::try_from(size).unwrap()];
-            let tree = PostOrderMemOutboard::create(bytes, BAO_GROUP);
-            let hash = ContentHash(*tree.root.as_bytes());
-            let check = |data: &[u8], outboard: &[u8]| {
-                Tree {
-                    hash,
-                    size,
-                    outboard: &file(outboard),
-                }
-                .verified(&file(data), data.len() as u64)
-                .unwrap()
+        for groups in 1..40 {
+            let bytes = &bytes[..groups * GROUP - groups % 3];
+            let outboard = PostOrderMemOutboard::create(bytes, BAO_GROUP);
+            let tree = Tree {
+                hash: ContentHash(*outboard.root.as_bytes()),
+                size: bytes.len() as u64,
+                outboard: &outboard.data,
             };
-            assert_eq!(
-                check(bytes, &tree.data),
-                std::iter::once(0..size).collect::<Vec<_>>(),
-                "{groups}"
-            );
-            let spoilt = (groups / 2) * GROUP as u64;
-            let mut data = bytes.to_vec();
-            data[usize::try_from(spoilt).unwrap()] ^= 1;
-            let right: Vec<Range<u64>> = [0..spoilt, (spoilt + GROUP as u64).min(size)..size]
-                .into_iter()
-                .filter(|range| !range.is_empty())
-                .collect();
-            assert_eq!(check(&data, &tree.data), right, "{groups}");
-            let tree_file = file(&tree.data);
+            let mut spoilt = bytes.to_vec();
+            spoilt[groups / 2 * GROUP] ^= 1;
             for from in [0, groups / 3, groups / 2, groups - 1] {
-                for to in [from + 1, groups / 2 + 1, groups]
-                    .into_iter()
-                    .filter(|to| *to > from)
-                {
-                    let part = usize::try_from(from).unwrap() * GROUP
-                        ..bytes.len().min(usize::try_from(to).unwrap() * GROUP);
-                    let tree = Tree {
-                        hash,
-                        size,
-                        outboard: &tree_file,
-                    };
+                for to in [from + 1, groups / 2 + 1, groups] {
+                    if to <= from {
+                        continue;
+                    }
+                    let part = from * GROUP..bytes.len().min(to * GROUP);
                     let is_right =
-                        |data: &[u8]| tree.check(from * GROUP as u64, &data[part.clone()]).is_ok();
+                        |data: &[u8]| tree.check(part.start as u64, &data[part.clone()]).is_ok();
                     assert!(is_right(bytes), "{from}..{to} of {groups}");
                     assert_eq!(
-                        is_right(&data),
+                        is_right(&spoilt),
                         !(from..to).contains(&(groups / 2)),
                         "{from}..{to} of {groups}"
                     );
                 }
             }
-            let short = usize::try_from(size.saturating_sub(1)).unwrap();
-            let whole = (size - 1) / GROUP as u64 * GROUP as u64;
-            assert_eq!(
-                check(&bytes[..short], &tree.data)
-                    .last()
-                    .map_or(0, |range| range.end),
-                whole,
-                "the last group is cut"
-            );
-            if groups > 1 {
-                assert_eq!(
-                    check(bytes, &tree.data[..tree.data.len() - 64]),
-                    [],
-                    "without the root nothing is known"
-                );
-                assert_eq!(check(bytes, &[]), []);
-                assert_eq!(
-                    Tree {
-                        hash: ContentHash([1; 32]),
-                        size,
-                        outboard: &tree_file
-                    }
-                    .verified(&file(bytes), size)
-                    .unwrap(),
-                    []
-                );
+
+            assert!(are_nodes_right(tree.hash, tree.size, &outboard.data));
+            for offset in (0..outboard.data.len()).step_by(32) {
+                let mut nodes = outboard.data.clone();
+                nodes[offset] ^= 1;
+                assert!(!are_nodes_right(tree.hash, tree.size, &nodes));
+                assert!(!are_nodes_right(tree.hash, tree.size, &nodes[..offset]));
             }
         }
     }

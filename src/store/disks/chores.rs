@@ -1,7 +1,6 @@
 //! What is left to do on a disk. [`super::upkeep`] does it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 
 use gossip_cdn_platform::file::Fingerprint;
 use gossip_cdn_protocol::ContentHash;
@@ -15,8 +14,6 @@ pub(crate) struct Chores {
     pub(crate) is_checked: bool,
     /// What its folder of blocks looked like then.
     pub(super) fingerprint: Option<Fingerprint>,
-    /// The unfinished transfers that it had when it came online.
-    pub(super) partials: Vec<PathBuf>,
     /// Files that have become strays. Bounded by the writes of one turn, and by the guards.
     pub(crate) strays: BTreeSet<ContentHash>,
     /// Whether it may have files, if it is to be emptied.
@@ -27,8 +24,17 @@ pub(crate) struct Chores {
 }
 
 impl Default for Chores {
+    /// Returns the chores of a disk that has just come online.
     fn default() -> Self {
-        Self::after_outage(Vec::new())
+        Self {
+            needs_check: true,
+            is_checked: false,
+            fingerprint: None,
+            strays: BTreeSet::new(),
+            has_files: true,
+            last_error: None,
+            retry_at: None,
+        }
     }
 }
 
@@ -42,19 +48,5 @@ impl Chores {
             return None;
         }
         fingerprint
-    }
-
-    /// Returns the chores of a disk that has just come online, with these unfinished transfers.
-    pub(super) fn after_outage(partials: Vec<PathBuf>) -> Self {
-        Self {
-            needs_check: true,
-            is_checked: false,
-            fingerprint: None,
-            partials,
-            strays: BTreeSet::new(),
-            has_files: true,
-            last_error: None,
-            retry_at: None,
-        }
     }
 }

@@ -11,22 +11,26 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use crate::blocks::writer::aligned::AlignedBuffer;
+
 /// The address, offset and length of a direct write are multiples of this, in bytes. It is enough
 /// for every device.
-const PAGE: usize = 4096;
+pub(crate) const PAGE: usize = 4096;
 
 /// Writes `bytes` at `offset`. Whole pages bypass the page cache, and the rest goes through it.
 pub(super) fn write(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let (pages, rest) = bytes.split_at(bytes.len() / PAGE * PAGE);
 
-    // Direct I/O needs an aligned address, so copy the pages behind enough padding.
-    let mut buffer = Vec::<u8>::with_capacity(pages.len() + PAGE);
-    let padding = buffer.as_ptr().align_offset(PAGE).min(PAGE);
-    buffer.resize(padding, 0);
-    buffer.extend_from_slice(pages);
+    // Direct I/O needs an aligned address. Pages that have none are copied.
+    let mut copy;
+    let mut aligned = pages;
+    if pages.as_ptr().align_offset(PAGE) != 0 {
+        copy = AlignedBuffer::with_capacity(pages.len());
+        copy.extend_from_slice(pages);
+        aligned = copy.as_ref();
+    }
 
-    let direct_write =
-        set_direct(file, true).and_then(|()| file.write_all_at(&buffer[padding..], offset));
+    let direct_write = set_direct(file, true).and_then(|()| file.write_all_at(aligned, offset));
     set_direct(file, false)?;
     if direct_write.is_err() {
         // The file system may not support direct I/O.

@@ -228,12 +228,6 @@ impl Disk {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Makes sure that later temporary files get numbers above `number`.
-    pub(super) fn skip_numbers_until(&self, number: u64) {
-        self.next
-            .fetch_max(number.saturating_add(1), Ordering::Relaxed);
-    }
-
     /// Runs `work`, which reads or writes files, on a thread that may access the disk. Waits for
     /// the result.
     pub(crate) fn run<T: Send + 'static>(

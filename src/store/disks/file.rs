@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use bao_tree::io::sync::{ReadAt, WriteAt};
+use bao_tree::io::sync::ReadAt;
+use bytes::Bytes;
 use gossip_cdn_platform::file::{Access, before_access, fill_if_cached};
 
 use super::disk::Disk;
@@ -27,13 +28,12 @@ struct Open {
     file: Option<File>,
 }
 
-/// A file without its final name. It is removed when dropped, unless it got that name or is meant
-/// to stay.
+/// A file without its final name. It is removed when dropped, unless it got that name.
 pub(crate) struct TempFile {
     pub(super) path: PathBuf,
     pub(crate) file: DiskFile,
-    /// Whether the file stays on the disk when this value is dropped.
-    pub(super) stays: AtomicBool,
+    /// Whether the file has got its final name.
+    is_renamed: AtomicBool,
     pub(crate) unlisted: Arc<Unlisted>,
 }
 
@@ -72,36 +72,30 @@ impl DiskFile {
         self.disk().run(move || work(this.disk(), this.file()))
     }
 
-    /// Calls `write` on a thread that may access the disk. The bytes are copied only if that is
-    /// another thread.
-    fn write_with(
-        &self,
-        offset: u64,
-        bytes: &[u8],
-        write: fn(&Disk, &File, u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
-        if self.disk().is_usable_from_this_thread() {
-            return write(self.disk(), self.file(), offset, bytes);
-        }
-        let bytes = bytes.to_vec();
-        self.run(move |disk, file| write(disk, file, offset, &bytes))
-    }
-
     /// Writes through the page cache, and updates the disk's free space.
-    pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_with(offset, bytes, |disk, file, offset, bytes| {
-            before_access(&disk.root, Access::Write)?;
-            file.write_all_at(bytes, offset)?;
-            disk.measure()
+    pub(crate) fn write(&self, offset: u64, bytes: &Bytes) -> io::Result<()> {
+        self.write_with(offset, bytes, |file, offset, bytes| {
+            file.write_all_at(bytes, offset)
         })
     }
 
     /// Writes bytes that will not be read soon with direct I/O, and updates the disk's free space.
-    pub(crate) fn write_around_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_with(offset, bytes, |disk, file, offset, bytes| {
+    pub(crate) fn write_around_cache(&self, offset: u64, bytes: &Bytes) -> io::Result<()> {
+        self.write_with(offset, bytes, direct::write)
+    }
+
+    /// Calls `write` on a thread that may access the disk.
+    fn write_with(
+        &self,
+        offset: u64,
+        bytes: &Bytes,
+        write: fn(&File, u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let bytes = bytes.clone();
+        self.run(move |disk, file| {
             disk.faults
-                .inject(&disk.root, file, Operation::Write(offset, bytes))?;
-            direct::write(file, offset, bytes)?;
+                .inject(&disk.root, file, Operation::Write(offset, &bytes))?;
+            write(file, offset, &bytes)?;
             disk.measure()
         })
     }
@@ -170,16 +164,6 @@ impl ReadAt for DiskFile {
     }
 }
 
-impl WriteAt for DiskFile {
-    fn write_at(&mut self, position: u64, bytes: &[u8]) -> io::Result<usize> {
-        self.write(position, bytes).map(|()| bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 impl Drop for Open {
     /// Closes the file. That may hang on a further disk, so there a thread of the disk does it.
     fn drop(&mut self) {
@@ -192,8 +176,8 @@ impl Drop for Open {
 }
 
 impl TempFile {
-    /// Wraps the open `file` at `path`. Unless `stays`, the file is removed when it is dropped.
-    pub(super) fn new(path: PathBuf, file: DiskFile, stays: bool) -> Self {
+    /// Wraps the open `file` at `path`. The file is removed when it is dropped.
+    pub(super) fn new(path: PathBuf, file: DiskFile) -> Self {
         let unlisted = Arc::new(Unlisted {
             disk: Arc::clone(file.disk()),
             bytes: 0.into(),
@@ -201,7 +185,7 @@ impl TempFile {
         Self {
             path,
             file,
-            stays: stays.into(),
+            is_renamed: false.into(),
             unlisted,
         }
     }
@@ -247,13 +231,8 @@ impl TempFile {
         let from = self.path.clone();
         self.disk()
             .run_on_name_queue(move || std::fs::rename(from, to))?;
-        self.stays.store(true, Ordering::Relaxed);
+        self.is_renamed.store(true, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Has the file removed when it is dropped.
-    pub(crate) fn discard(&self) {
-        self.stays.store(false, Ordering::Relaxed);
     }
 
     /// Deletes the file without waiting for a further disk. Readers that have it open can continue.
@@ -273,7 +252,7 @@ impl TempFile {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        if !self.stays.load(Ordering::Relaxed) {
+        if !self.is_renamed.load(Ordering::Relaxed) {
             self.unlink();
         }
     }

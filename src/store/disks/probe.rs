@@ -280,8 +280,7 @@ impl Disk {
         let is_prepared = self.condition.lock().is_prepared;
         if !is_prepared {
             self.prepare()?;
-            let partials = self.find_partials()?;
-            *self.chores.lock() = Chores::after_outage(partials);
+            *self.chores.lock() = Chores::default();
         }
         self.chores.lock().needs_check = true;
 

@@ -19,7 +19,7 @@ const MAX_WAITING: usize = 1 << 16;
 pub(crate) enum Reason {
     /// Other nodes keep the block. A whole copy has been cache since then.
     HandedOff,
-    /// The remote tier keeps the bytes. The tree stays, because it verifies them.
+    /// The remote tier keeps the bytes.
     Offloaded,
     /// Another disk of this node has a verified file.
     Replaced,
@@ -59,7 +59,7 @@ impl Disk {
         self.condition.lock().freeing += size;
         let disk = Arc::clone(self);
         self.run_later(move || {
-            if let Err(error) = disk.unlink(hash, reason) {
+            if let Err(error) = disk.unlink(hash) {
                 tracing::warn!(
                     %hash,
                     %error,
@@ -72,34 +72,19 @@ impl Disk {
         });
     }
 
-    /// Deletes the file of a block and its Merkle tree, and updates the disk's free space. The tree
-    /// of an offloaded block stays, because it verifies the bytes from the remote tier.
-    fn unlink(&self, hash: ContentHash, reason: Reason) -> io::Result<()> {
+    /// Deletes the file of a block, and updates the disk's free space.
+    fn unlink(&self, hash: ContentHash) -> io::Result<()> {
         remove(&self.block(hash))?;
-        if reason != Reason::Offloaded {
-            remove(&self.outboard(hash))?;
-        }
         self.measure()
     }
 }
 
-/// Removes the folder of a disk that was emptied, with any Merkle trees that are left. Fails if it
-/// still has the file of a block.
+/// Removes the folder of a disk that was emptied. Fails if it still has the file of a block.
 pub(super) fn remove_emptied(root: &Path) -> io::Result<()> {
     let blocks = root.join("blocks");
     for shelf in fs::read_dir(&blocks)? {
-        let shelf = shelf?.path();
-        for entry in fs::read_dir(&shelf)? {
-            let path = entry?.path();
-            if path
-                .extension()
-                .is_some_and(|extension| extension == "obao")
-            {
-                remove(&path)?;
-            }
-        }
         // This fails unless the subfolder is empty now.
-        fs::remove_dir(shelf)?;
+        fs::remove_dir(shelf?.path())?;
     }
     fs::remove_dir(blocks)?;
     fs::remove_dir_all(root)

@@ -326,7 +326,7 @@ impl Shared {
             let shelf = disk
                 .shelf(byte)
                 .map_err(|error| DiskError::new(&disk.path, error))?;
-            for hash in shelf.files {
+            for hash in shelf {
                 if self.waits_for_file(disk, hash)? {
                     disk.chores.lock().needs_check = true;
                     return Ok(false);
@@ -502,7 +502,7 @@ impl Shared {
     fn write_list(&self, list: &List) -> Result<(), DiskError> {
         let write = || {
             let draft = self.folder.disk.temporary()?;
-            draft.file.write(0, &checked_json::to_vec(list)?)?;
+            draft.file.write(0, &checked_json::to_vec(list)?.into())?;
             draft.keep(&self.folder.dir, LIST)
         };
         write().map_err(|error| {

@@ -363,7 +363,9 @@ async fn a_transfer_whose_disk_is_unmounted_begins_again_on_another() {
                     .await
                     .unwrap()
             );
-            part.receive(&encoded[..]).unwrap();
+            part.receive(crate::fixture::at_once(&encoded))
+                .await
+                .unwrap();
         }
         if is_first {
             machine.add(1, 64 * MIB).unwrap();

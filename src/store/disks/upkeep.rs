@@ -10,10 +10,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use gossip_cdn_platform::file::Fingerprint;
 use gossip_cdn_platform::threads::spawn;
 use gossip_cdn_protocol::{ContentHash, StoreError};
@@ -22,12 +22,11 @@ use tokio::time::Instant;
 
 use super::DiskId;
 use super::disk::Disk;
-use super::shelves::Partial;
-use super::spill::Spill;
 use crate::blocks::tree::TREELESS_MAX;
+use crate::blocks::writer::Appender;
 use crate::blocks::{self, presence};
 use crate::writer::queue::{BlockRow, Request};
-use crate::{BlockReader, Shared, Store, tables};
+use crate::{BlockReader, Shared, Store};
 
 /// The pause between two turns of a disk.
 const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 1000 });
@@ -127,13 +126,6 @@ async fn do_chores(
     disk: &Arc<Disk>,
     sampled_byte: u8,
 ) -> Result<(), StoreError> {
-    let partials = std::mem::take(&mut disk.chores.lock().partials);
-    if !partials.is_empty() {
-        let disk = Arc::clone(disk);
-        shared
-            .run_reading(move |shared| keep_partials(shared, &disk, partials))
-            .await?;
-    }
     check_if_changed(shared, disk, sampled_byte).await?;
     delete_strays(shared, disk).await?;
 
@@ -218,24 +210,6 @@ fn to_store_error(error: io::Error) -> StoreError {
     }
 }
 
-/// Goes through `paths`, the files of partly received blocks. Registers those whose blocks are
-/// still missing or pinned, so that later transfers resume them, and removes the others.
-pub(crate) fn keep_partials(
-    shared: &Shared,
-    disk: &Arc<Disk>,
-    paths: Vec<PathBuf>,
-) -> Result<(), redb::Error> {
-    let view = shared.view()?;
-    for (hash, partial) in paths.into_iter().filter_map(|path| Partial::at(disk, path)) {
-        if view.has(tables::MISSING, &hash.0)? || view.is_pinned(hash)? {
-            shared.arrivals.keep(hash, partial);
-        } else {
-            partial.remove();
-        }
-    }
-    Ok(())
-}
-
 /// Has the writer delete the disk's strays: files that the database does not list there. The writer
 /// puts those that are guarded back into the disk's chores.
 pub(crate) async fn delete_strays(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
@@ -256,7 +230,7 @@ async fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), St
     for byte in 0..=u8::MAX {
         let listed = Arc::clone(disk);
         let shelf = shared.run_blocking(move |_| listed.shelf(byte)).await;
-        for hash in shelf.map_err(to_store_error)?.files {
+        for hash in shelf.map_err(to_store_error)? {
             let is_cancelled = disk.is_further() && !disk.is_emptying();
             if is_cancelled || shared.queue.is_closed() {
                 disk.chores.lock().has_files = true;
@@ -289,9 +263,7 @@ async fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Re
     };
     let size = original.size();
 
-    let mut copy = shared
-        .run_blocking(move |shared| Spill::new(shared, size))
-        .await?;
+    let mut copy = Appender::start(shared, size, Bytes::new(), None);
     for offset in (0..size).step_by(TREELESS_MAX) {
         if shared.queue.is_closed() {
             return Ok(());
@@ -302,13 +274,10 @@ async fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Re
             .read(offset, remaining.min(TREELESS_MAX))
             .await
             .map_err(io::Error::other)?;
-        let step = shared.run_blocking(move |shared| copy.absorb(shared, &chunk));
-        copy = step.await?;
+        copy.append(chunk).await?;
     }
 
-    let row = shared
-        .run_blocking(move |shared| copy.place(shared))
-        .await?;
+    let row = copy.finish().await?;
     // The move must not change whether the block is cache. `is_cache` achieves that: such a row
     // never turns a kept copy into cache, while any other row would make a cached copy kept.
     let row = BlockRow {

@@ -71,6 +71,10 @@ mod planned {
         pub(crate) failing: Option<(u64, u64)>,
         /// Whether reads fail.
         pub(crate) unreadable: bool,
+        /// The inode of each write so far.
+        pub(crate) written: Vec<u64>,
+        /// The inode of each sync so far.
+        pub(crate) synced: Vec<u64>,
         /// The writes since the last sync: inode, offset, and the bytes that were there before.
         unsynced: Vec<(u64, u64, Vec<u8>)>,
     }
@@ -107,6 +111,7 @@ mod planned {
             match operation {
                 Operation::Read | Operation::Resize => {}
                 Operation::Write(offset, data) => {
+                    plan.written.push(inode);
                     let before = read_padded(file, offset, data.len());
                     plan.unsynced.push((inode, offset, before));
                     if fails {
@@ -114,6 +119,7 @@ mod planned {
                     }
                 }
                 Operation::Sync => {
+                    plan.synced.push(inode);
                     if fails {
                         for (written_inode, offset, before) in plan.unsynced.iter().rev() {
                             if *written_inode == inode {
@@ -356,7 +362,7 @@ mod tests {
             let found = crashed.files("blocks").len();
             assert_eq!(
                 (rows, found, files(&tried.dir.path().join("blocks")).len()),
-                (4, 3, 3),
+                (4, 2, 2),
                 "{first} {many}"
             );
             tried.store.close();

@@ -40,9 +40,8 @@ use crate::{INLINE_MAX, Shared, Store, catch_corruption, opening, shards};
 const PREFIX: &str = "damaged-";
 /// The files and folders that are set aside, in order. Once the last is gone, the data folder
 /// counts as new.
-const MOVED: [&str; 6] = [
+const MOVED: [&str; 5] = [
     "blocks",
-    "partial",
     "journal",
     "store.sums",
     "store.redb",

@@ -1,18 +1,13 @@
-//! Tracks partly downloaded blocks, so that an interrupted download can resume, even after a
-//! restart.
+//! Tracks partly downloaded blocks, so that an interrupted download can continue from another peer.
 //!
 //! 1. Each block has one [`Arrival`], shared by all its transfers and readers, so concurrent
 //!    requests use the same download (request coalescing).
-//! 2. Verified bytes stay in `partial/` as long as the node still needs the block. The files are
-//!    open while a transfer uses them. Without a transfer, they stay open only for the [`MAX_KEPT`]
-//!    most recently used blocks. A transfer that received nothing leaves no files.
-//! 3. Partial files from before a restart are verified again. This happens when a transfer first
-//!    needs them, so the verification does not slow down startup.
-//! 4. Partial files are deleted when the block arrives in another way, such as an upload of the
-//!    same bytes, or is no longer needed.
+//! 2. Without a transfer, the verified bytes stay only for the [`MAX_KEPT`] most recently used
+//!    blocks. A transfer that received nothing leaves no file.
+//! 3. The file is deleted when the block arrives in another way, such as an upload of the same
+//!    bytes, or is no longer needed. It is in `tmp/`, so a restart deletes it too.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -21,14 +16,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::arriving::Arriving;
+use super::decoder::ReceivedTree;
 use super::progress::Progress;
-use crate::blocks::tree::Tree;
+use crate::blocks::writer::BlockWriter;
 use crate::disks::disk::Disk;
-use crate::disks::file::TempFile;
-use crate::disks::shelves::Partial;
 use crate::{Shared, Store};
 
-/// Most unfinished blocks whose files stay open without a transfer. A guess: far below the number
+/// Most unfinished blocks that are kept without a transfer. A guess: far below the number
 /// of files that a process may open.
 pub(crate) const MAX_KEPT: usize = 64;
 
@@ -59,8 +53,8 @@ pub(crate) struct ArrivalState {
 pub(crate) struct Arrival {
     pub(crate) hash: ContentHash,
     pub(crate) size: u64,
-    pub(crate) data: TempFile,
-    pub(crate) outboard: TempFile,
+    pub(crate) writer: Arc<BlockWriter>,
+    pub(crate) tree: ReceivedTree,
     pub(crate) changed: watch::Sender<ArrivalChanges>,
     pub(crate) readers: AtomicUsize,
     /// Whether the block is durable under its name.
@@ -69,52 +63,37 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    /// Creates the arrival of a block, of which `data` has the verified ranges `here`.
-    fn new(
-        hash: ContentHash,
-        size: u64,
-        data: TempFile,
-        outboard: TempFile,
-        here: Vec<Range<u64>>,
-    ) -> Self {
+    /// Creates the file of a block on the best disk. Fails if there is no room for the block.
+    fn begin(shared: &Shared, hash: ContentHash, size: u64) -> std::io::Result<Self> {
+        let writer = shared.on_any_disk(size, &mut Vec::new(), BlockWriter::create)?;
+        let disk = writer.data.disk();
+        if disk.is_further() {
+            writer.data.grow(shared.usage_of(disk), size, 0)?;
+        } else {
+            shared.require_room(size)?;
+        }
+
         let state = ArrivalState {
-            progress: Progress::new(size, here),
+            progress: Progress::new(size),
             holder: None,
             transfers: 0,
             over: false,
             last_used: 0,
         };
-        let changed = watch::Sender::default();
-        let readers = AtomicUsize::new(0);
-        Self {
+        Ok(Self {
             hash,
             size,
-            data,
-            outboard,
-            changed,
-            readers,
+            writer: Arc::new(writer),
+            tree: ReceivedTree::default(),
+            changed: watch::Sender::default(),
+            readers: AtomicUsize::new(0),
             placed: Arc::default(),
             state: Mutex::new(state),
-        }
+        })
     }
 
-    /// Creates the files of a block on the best disk.
-    fn begin(shared: &Shared, hash: ContentHash, size: u64) -> std::io::Result<Self> {
-        let (data, outboard) =
-            shared.on_any_disk(size, &mut Vec::new(), |disk| disk.partial(hash, size))?;
-        Ok(Self::new(hash, size, data, outboard, Vec::new()))
-    }
-
-    /// Opens the files that an earlier transfer left, and finds the bytes that match the hash.
-    fn resume(left: &Partial, hash: ContentHash, size: u64) -> std::io::Result<Self> {
-        let (data, outboard) = left.open()?;
-        let tree = Tree {
-            hash,
-            size,
-            outboard: &outboard.file,
-        };
-        let verified = tree.verified(&data.file, data.file.length()?)?;
-        Ok(Self::new(hash, size, data, outboard, verified))
+    pub(crate) fn disk(&self) -> &Arc<Disk> {
+        self.writer.data.disk()
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, ArrivalState> {
@@ -138,164 +117,81 @@ impl Arrival {
         state.over && self.readers.load(Ordering::Acquire) == 0
     }
 
-    /// Removes the files of the partial block. While transfers are still running for its readers,
-    /// the files are only marked for removal.
-    fn discard(&self, state: &ArrivalState) {
-        for file in [&self.data, &self.outboard] {
-            file.discard();
-            if state.transfers == 0 {
-                file.unlink();
-            }
+    /// Notes that no further transfer will join it. Its file is removed now, or else when the
+    /// transfers that still run for its readers have ended.
+    fn discard(&self) {
+        let mut state = self.state();
+        state.over = true;
+        if state.transfers == 0 {
+            self.writer.data.unlink();
         }
+        drop(state);
+        self.notify_change();
     }
 }
 
-#[derive(Default)]
-struct Known {
-    arriving: BTreeMap<ContentHash, Arc<Arrival>>,
-    /// Blocks whose bytes are in `partial/`, without open files.
-    left: BTreeMap<ContentHash, Partial>,
-}
+/// The arrivals by the hashes of their blocks.
+type Known = BTreeMap<ContentHash, Arc<Arrival>>;
 
-/// All arrivals. Bounded by the transfers under way, by [`MAX_KEPT`] and by the missing blocks.
+/// All arrivals. Bounded by the transfers under way, and by [`MAX_KEPT`].
 #[derive(Default)]
 pub(crate) struct Arrivals {
     known: Mutex<Known>,
-    /// Held while bytes that an earlier run left are read. This happens for one block at a time,
-    /// to spare the disk.
-    resuming: Mutex<()>,
     /// Counts the transfers that began. Readers that wait for one look again when it changes.
     begun: watch::Sender<u64>,
 }
 
 impl Arrivals {
-    /// Returns whether a transfer of that block has begun, in this run or an earlier one.
+    /// Returns whether a transfer of that block is under way, or has left some bytes.
     pub(crate) fn has_begun(&self, hash: ContentHash) -> bool {
-        let known = self.known.lock();
-        known.arriving.contains_key(&hash) || known.left.contains_key(&hash)
+        self.known.lock().contains_key(&hash)
     }
 
     /// Returns how many bytes of the block earlier transfers have put into the data folder.
     pub(crate) fn allocated(&self, hash: ContentHash) -> u64 {
-        let known = self.known.lock();
-        let open = known
-            .arriving
-            .get(&hash)
-            .map(|arrival| Partial::of(arrival.size, &arrival.data));
-        let partial = open.or_else(|| known.left.get(&hash).cloned());
-        drop(known);
-        partial.map_or(0, |partial| partial.allocated())
+        match self.known.lock().get(&hash) {
+            Some(arrival) if !arrival.disk().is_further() => arrival.state().progress.received(),
+            Some(_) | None => 0,
+        }
     }
 
-    /// Begins a transfer of a block, and returns the `Arrival` (the partly received files) that it
-    /// writes to. That is the open arrival if there is one, else one that resumes the files of an
-    /// earlier transfer, else a new one. Blocks the thread while it verifies earlier files.
+    /// Begins a transfer of a block, and returns the `Arrival` (the partly received file) that it
+    /// writes to: that of earlier transfers, or else a new one. Blocks the thread.
     pub(crate) fn join(
         &self,
         shared: &Shared,
         hash: ContentHash,
         size: u64,
     ) -> Result<Arc<Arrival>, StoreError> {
-        let no_room = |error: std::io::Error| {
-            StoreError(format!("not enough space for block {hash}: {error}"))
-        };
-        if let Some(arrival) = self.join_known(hash, size)? {
-            return Ok(arrival);
-        }
-
-        // Only one block is resumed at a time, to spare the disk. Another transfer may open this
-        // block during the wait for that lock, so look again afterwards.
-        let _one_at_a_time;
-        let mut resumed = None;
-        if self.known.lock().left.contains_key(&hash) {
-            _one_at_a_time = self.resuming.lock();
-            if let Some(arrival) = self.join_known(hash, size)? {
-                return Ok(arrival);
-            }
-            resumed = self.resume(hash, size);
-        }
-        let received = resumed
-            .as_ref()
-            .map_or(0, |arrival| arrival.state().progress.received());
-        let is_resumed = resumed.is_some();
-
-        // This may wait for a disk, so it comes before the lock.
-        let mine = resumed
-            .map_or_else(|| Arrival::begin(shared, hash, size), Ok)
-            .map_err(no_room)?;
-        let admitted = match mine.data.disk() {
-            disk if disk.is_further() => mine.data.grow(shared.usage_of(disk), size, 0),
-            _ => shared.require_room(size - received),
-        };
-
-        let mut known = self.known.lock();
-        // Another transfer may have been faster, and the block may no longer be missing.
-        let faster = known
-            .arriving
-            .get(&hash)
-            .filter(|arrival| arrival.size == size)
-            .map(Arc::clone);
-        // Without room, only the bytes that an earlier run left in the data folder stay.
-        let stays_without_room = is_resumed && !mine.data.disk().is_further();
-        if faster.is_some() || (admitted.is_err() && !stays_without_room) {
-            mine.discard(&mine.state());
-            if let Some(left) = known.left.remove(&hash) {
-                left.remove();
-            }
-        }
-        let fresh = match faster {
+        let earlier = join_known(&mut self.known.lock(), hash, size)?;
+        let arrival = match earlier {
             Some(arrival) => arrival,
-            None => {
-                admitted.map_err(no_room)?;
-                if is_resumed && known.left.remove(&hash).is_none() {
-                    return Err(StoreError(format!("block {hash} is no longer needed")));
-                }
-                shared.traffic.lock().resumed += received;
-                Arc::new(mine)
-            }
+            None => self.join_new(shared, hash, size)?,
         };
-
-        fresh.state().transfers += 1;
-        known.arriving.insert(hash, Arc::clone(&fresh));
-        drop(known);
         self.notify_begun();
-        Ok(fresh)
+        Ok(arrival)
     }
 
-    /// Adds a transfer to the block's `Arrival` (its partly received files), if that is open and
-    /// expects `size` bytes. Returns `None` if there is no such arrival.
-    ///
-    /// Partial files for another size are removed, because one of the block's records states a
-    /// false size. Fails if a transfer is using those files.
-    fn join_known(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<Arrival>>, StoreError> {
+    /// Creates the arrival of a block, and adds a transfer to it.
+    fn join_new(
+        &self,
+        shared: &Shared,
+        hash: ContentHash,
+        size: u64,
+    ) -> Result<Arc<Arrival>, StoreError> {
+        // This may wait for a disk, so it comes before the lock.
+        let arrival = Arrival::begin(shared, hash, size)
+            .map_err(|error| StoreError(format!("not enough space for block {hash}: {error}")))?;
+
         let mut known = self.known.lock();
-        if known.left.get(&hash).is_some_and(|left| left.size != size)
-            && let Some(left) = known.left.remove(&hash)
-        {
-            left.remove();
+        // Another transfer may have been faster.
+        if let Some(faster) = join_known(&mut known, hash, size)? {
+            return Ok(faster);
         }
-
-        let Some(arrival) = known.arriving.get(&hash).map(Arc::clone) else {
-            return Ok(None);
-        };
-        let mut state = arrival.state();
-        if arrival.size == size {
-            state.transfers += 1;
-            drop(state);
-            drop(known);
-            self.notify_begun();
-            return Ok(Some(arrival));
-        }
-
-        if state.transfers > 0 {
-            return Err(StoreError(format!(
-                "another transfer of block {hash} is running and expects a different size"
-            )));
-        }
-        arrival.discard(&state);
-        drop(state);
-        known.arriving.remove(&hash);
-        Ok(None)
+        arrival.state().transfers += 1;
+        let arrival = Arc::new(arrival);
+        known.insert(hash, Arc::clone(&arrival));
+        Ok(arrival)
     }
 
     /// Wakes the readers that wait for a transfer to begin.
@@ -304,26 +200,9 @@ impl Arrivals {
             .send_modify(|begun| *begun = begun.wrapping_add(1));
     }
 
-    /// Continues with the files that an earlier transfer left. Returns `None` if there are none, or
-    /// if they cannot be read.
-    fn resume(&self, hash: ContentHash, size: u64) -> Option<Arrival> {
-        let left = self.known.lock().left.get(&hash).cloned()?;
-        match Arrival::resume(&left, hash, size) {
-            Ok(arrival) => Some(arrival),
-            Err(error) => {
-                tracing::warn!(
-                    %hash,
-                    %error,
-                    "cannot resume a partial download; restarting it from the beginning"
-                );
-                None
-            }
-        }
-    }
-
     /// Ends one transfer of an `arrival`, the partly received block that all its transfers share.
-    /// After the last transfer, the files stay for a later one, unless they are empty or the block
-    /// is no longer needed.
+    /// After the last transfer, the file stays for a later one, unless it is empty or the block is
+    /// no longer needed.
     pub(crate) fn leave(&self, arrival: &Arc<Arrival>) {
         let mut known = self.known.lock();
         let mut state = arrival.state();
@@ -331,82 +210,88 @@ impl Arrivals {
         state.last_used = *self.begun.borrow();
         let is_idle = state.transfers == 0;
         let is_abandoned = is_idle && state.progress.received() == 0;
-        if is_abandoned {
-            // The next transfer begins another arrival. Readers of this one look for that.
-            state.over = true;
-        }
-        if is_idle && state.over {
-            arrival.discard(&state);
-        }
+        let is_over = state.over;
         drop(state);
-        arrival.notify_change();
+        // The next transfer of an abandoned block begins another arrival. Readers look for that.
+        if is_abandoned || is_over {
+            arrival.discard();
+        } else {
+            arrival.notify_change();
+        }
 
         // Another arrival of the block may have taken the place of this one.
         let is_listed = known
-            .arriving
             .get(&arrival.hash)
             .is_some_and(|listed| Arc::ptr_eq(listed, arrival));
         if is_abandoned && is_listed {
-            known.arriving.remove(&arrival.hash);
+            known.remove(&arrival.hash);
         }
         if is_idle {
-            known.close_surplus();
+            discard_surplus(&mut known);
         }
     }
 
     /// Forgets a block that is here now or no longer missing. Its transfers go on while it has
     /// readers.
     pub(crate) fn forget(&self, hash: ContentHash) {
-        let mut known = self.known.lock();
-        let arrival = known.arriving.remove(&hash);
-        let left = known.left.remove(&hash);
-        drop(known);
+        let arrival = self.known.lock().remove(&hash);
         if let Some(arrival) = arrival {
-            let mut state = arrival.state();
-            state.over = true;
-            arrival.discard(&state);
-            drop(state);
-            arrival.notify_change();
-        }
-        if let Some(left) = left {
-            left.remove();
+            arrival.discard();
         }
     }
 
     /// Forgets the unfinished blocks on a disk, so that their next transfers choose another one.
     pub(crate) fn forget_on(&self, disk: &Disk) {
-        let known = self.known.lock();
-        let mut hashes = Vec::new();
-        for (hash, arrival) in &known.arriving {
-            if arrival.data.disk().id == disk.id {
-                hashes.push(*hash);
-            }
-        }
-        for (hash, left) in &known.left {
-            if left.disk.id == disk.id {
-                hashes.push(*hash);
-            }
-        }
-        drop(known);
-
-        for hash in hashes {
-            self.forget(hash);
+        let mut known = self.known.lock();
+        for (_, arrival) in known.extract_if(.., |_, arrival| arrival.disk().id == disk.id) {
+            arrival.discard();
         }
     }
+}
 
-    /// Keeps the files of an unfinished block for its next transfer. Removes them instead if the
-    /// block is arriving already.
-    pub(crate) fn keep(&self, hash: ContentHash, left: Partial) {
-        let mut known = self.known.lock();
-        let surplus = if known.arriving.contains_key(&hash) {
-            Some(left)
-        } else {
-            known.left.insert(hash, left)
-        };
-        drop(known);
-        if let Some(surplus) = surplus {
-            surplus.remove();
-        }
+/// Adds a transfer to the block's `Arrival` (its partly received file), if it has one that expects
+/// `size` bytes.
+///
+/// An arrival of another size is discarded, because one of the block's records states a false size.
+/// Fails if a transfer is using that arrival.
+fn join_known(
+    known: &mut Known,
+    hash: ContentHash,
+    size: u64,
+) -> Result<Option<Arc<Arrival>>, StoreError> {
+    let Some(arrival) = known.get(&hash) else {
+        return Ok(None);
+    };
+    if arrival.size == size {
+        arrival.state().transfers += 1;
+        return Ok(Some(Arc::clone(arrival)));
+    }
+
+    if arrival.state().transfers > 0 {
+        return Err(StoreError(format!(
+            "another transfer of block {hash} is running and expects a different size"
+        )));
+    }
+    arrival.discard();
+    known.remove(&hash);
+    Ok(None)
+}
+
+/// If too many blocks have no transfer, discards the one whose last transfer ended first.
+fn discard_surplus(known: &mut Known) {
+    let idle = || {
+        known
+            .values()
+            .filter(|arrival| arrival.state().transfers == 0)
+    };
+    if idle().count() <= MAX_KEPT {
+        return;
+    }
+    let oldest = idle()
+        .min_by_key(|arrival| arrival.state().last_used)
+        .map(|arrival| arrival.hash);
+    if let Some(arrival) = oldest.and_then(|hash| known.remove(&hash)) {
+        arrival.discard();
     }
 }
 
@@ -415,7 +300,6 @@ impl Store {
     pub(crate) fn arriving(&self, hash: ContentHash) -> Option<Arriving> {
         let known = self.shared.arrivals.known.lock();
         let arrival = known
-            .arriving
             .get(&hash)
             .filter(|arrival| arrival.state().transfers > 0)?;
         Some(Arriving::new(
@@ -442,28 +326,6 @@ impl Store {
                 // The store holds the sender, so it lives as long as this.
                 std::future::pending::<()>().await;
             }
-        }
-    }
-}
-
-impl Known {
-    /// If too many blocks without transfers are open, closes the files of the one whose last
-    /// transfer ended first.
-    fn close_surplus(&mut self) {
-        let idle = || {
-            self.arriving
-                .values()
-                .filter(|arrival| arrival.state().transfers == 0)
-        };
-        if idle().count() <= MAX_KEPT {
-            return;
-        }
-        let oldest = idle()
-            .min_by_key(|arrival| arrival.state().last_used)
-            .map(|arrival| arrival.hash);
-        if let Some(arrival) = oldest.and_then(|hash| self.arriving.remove(&hash)) {
-            self.left
-                .insert(arrival.hash, Partial::of(arrival.size, &arrival.data));
         }
     }
 }

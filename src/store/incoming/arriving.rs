@@ -118,16 +118,16 @@ impl Arriving {
         let Arrival {
             hash,
             size,
-            data,
-            outboard,
+            writer,
+            tree,
             ..
         } = &*self.arrival;
         FileReader::of_transfer(
             Arc::clone(&self.checksums),
             *hash,
             *size,
-            data.file.clone(),
-            outboard.file.clone(),
+            writer.data.file.clone(),
+            tree.clone(),
         )
     }
 }

@@ -26,17 +26,13 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Creates the progress of a block of `size` bytes, of which the ranges `here` have arrived.
-    pub(super) fn new(size: u64, here: impl IntoIterator<Item = Range<u64>>) -> Self {
-        let mut progress = Self {
+    /// Creates the progress of a block of `size` bytes, of which nothing has arrived.
+    pub(super) fn new(size: u64) -> Self {
+        Self {
             size,
             here: BTreeMap::new(),
             awaited: Vec::new(),
-        };
-        for range in here {
-            progress.insert(range);
         }
-        progress
     }
 
     /// Returns the next range to fetch: the first gap at or after the offset of a waiting reader,
@@ -134,7 +130,9 @@ mod tests {
 
     #[test]
     fn what_a_reader_waits_for_comes_first_and_then_the_lowest_gap() {
-        let mut progress = Progress::new(SIZE, [0..GROUP, 5 * GROUP..6 * GROUP]);
+        let mut progress = Progress::new(SIZE);
+        progress.insert(0..GROUP);
+        progress.insert(5 * GROUP..6 * GROUP);
         progress.begin_wait(2 * MAX_REQUEST + GROUP + 1);
         assert_eq!(
             progress.next(),
@@ -150,7 +148,7 @@ mod tests {
             size in 1..SIZE,
             steps in proptest::collection::vec((proptest::option::of(0..SIZE), 1..2000_u64), 0..50),
         ) {
-            let mut progress = Progress::new(size, []);
+            let mut progress = Progress::new(size);
             let mut taken = 0;
             for (reader, groups) in steps.into_iter().chain(std::iter::repeat((None, MAX_REQUEST))) {
                 reader.inspect(|offset| progress.begin_wait(*offset));

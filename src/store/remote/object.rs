@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
 use super::{MAX_RECALLS, ObjectName, RemoteLink};
 use crate::blocks::medium::Excerpt;
+use crate::blocks::tree;
 use crate::{Shared, reading, tables};
 
 /// Bytes of a reader's first request. Requests double while it reads on.
@@ -23,7 +24,10 @@ pub(crate) struct RemoteObject {
     link: Arc<RemoteLink>,
     me: NodeId,
     pub(crate) name: ObjectName,
+    /// The size of its block, whose Merkle tree follows in the object.
     size: u64,
+    /// That tree, once a reader has needed it.
+    tree: OnceCell<Bytes>,
     /// The bytes that the last request has fetched.
     window: Mutex<Excerpt>,
 }
@@ -66,6 +70,7 @@ impl Shared {
             me,
             name,
             size,
+            tree: OnceCell::new(),
             window: Mutex::default(),
         }))
     }
@@ -81,8 +86,8 @@ impl RemoteObject {
         }
     }
 
-    /// Reads a range of the object. Fails with [`io::ErrorKind::InvalidData`] only if the remote
-    /// tier says that the object is gone or has another length.
+    /// Reads a range of the block's bytes. Fails with [`io::ErrorKind::InvalidData`] only if the
+    /// remote tier says that the object is gone or has another length.
     pub(crate) async fn read(&self, range: Range<u64>) -> io::Result<Excerpt> {
         if range.end > self.size {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -109,6 +114,17 @@ impl RemoteObject {
             start: range.start,
             bytes,
         })
+    }
+
+    /// Returns the unverified nodes of the block's Merkle tree, or none if it is too short to have
+    /// one. Fails like [`Self::read`].
+    pub(crate) async fn tree(&self) -> io::Result<Excerpt> {
+        if !tree::is_stored(self.size) {
+            return Ok(Excerpt::default());
+        }
+        let fetch = || self.fetch(self.size..tree::file_length(self.size));
+        let bytes = self.tree.get_or_try_init(fetch).await?.clone();
+        Ok(Excerpt { start: 0, bytes })
     }
 
     /// Fetches the window that begins with `wanted`. Windows double for as long as each one begins
@@ -145,7 +161,7 @@ impl RemoteObject {
             remote
                 .size(&name)
                 .await
-                .is_ok_and(|size| size != Some(self.size))
+                .is_ok_and(|size| size != Some(tree::file_length(self.size)))
         };
         if seems_lost().await && self.link.check_marker(self.me).await.is_ok() && seems_lost().await
         {

@@ -17,6 +17,7 @@ use gossip_cdn_protocol::ContentHash;
 use tokio::time::sleep;
 
 use super::{ObjectName, RemoteChange, RemoteLink, RemoteTier};
+use crate::blocks::writer::Appender;
 use crate::scrub::inspection::Inspection;
 use crate::view::View;
 use crate::{BlockReader, Booking, FileReader, Store, reading, tables};
@@ -152,15 +153,17 @@ impl Offloader {
 
         let file = &steps.file;
         let key = name.to_string();
+        let tree = file.read_tree().await.map_err(io::Error::other)?;
+        let length = file.size() + tree.len() as u64;
         remote
-            .write(&key, file.size(), &|range| {
-                Box::pin(read_verified(file.clone(), range))
+            .write(&key, length, &|range| {
+                Box::pin(read_with_tree(file.clone(), tree.clone(), range))
             })
             .await?;
 
-        let last_byte = file.size() - 1..file.size();
+        let last_byte = length - 1..length;
         let stored = remote.read(&key, last_byte.clone()).await?;
-        if stored != read_verified(file.clone(), last_byte).await? {
+        if stored != read_with_tree(file.clone(), tree, last_byte).await? {
             return Err(io::Error::other(
                 "the object store returned different data than was uploaded",
             ));
@@ -217,40 +220,25 @@ impl Offloader {
         let mut booking = Booking::new(&self.store.shared);
         booking.extend(size).await?;
         // The space stays booked until the commit counts the file.
-        self.download(&reader, name.hash, size, &mut booking)
-            .await?;
+        self.download(&reader, &mut booking).await?;
         self.store.change_remote(RemoteChange::Recalled(name)).await
     }
 
-    /// Copies a block from `reader` into a durable file in the data folder.
-    async fn download(
-        &self,
-        reader: &FileReader,
-        hash: ContentHash,
-        size: u64,
-        booking: &mut Booking,
-    ) -> io::Result<()> {
-        let shared = &self.store.shared;
-        let mut temporary = shared
-            .run_blocking(|shared| shared.folder.disk.temporary())
-            .await?;
+    /// Copies a block from `reader` into a durable file in the data folder, which is the only disk
+    /// of a node with a remote tier.
+    async fn download(&self, reader: &FileReader, booking: &mut Booking) -> io::Result<()> {
+        let size = reader.size();
+        let mut file = Appender::start(&self.store.shared, size, Bytes::new(), None);
         for offset in (0..size).step_by(STEP) {
             // Extending the booking by 0 bytes only waits until excess cache is evicted. Without
             // --space, the excess arises step by step, as the download fills the disk.
             booking.extend(0).await?;
             let range = offset..size.min(offset + STEP as u64);
-            let chunk = read_verified(reader.clone(), range).await?;
-            let write = shared.run_blocking(move |shared| {
-                let _room = shared.reserve_room(STEP as u64)?;
-                temporary.file.write_around_cache(offset, &chunk)?;
-                Ok(temporary)
-            });
-            temporary = write.await?;
+            file.append(read_verified(reader.clone(), range).await?)
+                .await?;
         }
-        // The Merkle tree has stayed on the disk.
-        shared
-            .run_blocking(move |shared| shared.folder.disk.place(hash, &temporary, None))
-            .await
+        // The block has its row already.
+        file.finish().await.map(drop)
     }
 
     fn remote(&self) -> io::Result<&dyn RemoteTier> {
@@ -295,4 +283,20 @@ async fn read_verified(block: FileReader, range: Range<u64>) -> io::Result<Bytes
         .read(range.start, length)
         .await
         .map_err(io::Error::other)
+}
+
+/// Reads a range of the file of a block: its verified bytes, followed by the nodes of its `tree`.
+async fn read_with_tree(block: FileReader, tree: Bytes, range: Range<u64>) -> io::Result<Bytes> {
+    let size = block.size();
+    if range.end <= size {
+        return read_verified(block, range).await;
+    }
+    let start = usize::try_from(range.start.saturating_sub(size)).map_err(io::Error::other)?;
+    let end = usize::try_from(range.end - size).map_err(io::Error::other)?;
+    let nodes = tree.slice(start..end);
+    if range.start >= size {
+        return Ok(nodes);
+    }
+    let bytes = read_verified(block, range.start..size).await?;
+    Ok([bytes, nodes].concat().into())
 }

@@ -415,11 +415,11 @@ async fn spare_files_stay_while_the_bucket_is_empty() {
 }
 
 #[tokio::test]
-async fn an_object_outlasts_damage_to_its_tree_on_the_disk() {
+async fn an_object_outlasts_damage_to_its_tree() {
     let scene = Scene::only_offloaded().await;
     let store = &scene.fixture.store;
     let names = scene.remote.names();
-    crate::fixture::flip(&store.shared.folder.disk.outboard(scene.hash), 3);
+    scene.remote.objects.lock().get_mut(&names[0]).unwrap()[SIZE + 3] ^= 1;
     assert!(!store.is_whole(scene.hash).await);
     scene.carry().await;
     let suspect = store.suspects_after(None, 9).unwrap().remove(0);
@@ -435,4 +435,20 @@ async fn an_object_outlasts_damage_to_its_tree_on_the_disk() {
     suspect.rebuild(read).await.unwrap();
     scene.carry().await;
     assert!(scene.squeeze().await && scene.reads() && scene.remote.names() == names);
+}
+
+#[tokio::test]
+async fn an_object_is_the_file_of_its_block_and_no_damaged_tree_is_sent() {
+    let scene = Scene::unsent().await;
+    let path = scene.fixture.store.shared.folder.disk.block(scene.hash);
+    let file = std::fs::read(&path).unwrap();
+    scene.carry().await;
+    assert!(scene.remote.objects.lock()[&scene.name().to_string()] == file);
+    assert!(scene.squeeze().await && scene.fixture.files("blocks").is_empty());
+
+    let scene = Scene::unsent().await;
+    let path = scene.fixture.store.shared.folder.disk.block(scene.hash);
+    crate::fixture::flip(&path, SIZE as u64 + 3);
+    assert!(scene.offloader.round(&mut None).await.is_err());
+    assert!(scene.remote.names().is_empty() && !scene.fixture.store.holds(scene.hash).unwrap());
 }

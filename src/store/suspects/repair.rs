@@ -14,15 +14,14 @@ use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{Block, ContentHash, StoreError};
-use tokio::runtime::Handle;
 
 use super::unverified::rest_of_page;
 use crate::blocks::damage::{Evidence, SuspectRow};
 use crate::blocks::medium::cause_of;
 use crate::blocks::presence;
+use crate::blocks::writer::Appender;
 use crate::database::health::is_full;
 use crate::disks::file::DiskFile;
-use crate::disks::spill::Spill;
 use crate::remote::ObjectName;
 use crate::view::View;
 use crate::writer::queue::{BlockRow, Request};
@@ -41,7 +40,7 @@ pub struct Suspect {
 enum Replacement {
     /// A small block, for the database.
     Memory(Vec<u8>),
-    NewFile(Box<Spill>),
+    NewFile(Appender),
     /// The suspect's own file, and the offset of the next bytes.
     InPlace(DiskFile, u64),
 }
@@ -74,8 +73,7 @@ impl Suspect {
                 .note_damage(self.hash, Evidence::NoFile(self.row.location));
             return Ok(());
         }
-        let suspect = self.clone();
-        spawn_blocking(move || suspect.check_now()).await?
+        self.check_now().await
     }
 
     /// Returns whether the remote tier says that the suspect's object is gone.
@@ -92,13 +90,13 @@ impl Suspect {
         Ok(first_byte.is_err_and(|error| error.kind() == io::ErrorKind::InvalidData))
     }
 
-    /// Verifies the stored bytes of the suspect on the caller's thread, and makes them a good copy
+    /// Verifies the stored bytes of the suspect, and makes them a good copy
     /// again if they are intact. Reports them to the writer if they are gone, or fail for a graver
     /// cause than before.
-    fn check_now(&self) -> io::Result<()> {
+    async fn check_now(&self) -> io::Result<()> {
         let location = self.row.location;
-        match self.verify() {
-            Ok(Some(row)) => self.commit(row),
+        match self.verify().await {
+            Ok(Some(row)) => self.commit(row).await,
             Ok(None) => {
                 self.shared
                     .note_damage(self.hash, Evidence::NoFile(location));
@@ -119,13 +117,13 @@ impl Suspect {
 
     /// Verifies the stored bytes of the suspect, and returns the row that makes them a copy again.
     /// Returns `None` if the bytes are gone, and fails if they are wrong or cannot be read.
-    fn verify(&self) -> io::Result<Option<BlockRow>> {
+    async fn verify(&self) -> io::Result<Option<BlockRow>> {
         let shared = &self.shared;
         let hash = self.hash;
         if self.row.size <= INLINE_MAX as u64 {
-            let bytes =
-                reading(|| tables::inline::get(&shared.view()?, hash)).map_err(io::Error::other)?;
-            let Some(bytes) = bytes else {
+            let lookup =
+                shared.run_reading(move |shared| tables::inline::get(&shared.view()?, hash));
+            let Some(bytes) = lookup.await.map_err(io::Error::other)? else {
                 return Ok(None);
             };
             return Ok(Some(self.small_row(bytes)?));
@@ -139,7 +137,7 @@ impl Suspect {
 
         let id = self.row.location.disk;
         match shared.online_disk(id) {
-            Some(disk) => presence::adopt_file(shared, &disk, hash),
+            Some(disk) => presence::prepare_adoption(shared, &disk, hash).await,
             // The disk is offline.
             None if shared.disks.knows(id) => Err(io::ErrorKind::ResourceBusy.into()),
             // The operator has removed the disk.
@@ -157,7 +155,7 @@ impl Suspect {
 
     /// Commits the row of a verified copy, and waits for that. A suspect that was cache becomes
     /// cache again.
-    fn commit(&self, row: BlockRow) -> io::Result<()> {
+    async fn commit(&self, row: BlockRow) -> io::Result<()> {
         let row = BlockRow {
             is_cache: self.row.is_cache,
             ..row
@@ -166,7 +164,7 @@ impl Suspect {
             .shared
             .queue
             .ask(|reply| Request::Block(row, Some(reply)));
-        Handle::current().block_on(commit).map_err(io::Error::other)
+        commit.await.map_err(io::Error::other)
     }
 
     /// Returns the block that the suspect belongs to, and which piece of that block it is. Returns
@@ -224,73 +222,67 @@ impl Suspect {
         let _guard = BlockGuard::new(&self.shared, self.hash);
         let mut booking = Booking::new(&self.shared);
         let mut result = booking.extend(self.row.size).await;
-        if result.is_ok() {
-            result = self.write(Self::begin_beside, &read).await;
+        // A small block takes the place of the suspect within the database.
+        if result.is_ok() || self.row.size <= INLINE_MAX as u64 {
+            result = self.write(self.begin_beside(), &read).await;
         }
         match result {
-            Err(error) if is_full(&error) => self.write(Self::begin_in_place, &read).await,
+            Err(error) if is_full(&error) && self.row.size > INLINE_MAX as u64 => {
+                self.write(self.begin_in_place().await?, &read).await
+            }
             result => result,
         }
     }
 
-    /// Writes the right bytes of the suspect stripe by stripe, and commits them. `begin` opens the
-    /// file that they go to, unless they are few enough for the database.
+    /// Writes the right bytes of the suspect to `replacement` stripe by stripe, and commits them.
     async fn write(
         &self,
-        begin: fn(&Self) -> io::Result<Replacement>,
+        mut replacement: Replacement,
         read: &impl AsyncFn(u64) -> io::Result<Stripe>,
     ) -> io::Result<()> {
         let (block, piece) = self
             .piece()
             .map_err(io::Error::other)?
             .ok_or(io::ErrorKind::NotFound)?;
-        let mut replacement = if self.row.size <= INLINE_MAX as u64 {
-            Replacement::Memory(Vec::new())
-        } else {
-            let suspect = self.clone();
-            spawn_blocking(move || begin(&suspect)).await??
-        };
-
         for number in Stripe::covering(&(0..block.size)) {
             let stripe = read(number).await?;
-            let shared = Arc::clone(&self.shared);
-            let task = spawn_blocking(move || {
-                let bytes = piece_bytes(block, piece, stripe)?;
-                replacement.append(&shared, &bytes)
-            });
-            replacement = task.await??;
+            let bytes = spawn_blocking(move || piece_bytes(block, piece, stripe)).await??;
+            replacement.append(bytes).await?;
         }
-
-        let suspect = self.clone();
-        spawn_blocking(move || suspect.finish(replacement)).await?
+        self.finish(replacement).await
     }
 
-    /// Creates a new file for the right bytes.
-    fn begin_beside(&self) -> io::Result<Replacement> {
-        let file = Spill::new(&self.shared, self.row.size)?;
-        Ok(Replacement::NewFile(Box::new(file)))
+    /// Begins a new file for the right bytes, unless they are few enough for the database.
+    fn begin_beside(&self) -> Replacement {
+        let size = self.row.size;
+        if size <= INLINE_MAX as u64 {
+            return Replacement::Memory(Vec::new());
+        }
+        Replacement::NewFile(Appender::start(&self.shared, size, Bytes::new(), None))
     }
 
     /// Opens the suspect's own file, so that its wrong pages can be overwritten.
-    fn begin_in_place(&self) -> io::Result<Replacement> {
+    async fn begin_in_place(&self) -> io::Result<Replacement> {
         let disk = self
             .shared
             .online_disk(self.row.location.disk)
             .ok_or(io::ErrorKind::ResourceBusy)?;
-        let file = disk.open_for_repair(self.hash, self.row.size)?;
+        let hash = self.hash;
+        let size = self.row.size;
+        let file = spawn_blocking(move || disk.open_for_repair(hash, size)).await??;
         Ok(Replacement::InPlace(file, 0))
     }
 
     /// Makes a complete replacement durable, and commits it. Fails if it has the wrong hash.
-    fn finish(&self, replacement: Replacement) -> io::Result<()> {
+    async fn finish(&self, replacement: Replacement) -> io::Result<()> {
         match replacement {
-            Replacement::Memory(bytes) => self.commit(self.small_row(bytes.into())?),
-            Replacement::NewFile(spill) => {
+            Replacement::Memory(bytes) => self.commit(self.small_row(bytes.into())?).await,
+            Replacement::NewFile(appender) => {
                 // A file is named by its own hash. So a wrongly computed shard gets another name,
                 // under which garbage collection deletes it after the commit.
-                let row = spill.place(&self.shared)?;
+                let row = appender.finish().await?;
                 let is_right = row.hash == self.hash;
-                self.commit(row)?;
+                self.commit(row).await?;
                 if is_right {
                     Ok(())
                 } else {
@@ -298,8 +290,9 @@ impl Suspect {
                 }
             }
             Replacement::InPlace(file, _) => {
-                file.sync()?;
-                self.check_now()
+                spawn_blocking(move || file.sync()).await??;
+                // The check also writes the Merkle tree, if that is wrong.
+                self.check_now().await
             }
         }
     }
@@ -327,13 +320,18 @@ fn piece_bytes(block: Block, piece: Piece, stripe: Stripe) -> io::Result<Vec<u8>
 
 impl Replacement {
     /// Adds the next bytes.
-    fn append(self, shared: &Shared, bytes: &[u8]) -> io::Result<Self> {
+    async fn append(&mut self, bytes: Vec<u8>) -> io::Result<()> {
         match self {
-            Self::Memory(earlier) => Ok(Self::Memory([&earlier, bytes].concat())),
-            Self::NewFile(spill) => Ok(Self::NewFile(Box::new(spill.absorb(shared, bytes)?))),
+            Self::Memory(earlier) => {
+                earlier.extend(bytes);
+                Ok(())
+            }
+            Self::NewFile(appender) => appender.append(bytes.into()).await,
             Self::InPlace(file, offset) => {
-                overwrite_differences(&file, offset, bytes)?;
-                Ok(Self::InPlace(file, offset + bytes.len() as u64))
+                let file = file.clone();
+                let start = *offset;
+                *offset += bytes.len() as u64;
+                spawn_blocking(move || overwrite_differences(&file, start, &bytes)).await?
             }
         }
     }
@@ -345,7 +343,7 @@ fn overwrite_differences(file: &DiskFile, mut offset: u64, mut bytes: &[u8]) -> 
         let (right, rest) = bytes.split_at(bytes.len().min(rest_of_page(offset)));
         let mut stored = vec![0; right.len()];
         if file.read_exact_at(offset, &mut stored).is_err() || stored != right {
-            file.write(offset, right)?;
+            file.write(offset, &Bytes::copy_from_slice(right))?;
         }
         offset += right.len() as u64;
         bytes = rest;

@@ -83,10 +83,6 @@ impl Holder {
         self.fixture.store.shared.folder.disk.block(self.hash)
     }
 
-    fn tree(&self) -> PathBuf {
-        self.fixture.store.shared.folder.disk.outboard(self.hash)
-    }
-
     /// Lets a scrub find the damage.
     async fn notice(&self) {
         assert!(!self.fixture.store.is_whole(self.hash).await);
@@ -183,16 +179,21 @@ async fn a_piece_that_could_not_be_read_stays_and_counts_again_after_a_restart()
     }
 }
 
+fn cut(path: &std::path::Path, length: usize) {
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.set_len(length as u64).unwrap();
+}
+
 #[tokio::test]
 async fn a_damaged_or_absent_tree_costs_no_byte_and_is_computed_again() {
     let spoils: [fn(PathBuf); 3] = [
-        |tree| flip(&tree, 3),
-        |tree| fs::write(tree, b"").unwrap(),
-        |tree| fs::remove_file(tree).unwrap(),
+        |file| flip(&file, SIZES[1] as u64 + 3),
+        |file| cut(&file, SIZES[1] + 100),
+        |file| cut(&file, SIZES[1]),
     ];
     for spoil in spoils {
         let holder = Holder::of_copy(&noise(SIZES[1], 1)).await;
-        spoil(holder.tree());
+        spoil(holder.file());
         holder.notice().await;
         assert!(
             Stripe::covering(&(0..holder.block.size))
@@ -350,7 +351,7 @@ async fn without_room_for_a_second_file_the_damaged_one_is_overwritten() {
     .unwrap();
     let full = Holder::of_copy_in(fixture, &bytes).await;
     let inode = full.file().metadata().unwrap().ino();
-    flip(&full.tree(), 3);
+    flip(&full.file(), space + 3);
     full.rot(700_000).await;
     let _taken = full
         .fixture
@@ -462,7 +463,9 @@ async fn a_kept_suspect_is_not_replaced_by_mere_cache() {
     };
     let mut encoded = Vec::new();
     encode_whole(holder.hash, &bytes, &part.range(), &mut encoded).unwrap();
-    part.receive(&encoded[..]).unwrap();
+    part.receive(crate::fixture::at_once(&encoded))
+        .await
+        .unwrap();
     incoming.finish().await.unwrap();
     assert!(holder.is_repaired() && store.usage().cached == 0);
 }

@@ -27,7 +27,7 @@ use quick_cache::sync::Cache;
 use redb::Error;
 
 use crate::blocks::medium::Excerpt;
-use crate::blocks::tree::{self, BAO_GROUP, TREELESS_MAX, Tree, TreeHasher};
+use crate::blocks::tree::{self, BAO_GROUP, TREELESS_MAX, Trailer, Tree, TreeHasher};
 use crate::disks::Location;
 use crate::disks::file::DiskFile;
 use crate::remote::ObjectName;
@@ -66,6 +66,8 @@ enum OpenPiece {
 enum Tolerant {
     Memory(Bytes),
     File(DiskFile),
+    /// The Merkle tree at the end of a file.
+    Tree(Arc<Trailer<Self>>),
     /// Some bytes of an object. An object store fails as a whole, so none of them are made up.
     Fetched(Arc<Excerpt>),
 }
@@ -182,19 +184,6 @@ impl StoredPiece {
         Ok(OpenPiece::Local(Tolerant::File(file)))
     }
 
-    /// Opens the stored Merkle tree of a whole copy.
-    async fn open_tree(&self, shared: &Shared) -> io::Result<Tolerant> {
-        let hash = self.file.hash;
-        let disk = shared
-            .online_disk(self.location.disk)
-            .ok_or(io::ErrorKind::ResourceBusy)?;
-        match spawn_blocking(move || disk.open(disk.outboard(hash))).await? {
-            Ok(Some(file)) => Ok(Tolerant::File(file)),
-            // A tree that cannot be opened reads as zeros.
-            Ok(None) | Err(_) => Ok(Tolerant::Memory(Bytes::new())),
-        }
-    }
-
     /// Returns the Bao encoding of a range of a whole copy, whose bytes are `piece`, even if it
     /// does not match the hash. Uses the stored Merkle tree, or a computed one if only the tree is
     /// damaged.
@@ -205,7 +194,7 @@ impl StoredPiece {
         range: Range<u64>,
     ) -> io::Result<Vec<u8>> {
         let Block { hash, size } = self.file;
-        let mut outboard = self.open_tree(shared).await?;
+        let mut outboard = piece.tree(size).await?;
         let data = piece.load(range.clone()).await?;
 
         // A verified encoding shows whether the range is intact, and if not, whether its tree is
@@ -271,6 +260,17 @@ impl StoredPiece {
 }
 
 impl OpenPiece {
+    /// Returns the stored Merkle tree of a whole copy of `size` bytes.
+    async fn tree(&self, size: u64) -> io::Result<Tolerant> {
+        match self {
+            Self::Local(data) => {
+                let file = data.clone();
+                Ok(Tolerant::Tree(Arc::new(Trailer { file, size })))
+            }
+            Self::Object(object) => Ok(Tolerant::Memory(object.tree().await?.bytes)),
+        }
+    }
+
     /// Returns a source from which blocking work can read `range`.
     async fn load(&self, range: Range<u64>) -> io::Result<Tolerant> {
         match self {
@@ -302,6 +302,7 @@ impl ReadAt for Tolerant {
             Self::File(file) => file
                 .read_at(position, buffer)
                 .or_else(|_| file.read_at(position, &mut buffer[..length_in_page])),
+            Self::Tree(tree) => return tree.read_at(position, buffer),
             Self::Fetched(excerpt) => return excerpt.read_at(position, buffer),
         };
         match result {

@@ -1,7 +1,6 @@
 //! The writer's request queue. It is bounded, so callers wait when the disk cannot keep up
 //! (backpressure).
 
-use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -13,7 +12,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::blocks::guards::BlockGuard;
-use crate::disks::file::{TempFile, Unlisted};
+use crate::disks::file::Unlisted;
 use crate::disks::{DiskId, Location};
 use crate::objects::schedule::ScheduleChange;
 use crate::remote::RemoteChange;
@@ -82,30 +81,6 @@ impl BlockRow {
             _guard: self._guard.with(booking),
             ..self
         }
-    }
-}
-
-impl Shared {
-    /// Durably gives the temporary file of a block, and that of its Merkle tree if it has one,
-    /// their final names. Returns the block's row, which the caller must queue.
-    pub(crate) fn place(
-        self: &Arc<Self>,
-        hash: ContentHash,
-        size: u64,
-        data: &TempFile,
-        tree: Option<&TempFile>,
-    ) -> io::Result<BlockRow> {
-        // The row guards the block, so no new garbage collection can begin. One that is under way
-        // must end first, or it would unlink the new file.
-        let row = BlockRow::of_file(self, hash, size, self.disks.locate(data.disk()));
-        if self.guards.is_condemned(hash) {
-            tokio::runtime::Handle::current().block_on(self.guards.wait_for_deletion(hash));
-        }
-        data.disk().place(hash, data, tree)?;
-        Ok(BlockRow {
-            _unlisted: Some(Arc::clone(&data.unlisted)),
-            ..row
-        })
     }
 }
 

@@ -183,7 +183,6 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
         "store.json",
         "store.sums",
         "blocks",
-        "partial",
         "uploads",
         "lock",
         "traffic.redb",

@@ -309,19 +309,15 @@ fn an_upload_cut_short_publishes_nothing_and_leaves_nothing_behind() {
     );
 }
 
-/// Number of files in the folders `tmp` and `partial`.
+/// Number of files in the folder `tmp`.
 fn temporary_files(data: &std::path::Path) -> usize {
-    let mut count = 0;
-    for folder in ["tmp", "partial"] {
-        let Ok(entries) = std::fs::read_dir(data.join(folder)) else {
-            continue;
-        };
-        count += entries
-            .flatten()
-            .filter(|entry| entry.file_type().unwrap().is_file())
-            .count();
-    }
-    count
+    let Ok(entries) = std::fs::read_dir(data.join("tmp")) else {
+        return 0;
+    };
+    entries
+        .flatten()
+        .filter(|entry| entry.file_type().unwrap().is_file())
+        .count()
 }
 
 /// The bootstrap node comes back with an empty folder, and its nodes join it again.

@@ -242,9 +242,9 @@ fn a_drain_names_unfinished_uploads_and_damaged_files() {
         .into_iter()
         .flatten()
         .filter(|entry| entry.file_type().is_file());
-    files
-        .filter(|file| file.path().extension().is_none())
-        .for_each(|file| std::fs::write(file.path(), noise(200_000, 2)).unwrap());
+    for file in files {
+        std::fs::write(file.path(), noise(200_000, 2)).unwrap();
+    }
     assert!(
         run(url, &["drain", "--force"])
             .expect(1)

@@ -155,13 +155,7 @@ fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
     let received = counted(&newcomer, "bytes_received");
     assert_eq!(counted(&newcomer, "bytes_kept"), size);
     assert!(received <= most(size), "{received} bytes for {size}");
-    assert_eq!(
-        (
-            counted(&newcomer, "bytes_wrong"),
-            counted(&newcomer, "bytes_resumed")
-        ),
-        (0, 0)
-    );
+    assert_eq!(counted(&newcomer, "bytes_wrong"), 0);
     assert!(
         (1..3).all(|n| brought(n) > BLOCK_SIZE),
         "the others brought the rest: {} and {}",
@@ -171,7 +165,7 @@ fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
 }
 
 #[test]
-fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
+fn a_node_killed_in_the_middle_fetches_only_the_blocks_that_are_missing() {
     let _world = virtual_time();
     let road = Road::new();
     let holder = road.node();
@@ -180,11 +174,11 @@ fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
     road.narrow(2 * NARROW);
     let mut node = Node::alone();
     node.introduce(&holder);
-    eventually("half of it is here", || {
-        counted(&node, "bytes_kept") > SIZE / 2
+    eventually("a whole block is here", || {
+        node.status()["block_bytes"].as_u64() >= Some(BLOCK_SIZE)
     });
-    assert!(!holds(&node), "in the middle of it");
-    let kept = counted(&node, "bytes_kept");
+    let kept = node.status()["block_bytes"].as_u64().unwrap();
+    assert!(kept < SIZE, "in the middle of it");
     node.server.kill();
     node.restart();
     eventually("it is here", || holds(&node));
@@ -196,12 +190,7 @@ fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
         "some of the first {kept} bytes were not found again"
     );
     assert!(received <= most(missing), "{received} bytes for {missing}");
-    assert_eq!(
-        std::fs::read_dir(node.data.join("partial"))
-            .unwrap()
-            .count(),
-        0
-    );
+    assert_eq!(std::fs::read_dir(node.data.join("tmp")).unwrap().count(), 0);
 }
 
 #[test]

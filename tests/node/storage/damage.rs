@@ -29,7 +29,18 @@ pub(super) fn block_file(node: &Node) -> PathBuf {
     let mut files = shelves
         .flat_map(|shelf| std::fs::read_dir(shelf.unwrap().path()).unwrap())
         .map(|file| file.unwrap().path());
-    files.find(|path| path.extension().is_none()).unwrap()
+    files.next().unwrap()
+}
+
+/// Reads the bytes of a block from its file, without the Merkle tree that follows them.
+pub(super) fn block_in(file: &Path) -> Option<Vec<u8>> {
+    let mut bytes = std::fs::read(file).ok()?;
+    if bytes.len() > 1 << 20 {
+        // Each group of 16 KiB but the last adds a node of 64 bytes.
+        let nodes = (bytes.len() - 1) / (16_384 + 64);
+        bytes.truncate(bytes.len() - nodes * 64);
+    }
+    Some(bytes)
 }
 
 /// Flips so many bits in the middle of every place where the database holds these bytes.
@@ -183,7 +194,7 @@ fn block_files_that_vanish_are_fetched_again_without_a_reader() {
     eventually("the restarted node has replaced it", || {
         damage(node, "replaced") == 1
     });
-    assert!(std::fs::read(block_file(node)).unwrap() == bytes);
+    assert!(block_in(&block_file(node)).unwrap() == bytes);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use gossip_cdn_cluster::{Network, Node, eventually, noise};
 
-use super::damage::{all_hold, block_file, damage, flip};
+use super::damage::{all_hold, block_file, block_in, damage, flip};
 use super::shards::{await_pieces, coded_network_with, empty_caches};
 use crate::commands::cli;
 use crate::virtual_time;
@@ -26,8 +26,8 @@ fn is_intact(node: &Node) -> bool {
     let mut files = entries.filter(|entry| entry.file_name().len() == 64);
     damage(node, "suspect") == 0
         && files.all(|file| {
-            std::fs::read(file.path())
-                .is_ok_and(|bytes| file.file_name() == blake3::hash(&bytes).to_hex().as_str())
+            block_in(file.path())
+                .is_some_and(|bytes| file.file_name() == blake3::hash(&bytes).to_hex().as_str())
         })
 }
 
@@ -90,12 +90,12 @@ fn a_single_node_serves_a_file_whose_tree_is_damaged_and_computes_the_tree_again
     let node = Node::alone();
     let bytes = noise(SIZE, 1);
     let path = node.upload("file", &bytes);
-    let tree = block_file(&node).with_extension("obao");
-    let intact = std::fs::read(&tree).unwrap();
-    flip(&tree, 3);
+    let file = block_file(&node);
+    let intact = std::fs::read(&file).unwrap();
+    flip(&file, SIZE as u64 + 3);
     assert!(node.get(&path).body == bytes);
     eventually("the copy counts again", || damage(&node, "replaced") == 1);
-    assert!(std::fs::read(&tree).unwrap() == intact);
+    assert!(std::fs::read(&file).unwrap() == intact);
 }
 
 #[test]

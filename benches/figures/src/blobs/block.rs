@@ -6,6 +6,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 
 use gossip_cdn_cluster::interruption::go_on;
 use gossip_cdn_cluster::{Node, noise};
+use gossip_cdn_protocol::model::blocks::BLOCK_SIZE;
 use tempfile::TempDir;
 
 use crate::harness::agreement::{PATIENCE, acquainted, introduce, number, settled};
@@ -16,6 +17,8 @@ use crate::harness::waiting::wait;
 
 const HOLDERS: usize = 3;
 const NEWCOMERS: u8 = 2;
+/// Most blocks that a newcomer fetches at once: two from each holder.
+const BLOCKS_UNDER_WAY: u64 = 2 * HOLDERS as u64;
 
 pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     let mut report = Report::default();
@@ -100,15 +103,10 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
             "received by newcomer {}, all HTTP, per byte of the blob",
             number + 1
         );
-        report.row(&what, Amount::Factor(factor), Amount::Factor(1.05));
+        // The restart of the second newcomer loses the blocks that were under way.
+        let lost = number as f64 * (BLOCKS_UNDER_WAY * BLOCK_SIZE) as f64 / size as f64;
+        report.row(&what, Amount::Factor(factor), Amount::Factor(1.05 + lost));
     }
-    let resumed = arriving[1].status()?["transfers"]["block_bytes_resumed"]
-        .as_u64()
-        .unwrap_or_default();
-    report.note(
-        "newcomer 2 was killed and started again: found on its disk, of the blob",
-        &percent(resumed, size),
-    );
     for client in &mut arriving {
         file.seek(SeekFrom::Start(0))?;
         check(client, &path, &mut file, size)?;

@@ -111,7 +111,9 @@ mod tests {
                     .await
                     .unwrap()
             );
-            part.receive(&encoded[..]).unwrap();
+            part.receive(crate::fixture::at_once(&encoded))
+                .await
+                .unwrap();
         }
     }
 
@@ -276,10 +278,9 @@ mod tests {
         );
         receive(&incoming, &source, stored.hash).await;
         drop(incoming);
-        let fixture = fixture.after_a_crash();
-        assert!(!fixture.files("partial").is_empty());
+        assert!(!fixture.files("tmp").is_empty());
         commit(&fixture, removing(pin(&bytes, 1))).await;
-        assert!(fixture.files("partial").is_empty());
+        assert!(fixture.files("tmp").is_empty());
     }
 
     #[tokio::test]

@@ -1,0 +1,81 @@
+//! Buffers that begin at a page boundary, so that direct I/O can write them without a copy.
+
+use crate::disks::direct::PAGE;
+
+/// Bytes that are being gathered for a write.
+///
+/// They are aligned for as long as they fit the capacity that was asked for. Beyond that the buffer
+/// grows like a vector, so a few bytes cost no padding.
+#[derive(Default)]
+pub(crate) struct AlignedBuffer {
+    /// The padding, and then the bytes.
+    memory: Vec<u8>,
+    padding: usize,
+}
+
+impl AlignedBuffer {
+    /// Creates an empty buffer with aligned room for `capacity` bytes.
+    pub(crate) fn with_capacity(capacity: usize) -> Self {
+        let mut memory = Vec::<u8>::with_capacity(capacity + PAGE);
+        let padding = memory.as_ptr().align_offset(PAGE).min(PAGE);
+        memory.resize(padding, 0);
+        Self { memory, padding }
+    }
+
+    /// Moves the bytes into aligned memory that has room for `capacity` bytes in all.
+    pub(crate) fn enlarge(&mut self, capacity: usize) {
+        let mut larger = Self::with_capacity(capacity);
+        larger.extend_from_slice(self.as_ref());
+        *self = larger;
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.memory.len() - self.padding
+    }
+
+    #[cfg(test)]
+    pub(crate) fn capacity(&self) -> usize {
+        self.memory.capacity()
+    }
+
+    pub(crate) fn extend_from_slice(&mut self, bytes: &[u8]) {
+        self.memory.extend_from_slice(bytes);
+    }
+
+    /// Keeps the first `length` bytes, and returns the others in a buffer of their own.
+    pub(crate) fn split_off(&mut self, length: usize) -> Self {
+        Self {
+            memory: self.memory.split_off(self.padding + length),
+            padding: 0,
+        }
+    }
+
+    /// Returns the bytes in a vector without spare capacity.
+    pub(crate) fn into_vec(mut self) -> Vec<u8> {
+        self.memory.drain(..self.padding);
+        self.memory.shrink_to_fit();
+        self.memory
+    }
+}
+
+impl AsRef<[u8]> for AlignedBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.memory[self.padding..]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_enlarged_buffer_is_aligned_and_keeps_its_bytes() {
+        let mut buffer = AlignedBuffer::default();
+        buffer.extend_from_slice(b"ab");
+        buffer.enlarge(3 * PAGE);
+        buffer.extend_from_slice(&[b'c'; 3 * PAGE - 2]);
+        assert_eq!(buffer.as_ref().as_ptr().align_offset(PAGE), 0);
+        assert_eq!(buffer.split_off(3).len(), 3 * PAGE - 3);
+        assert_eq!(buffer.into_vec(), b"abc");
+    }
+}
