@@ -19,6 +19,8 @@ use crate::network::Node;
 use crate::request::{Reply, Request, Sender};
 use crate::swarm::Swarm;
 
+/// The time between two beats, in milliseconds.
+const BEAT: u128 = 1500;
 /// How long a command may run before its operator interrupts it.
 const COMMAND_LIMIT: Duration = Duration::from_secs(40);
 /// How long something that must happen may take: twice the longest timer that it may need, which is
@@ -64,6 +66,18 @@ impl Actor {
         choices.choose(&mut self.random).cloned()
     }
 
+    /// Returns one of `choices` like [`Self::pick`], but often the one that other threads get
+    /// during this beat, so that their requests race.
+    pub(crate) fn pick_popular<T: Clone>(&mut self, choices: &[T]) -> Option<T> {
+        if self.chance(50) {
+            return self.pick(choices);
+        }
+        let beat = usize::try_from(self.swarm.now().as_millis() / BEAT).unwrap();
+        // The buckets and their keys must not take turns in step, or some keys would never meet.
+        let index = (beat + beat / 7).checked_rem(choices.len())?;
+        Some(choices[index].clone())
+    }
+
     /// Returns a content that no other write has.
     pub(crate) fn new_body(&mut self, is_private: bool) -> Body {
         Body {
@@ -80,6 +94,15 @@ impl Actor {
         while self.swarm.now() < end && !self.swarm.is_ending() {
             sleep((end - self.swarm.now()).min(Duration::from_secs(1)));
         }
+    }
+
+    /// Waits for the next beat, and a little longer. A request takes about 20 ms, so if steps began
+    /// at any time, they would rarely overlap, and a fault would rarely hit one halfway.
+    pub(crate) fn await_beat(&mut self) {
+        let rest = u64::try_from(BEAT - self.swarm.now().as_millis() % BEAT).unwrap();
+        sleep(Duration::from_millis(
+            rest + self.random.random_range(0..30),
+        ));
     }
 
     /// Tries once a second until `attempt` succeeds or `limit` has passed, and returns the last

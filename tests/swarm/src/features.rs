@@ -24,7 +24,7 @@ pub(crate) trait Feature: Send + Sync {
 /// Decides which threads take the steps of a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Several threads take the steps of all clients, about once a second each.
+    /// Several threads take the steps of all clients, one each at every beat.
     Client,
     /// One thread takes the steps of all operators, one after the other.
     Operator,

@@ -87,7 +87,7 @@ fn run_one(arguments: &Arguments, seed: u64) -> bool {
     if arguments.child {
         println!("{}", serde_json::to_string(&history.coverage).unwrap());
     } else {
-        println!("{history}");
+        println!("{plan}\n{history}");
     }
     let Some(failure) = failure else {
         println!(

@@ -98,6 +98,8 @@ impl Actor {
                 return None;
             }
         }
+        // What the caller destroys should be in use.
+        self.await_beat();
         Some(window)
     }
 

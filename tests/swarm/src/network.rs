@@ -177,6 +177,9 @@ impl Actor {
             process.first_line();
             bootstrap = Some(process);
             settings = vec![("GOSSIP_CDN_BOOTSTRAP".into(), format!("http://{address}"))];
+        } else if shape.nodes == 1 {
+            // A node whose only peer is itself waits for others.
+            settings.retain(|(name, _)| name != "GOSSIP_CDN_PEERS");
         }
         self.swarm.settings.set(settings);
 

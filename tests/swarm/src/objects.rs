@@ -170,12 +170,12 @@ impl Actor {
     /// Picks one of the wanted buckets, of which there must be one.
     pub(crate) fn bucket(&mut self, is_wanted: impl Fn(&Bucket) -> bool) -> Arc<Bucket> {
         let buckets = self.buckets(is_wanted);
-        self.pick(&buckets).unwrap()
+        self.pick_popular(&buckets).unwrap()
     }
 
     /// Picks an object in `folder` of a bucket. The empty folder is the whole bucket.
     pub(crate) fn object(&mut self, bucket: &Bucket, folder: &str) -> Arc<Object> {
-        self.pick(&bucket.folder(folder)).unwrap()
+        self.pick_popular(&bucket.folder(folder)).unwrap()
     }
 
     /// Sends half of the requests for objects in buckets to the S3 API.

@@ -110,8 +110,8 @@ fn set_up(actor: &mut Actor, chosen: &[Chosen<'_>]) {
 /// Runs the threads of the clients, the operator and the faults, until all their steps have ended.
 fn take_all_steps(swarm: &Arc<Swarm>, chosen: &[Chosen<'_>]) {
     let with_role = |role| Vec::from_iter(chosen.iter().copied().filter(|one| one.role == role));
-    let mut threads = vec![(with_role(Role::Client), 0..=1); CLIENTS];
-    threads.push((with_role(Role::Operator), 1..=6));
+    let mut threads = vec![(with_role(Role::Client), 0..=0); CLIENTS];
+    threads.push((with_role(Role::Operator), 0..=5));
     let faults = with_role(Role::Fault);
     for fault in &faults {
         // The more faults there are, the rarer each is, so that most requests still succeed.
@@ -139,8 +139,9 @@ fn take_steps(mut actor: Actor, features: &[Chosen<'_>], pauses: &RangeInclusive
     let swarm = Arc::clone(&actor.swarm);
     while let Some(chosen) = actor.pick(features) {
         actor.pause(pauses.clone());
+        actor.await_beat();
         while !swarm.schedule.lock().allows(chosen.role) {
-            sleep(Duration::from_millis(500));
+            actor.await_beat();
         }
         if swarm.is_ending() {
             return;

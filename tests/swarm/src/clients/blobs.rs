@@ -28,7 +28,7 @@ impl Default for LooseBlobs {
 
 impl Feature for LooseBlobs {
     fn step(&self, actor: &mut Actor) {
-        let blob = actor.pick(&self.blobs).unwrap();
+        let blob = actor.pick_popular(&self.blobs).unwrap();
         if actor.swarm.shape.is_closed && actor.chance(10) {
             let node = actor.any_node();
             actor.send(&node, &Request::get(blob.path()).by(Sender::Stranger));
