@@ -54,7 +54,13 @@ impl Departure {
     /// Moves to the phase `next`, unless the connection is already in a later one.
     pub(super) fn advance(&self, next: Phase) {
         if let Some(phase) = &self.0 {
-            phase.send_modify(|phase| *phase = next.max(*phase));
+            // The connection's own task both calls this and waits for a phase. If it were woken
+            // without a change, it would spin.
+            phase.send_if_modified(|phase| {
+                let is_change = *phase < next;
+                *phase = next.max(*phase);
+                is_change
+            });
         }
     }
 
