@@ -8,7 +8,7 @@
 //! 2. All random choices follow from the seed, so the same test with the same seed does the same.
 //! 3. A thread of the test may wait only through this crate. While it waits for anything else, such
 //!    as a channel of the standard library, the whole world stands still.
-//! 4. A panic in a process ends the world, and fails the test.
+//! 4. A process that panics or spins ends the world, and fails the test.
 //!
 //! Outside a world, [`net`], [`thread`] and [`time`] do what the standard library does, so the same
 //! code serves tests with real processes.

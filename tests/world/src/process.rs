@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::runtime::UnhandledPanic;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{LocalSet, spawn_local};
+use tokio::time::Instant;
 
 use crate::host::Simulated;
 use crate::turns::{self, block_on};
@@ -27,6 +28,10 @@ use crate::{Machine, arguments, folders};
 /// The numbers of two signals, as an exit status has them.
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
+
+/// How often the tasks of a process may run while no time passes. A task that wakes itself without
+/// end would keep a real processor busy, and here it would stop the clock.
+const MAX_RUNS_AT_ONCE: u32 = 10_000;
 
 /// The program that all processes of a world run.
 #[derive(Debug, Clone, Copy)]
@@ -211,7 +216,16 @@ async fn supervise(program: Program, state: Arc<State>, host: Simulated) {
         progress.status = Some(ExitStatus::from_raw(code << 8));
     });
 
+    let mut last_run = Instant::now();
+    let mut runs = 0;
     poll_fn(|context| {
+        if last_run != Instant::now() {
+            last_run = Instant::now();
+            runs = 0;
+        }
+        runs += 1;
+        assert!(runs < MAX_RUNS_AT_ONCE, "{} spins", state.machine_name);
+
         let _host = host::enter(Rc::clone(&tasks.host));
         state.poll_tasks(&mut tasks.set, context)
     })

@@ -166,16 +166,27 @@ fn a_killed_process_tidies_nothing_up_and_frees_its_address() {
     assert!(next.wait().success());
 }
 
-#[test]
-fn a_panic_in_a_process_fails_the_test() {
-    let test = std::thread::spawn(|| {
-        let program = Program {
-            definition: || Command::new("broken"),
-            run: |_, _| Box::pin(async { panic!("as a test of panics") }),
-        };
-        let _world = World::enter(0, program);
+/// Returns whether a test that runs this program for a second fails.
+fn fails(run: fn(Command, Vec<OsString>) -> LocalBoxFuture<'static, i32>) -> bool {
+    let test = std::thread::spawn(move || {
+        let definition = || Command::new("broken");
+        let _world = World::enter(0, Program { definition, run });
         let _process = Process::start(&Machine::new("broken"), Launch::default());
         thread::sleep(Duration::from_secs(1));
     });
-    assert!(test.join().is_err());
+    test.join().is_err()
+}
+
+#[test]
+fn a_process_that_panics_or_spins_fails_the_test() {
+    assert!(!fails(|_, _| Box::pin(async { 1 })));
+    assert!(fails(|_, _| Box::pin(async {
+        panic!("as a test of panics")
+    })));
+    assert!(fails(|_, _| {
+        Box::pin(std::future::poll_fn(|context| {
+            context.waker().wake_by_ref();
+            std::task::Poll::Pending
+        }))
+    }));
 }
