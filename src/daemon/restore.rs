@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_platform::clock;
+use gossip_cdn_platform::file::Locked;
 use gossip_cdn_protocol::log::disk::LogStore as _;
 use gossip_cdn_protocol::model::admission::NodeCredentials;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
@@ -239,7 +240,7 @@ fn import(
 
 /// Keeps `gossip-cdn backup` from changing the folder until the returned file is dropped. Fails
 /// only if a backup is being written: read-only media may not support locks, and need none.
-fn lock(backup: &Path) -> Result<Option<File>, RestoreError> {
+fn lock(backup: &Path) -> Result<Option<Locked>, RestoreError> {
     let Ok(file) = File::open(backup.join(LOCK)) else {
         return Ok(None);
     };
@@ -249,7 +250,7 @@ fn lock(backup: &Path) -> Result<Option<File>, RestoreError> {
             backup.display()
         )));
     }
-    Ok(Some(file))
+    Ok(Some(Locked(file)))
 }
 
 /// Reads the manifest of the last backup, or of the one before if `is_previous`. If there is none

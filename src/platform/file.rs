@@ -28,6 +28,20 @@ pub struct Space {
 /// A value that changes when a folder is replaced, or gains or loses a subfolder.
 pub type Fingerprint = [i128; 4];
 
+/// A file that has been locked, and is unlocked when this is dropped.
+///
+/// Closing the file would not be enough. While another thread starts a child process, that process
+/// has a copy of the descriptor, and would keep the lock for a moment.
+#[derive(Debug)]
+pub struct Locked(pub File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // If this fails, closing the file releases the lock.
+        self.0.unlock().ok();
+    }
+}
+
 /// Fails if a test has made the disk of `path` fail. Call this before each access to a file.
 pub fn before_access(path: &Path, access: Access) -> io::Result<()> {
     host::current().before_access(path, access)

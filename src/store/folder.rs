@@ -39,7 +39,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use faults::Faults;
-use gossip_cdn_platform::file::{Access, before_access};
+use gossip_cdn_platform::file::{Access, Locked, before_access};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
@@ -187,7 +187,7 @@ pub(super) struct Folder {
     /// fetches it meanwhile.
     adopting: tokio::sync::Mutex<()>,
     /// Closing this file releases the lock.
-    _lock: File,
+    _lock: Locked,
 }
 
 impl Folder {
@@ -325,14 +325,14 @@ fn check_format_file(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
 }
 
 /// Locks a data folder against other processes until the returned file is closed.
-fn lock_folder(dir: &Path) -> Result<File, OpenError> {
+fn lock_folder(dir: &Path) -> Result<Locked, OpenError> {
     let path = dir.join("lock");
     let file = at(
         &path,
         OpenOptions::new().create(true).append(true).open(&path),
     )?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(Locked(file)),
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked {
             dir: dir.to_owned(),
         }),

@@ -16,7 +16,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_model::ContentHash;
-use gossip_cdn_platform::file::{publish, replace};
+use gossip_cdn_platform::file::{Locked, publish, replace};
 use gossip_cdn_schema::backup::{Frame, LOCK, MANIFEST, Manifest, PIECES, PREVIOUS, piece_path};
 use indicatif::ProgressBar;
 
@@ -32,7 +32,7 @@ const MAX_UNSYNCED: u64 = 64 << 20;
 /// The folder of a backup, locked until this value is dropped.
 pub(super) struct BackupFolder {
     dir: PathBuf,
-    _lock: File,
+    _lock: Locked,
     /// The manifest that the folder had before this run.
     last_manifest: Option<Manifest>,
     /// The pieces that were in the folder before this run, except those that were found damaged.
@@ -112,7 +112,7 @@ impl BackupFolder {
         let existing = list_pieces(dir).map_err(folder_error)?;
         Ok(Self {
             dir: dir.to_owned(),
-            _lock: lock,
+            _lock: Locked(lock),
             last_manifest,
             existing,
             needed: BTreeSet::new(),

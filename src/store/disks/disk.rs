@@ -7,7 +7,6 @@
 //! 3. The names of files change in the order of the calls. So a deletion that nobody waits for
 //!    never hits a later file.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +21,7 @@ use super::{DiskId, DiskReport, DiskState, DiskUsage, marker};
 use crate::database::health::is_full;
 use crate::folder::faults::Faults;
 use crate::{FileSystem, Reserve};
+use gossip_cdn_platform::file::Locked;
 
 /// How many threads read and write the files of a disk. A guess: enough for the queue of a disk
 /// that spins.
@@ -76,7 +76,7 @@ pub(super) struct Condition {
     /// Whether an operator has said that the unknown files of an earlier node may be deleted.
     pub(super) is_taken_over: bool,
     /// Keeps other processes away while it is online.
-    pub(super) lock: Option<File>,
+    pub(super) lock: Option<Locked>,
     /// The most bytes of blocks, if the operator has chosen a number.
     pub(super) limit: Option<u64>,
     /// Its file system, as of the last write or probe.

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use gossip_cdn_platform::file::is_on_file_system_of;
+use gossip_cdn_platform::file::{Locked, is_on_file_system_of};
 
 use super::Owner;
 use super::chores::Chores;
@@ -230,8 +230,8 @@ impl Disk {
             .open(self.root.join("lock"))
     }
 
-    /// Locks the disk against other nodes until the returned file is closed.
-    fn lock(&self) -> io::Result<File> {
+    /// Locks the disk against other nodes until the result is dropped.
+    fn lock(&self) -> io::Result<Locked> {
         // The file is opened only for reading. A file that is open for writing would keep the
         // operator from remounting the disk read-only.
         let path = self.root.join("lock");
@@ -240,7 +240,7 @@ impl Disk {
         }
         let lock = File::open(path)?;
         match lock.try_lock() {
-            Ok(()) => Ok(lock),
+            Ok(()) => Ok(Locked(lock)),
             Err(TryLockError::WouldBlock) => Err(io::Error::new(
                 io::ErrorKind::WouldBlock,
                 "another node is using it",
@@ -307,7 +307,7 @@ impl Disk {
 
     /// Marks the disk as online, and notes which file system it is on. `lock` is its locked lock
     /// file.
-    fn go_online(&self, lock: File, node: &ProbeContext) -> io::Result<()> {
+    fn go_online(&self, lock: Locked, node: &ProbeContext) -> io::Result<()> {
         let is_shared = is_on_file_system_of(&self.root, &node.data_folder)?;
         let is_on_root_device = is_on_file_system_of(&self.root, Path::new("/"))?;
         // A path on the root file system may be a mount point whose disk is not mounted, unless it
