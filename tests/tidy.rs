@@ -83,7 +83,7 @@ const RETIRED_IN_ALL_NAMES: &[(&str, &str)] = &[
 ];
 
 /// The programs that the first tier of tests may run: curl, and those that every Unix has.
-const BASIC_PROGRAMS: &[&str] = &["bash", "cp", "curl", "kill", "sh", "uname"];
+const BASIC_PROGRAMS: &[&str] = &["bash", "cp", "curl", "kill", "sh"];
 
 const MAX_FILES: usize = 24;
 const MAX_LINES: usize = 900;

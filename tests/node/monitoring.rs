@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
-use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use gossip_cdn_cluster::{Network, Node, eventually, key_id, noise, send};
@@ -273,7 +272,7 @@ fn members_shows_the_name_the_version_the_zone_and_the_vote_even_of_a_node_that_
     let _world = virtual_time();
     let first = Node::locked_with(&["--zone", "attic"]);
     let mut second = first.add_member(&["--name", "birch", "--zone", "barn", "--no-vote"]);
-    let host = String::from_utf8(Command::new("uname").arg("-n").output().unwrap().stdout).unwrap();
+    let host = gossip_cdn_platform::host::current().name();
     let version = env!("CARGO_PKG_VERSION");
     let first_id = first.id();
     let second_id = second.id().to_owned();

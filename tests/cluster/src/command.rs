@@ -1,6 +1,6 @@
 //! Runs the program: as a child process, or in virtual time as a simulated one.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use gossip_cdn_world::{Launch, Machine, Process, is_virtual, values_of};
+use gossip_cdn_world::{Launch, Machine, Process, is_virtual};
 
 use crate::overtime::Running;
 use crate::{PATIENCE, eventually};
@@ -108,6 +108,12 @@ pub fn simulate(command: &Command, machine: &Machine, input: &[u8], log: Option<
         log,
     };
     Process::start(machine, launch)
+}
+
+/// Returns the argument after each occurrence of `flag`.
+fn values_of<'a>(flag: &'a str, arguments: &'a [OsString]) -> impl Iterator<Item = &'a OsStr> {
+    let pairs = arguments.array_windows();
+    pairs.filter_map(move |[name, value]| (name == flag).then_some(value.as_os_str()))
 }
 
 /// Runs a [`node_command`] with `input` as its standard input, and waits until it has ended.

@@ -233,7 +233,6 @@ fn the_later_of_two_networks_with_one_secret_stops_for_good_and_keeps_its_data()
 
 #[test]
 fn a_node_with_a_damaged_database_repairs_itself_but_not_twice_in_a_day() {
-    let _world = virtual_time();
     let peers = Peers::of(3);
     let mut nodes = peers.start_all();
     let large = noise(2 << 20, 1);

@@ -36,7 +36,6 @@ pub mod time;
 mod turns;
 mod world;
 
-pub use self::arguments::values_of;
 pub use self::machine::Machine;
 pub use self::process::{Launch, Process, Program, Signal};
 pub use self::turns::block_on;

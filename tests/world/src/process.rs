@@ -210,7 +210,10 @@ async fn supervise(program: Program, state: Arc<State>, host: Simulated) {
     tasks.set.unhandled_panic(UnhandledPanic::ShutdownRuntime);
     let own_state = Arc::clone(&state);
     tasks.set.spawn_local(async move {
-        let (definition, arguments) = arguments::prepare((program.definition)(), &own_state.launch);
+        let launch = &own_state.launch;
+        let definition = arguments::with_variables((program.definition)(), &launch.variables);
+        let mut arguments = vec![definition.get_name().into()];
+        arguments.extend_from_slice(&launch.arguments);
         let code = (program.run)(definition, arguments).await;
         let mut progress = own_state.progress.lock();
         progress.status = Some(ExitStatus::from_raw(code << 8));

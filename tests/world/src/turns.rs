@@ -19,7 +19,7 @@ use crate::world::Shared;
 
 /// How long a thread may keep its turn, or wait for one, in real time. It is several times what the
 /// longest test takes on a slow machine.
-const REAL_LIMIT: Duration = Duration::from_secs(600);
+const REAL_LIMIT: Duration = Duration::from_secs(300);
 
 thread_local! {
     static SEAT: RefCell<Option<Seat>> = const { RefCell::new(None) };
