@@ -38,7 +38,7 @@ impl Degraded {
 }
 
 /// Returns whether an error comes from the operating system, and not from a check of the bytes.
-pub(super) fn is_disk_error(error: &Error) -> bool {
+pub(crate) fn is_disk_error(error: &Error) -> bool {
     matches!(error, Error::Io(error) if error.raw_os_error().is_some())
 }
 

@@ -10,6 +10,8 @@
 //! 3. It takes a large block out of that folder as soon as it needs it; a damaged one as a
 //!    suspect. It takes the shards after the import, and again when it has all records.
 //! 4. After a crash, the move and the import go on at the next start.
+//! 5. The import skips what is damaged, but fails if the disk returns an error, which may pass. The
+//!    node does not run before the import has ended, so that old records never arrive late.
 
 use std::fs::{self, File};
 use std::io;
@@ -29,6 +31,7 @@ use tokio::task::JoinHandle;
 
 use super::sync_dir;
 use crate::blocks::presence;
+use crate::database::health::is_disk_error;
 use crate::database::triage::MismatchCounter;
 use crate::disks::disk::Disk;
 use crate::journal::{CAPACITY, Journal};
@@ -138,6 +141,17 @@ fn block_files(shelf: &Path) -> Vec<(ContentHash, PathBuf)> {
     files
 }
 
+/// Runs a `read` of a damaged store. Returns `None` if what it reads is damaged or absent. Fails
+/// only with an error of the disk, after which another attempt may succeed.
+fn salvage<T>(read: impl FnOnce() -> Result<T, Error>) -> Result<Option<T>, Error> {
+    match catch_corruption(read) {
+        Ok(value) => Ok(Some(value)),
+        Err(Error::Io(error)) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if is_disk_error(&error) => Err(error),
+        Err(_) => Ok(None),
+    }
+}
+
 /// A damaged store that was set aside, open for reading. All its functions block.
 struct DamagedStore {
     /// Is `None` only while this value is being dropped.
@@ -148,24 +162,28 @@ struct DamagedStore {
 }
 
 impl DamagedStore {
-    /// Opens the store in `folder`. Returns `None` if that fails, or if the store belongs to
+    /// Opens the store in `folder`. Returns `None` if it is too damaged, or if it belongs to
     /// another network than this node.
-    fn open(shared: &Shared, folder: &Path) -> Option<Self> {
+    fn open(shared: &Shared, folder: &Path) -> Result<Option<Self>, Error> {
         let mismatches = Arc::<MismatchCounter>::default();
-        let database = catch_corruption(|| mismatches.open(&folder.join("store.redb"))).ok()?;
-        let journaled = catch_corruption(|| read_journal(shared, folder, &database));
-        let store = Self {
+        let Some(database) = salvage(|| mismatches.open(&folder.join("store.redb")))? else {
+            return Ok(None);
+        };
+        let journaled = salvage(|| read_journal(shared, folder, &database));
+        let mut store = Self {
             database: Some(database),
-            journaled: journaled.unwrap_or_default(),
+            journaled: Memtables::default(),
             mismatches,
         };
+        // Only now may an error end this function, because `store` closes the database safely.
+        store.journaled = journaled?.unwrap_or_default();
 
         let old_credentials: Option<NodeCredentials> =
-            catch_corruption(|| store.view()?.meta(tables::CREDENTIALS)).unwrap_or_default();
+            salvage(|| store.view()?.meta(tables::CREDENTIALS))?.flatten();
         let old_network = old_credentials.map(|credentials| credentials.network.id);
         let credentials = shared.identity.lock().node_credentials.clone();
         let network = credentials.map(|credentials| credentials.network.id);
-        (old_network == network).then_some(store)
+        Ok((old_network == network).then_some(store))
     }
 
     fn view(&self) -> Result<View, Error> {
@@ -174,30 +192,29 @@ impl DamagedStore {
     }
 
     /// Returns the intact records of a partition, or none if a page of that partition is damaged.
-    fn records(&self, shared: &Shared, partition: u8) -> Vec<(RecordKey, Record)> {
+    fn records(&self, shared: &Shared, partition: u8) -> Result<Vec<(RecordKey, Record)>, Error> {
         let mismatches_before = self.mismatches.count();
-        let records =
-            catch_corruption(|| rows::intact_records(&self.view()?, &shared.hasher, partition));
+        let records = salvage(|| rows::intact_records(&self.view()?, &shared.hasher, partition))?;
         // The hash of a record does not cover all its fields, so only the checksums of the pages
         // can vouch for it.
         if self.mismatches.count() != mismatches_before {
-            return Vec::new();
+            return Ok(Vec::new());
         }
-        records.unwrap_or_default()
+        Ok(records.unwrap_or_default())
     }
 
     /// Returns the bytes of those small blocks that can be read. They are not verified.
-    fn small_blocks(&self, hashes: Vec<ContentHash>) -> Vec<(ContentHash, Bytes)> {
+    fn small_blocks(&self, hashes: Vec<ContentHash>) -> Result<Vec<(ContentHash, Bytes)>, Error> {
         let mut blocks = Vec::new();
-        let Ok(view) = catch_corruption(|| self.view()) else {
-            return blocks;
+        let Some(view) = salvage(|| self.view())? else {
+            return Ok(blocks);
         };
         for hash in hashes {
-            if let Ok(Some(bytes)) = catch_corruption(|| inline::get(&view, hash)) {
+            if let Some(bytes) = salvage(|| inline::get(&view, hash))?.flatten() {
                 blocks.push((hash, bytes));
             }
         }
-        blocks
+        Ok(blocks)
     }
 }
 
@@ -270,14 +287,22 @@ impl Store {
     }
 
     /// Imports the intact data of each store that was set aside, and is not imported yet. The
-    /// store's writer must be running, and the protocol core must not.
+    /// store's writer must be running, and the protocol core must not. After an error, the next
+    /// call repeats the import.
     pub async fn import_set_aside(&self) -> Result<(), StoreError> {
         for folder in self.set_aside() {
             let marker = folder.join(NOT_IMPORTED);
             if !marker.exists() {
                 continue;
             }
-            let records = self.import(&folder).await?;
+            let records = self.import(&folder).await.map_err(|error| {
+                StoreError(format!(
+                    "cannot import the damaged database in {}: {error}; to start without the rest \
+                     of it, remove {}",
+                    folder.display(),
+                    marker.display()
+                ))
+            })?;
             self.adopt_shards().await;
             tracing::info!(
                 records,
@@ -290,11 +315,11 @@ impl Store {
     }
 
     /// Imports the intact records of the damaged store in `folder`, with their blocks. Returns the
-    /// number of records. That is 0 if the store cannot be opened, or belongs to another network.
+    /// number of records. That is 0 if the store is too damaged, or belongs to another network.
     async fn import(&self, folder: &Path) -> Result<usize, StoreError> {
         let shared = &self.shared;
         let folder = folder.to_owned();
-        let opening = shared.run_reading(move |shared| Ok(DamagedStore::open(shared, &folder)));
+        let opening = shared.run_reading(move |shared| DamagedStore::open(shared, &folder));
         let Some(damaged) = opening.await? else {
             return Ok(0);
         };
@@ -303,11 +328,11 @@ impl Store {
         let mut imported = 0;
         for partition in 0..=u8::MAX {
             let source = Arc::clone(&damaged);
-            let listing = shared.run_reading(move |shared| Ok(source.records(shared, partition)));
+            let listing = shared.run_reading(move |shared| source.records(shared, partition));
             let records = listing.await?;
             for batch in records.chunks(AT_ONCE) {
                 self.import_records(batch.to_vec()).await?;
-                self.import_blocks(batch, Arc::clone(&damaged)).await;
+                self.import_blocks(batch, Arc::clone(&damaged)).await?;
             }
             imported += records.len();
         }
@@ -330,7 +355,11 @@ impl Store {
     /// Takes the blocks of `records` from a damaged store: the small ones from its database, and
     /// the large ones from its files. A block that is damaged or does not fit is fetched from other
     /// nodes later.
-    async fn import_blocks(&self, records: &[(RecordKey, Record)], damaged: Arc<DamagedStore>) {
+    async fn import_blocks(
+        &self,
+        records: &[(RecordKey, Record)],
+        damaged: Arc<DamagedStore>,
+    ) -> Result<(), StoreError> {
         let mut small = Vec::new();
         for (_, record) in records {
             for block in record.blocks() {
@@ -342,15 +371,16 @@ impl Store {
             }
         }
 
-        // Errors are ignored, because those blocks merely stay missing.
         let blocks = self
             .shared
-            .run_blocking(move |_| Ok(damaged.small_blocks(small)));
+            .run_reading(move |_| damaged.small_blocks(small));
         let mut writes = Vec::new();
-        for (hash, bytes) in blocks.await.unwrap_or_default() {
+        for (hash, bytes) in blocks.await? {
             writes.push(self.put_verified(hash, bytes));
         }
+        // Errors are ignored, because those blocks merely stay missing.
         drop(join_all(writes).await);
+        Ok(())
     }
 
     /// Searches the damaged stores that were set aside (moved out of the way) for shards of blocks
@@ -443,4 +473,41 @@ async fn adopt_from(shared: &Arc<Shared>, folder: PathBuf, hash: ContentHash) ->
         presence::keep_as_suspect(shared, disk, hash, error).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{Fixture, blob, content, copy_dir, write};
+
+    #[tokio::test]
+    async fn an_import_that_meets_an_error_of_the_disk_is_repeated() {
+        let old = Fixture::new();
+        let _stored = old.upload(b"small").await;
+        let record = write(&Record::default(), 1, 5, content(b"small", None));
+        old.persist(&[(blob(1), &record)]).await;
+
+        for name in ["journal", "store.sums", "store.redb"] {
+            let new = Fixture::new();
+            let folder = new.dir().join("damaged-1");
+            fs::create_dir(&folder).unwrap();
+            copy_dir(old.dir(), &folder);
+            let marker = folder.join(NOT_IMPORTED);
+            File::create(&marker).unwrap();
+
+            // The operating system refuses to open a link to itself.
+            let file = folder.join(name);
+            let hidden = folder.join("hidden");
+            fs::rename(&file, &hidden).unwrap();
+            std::os::unix::fs::symlink(&file, &file).unwrap();
+            assert!(new.store.import_set_aside().await.is_err(), "{name}");
+            assert!(marker.exists(), "{name}");
+
+            fs::rename(&hidden, &file).unwrap();
+            new.store.import_set_aside().await.unwrap();
+            assert!(!marker.exists(), "{name}");
+            assert_eq!(new.store.usage().live_blobs, 1, "{name}");
+            assert_eq!(new.bytes(ContentHash::of(b"small")).unwrap(), b"small");
+        }
+    }
 }
