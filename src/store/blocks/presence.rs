@@ -71,7 +71,9 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
             continue;
         }
 
-        if !shelf.remove(&hash) && let Some(evidence) = confirm_absence(&view, disk, hash)? {
+        if !shelf.remove(&hash)
+            && let Some(evidence) = confirm_absence(&view, disk, hash)?
+        {
             differences.gone.push((hash, evidence));
         }
     }
@@ -254,11 +256,14 @@ pub(crate) async fn prepare_adoption(
     disk: &Arc<Disk>,
     hash: ContentHash,
 ) -> io::Result<Option<BlockRow>> {
-    let _guard = shared.guard(hash).await;
+    let guard = shared.guard(hash).await;
     let disk = Arc::clone(disk);
-    shared
-        .run_blocking(move |shared| adopt_file(shared, &disk, hash))
-        .await
+    let adoption = shared.run_blocking(move |shared| {
+        // The job owns the guard, because it goes on if its caller gives up.
+        let _guard = guard;
+        adopt_file(shared, &disk, hash)
+    });
+    adoption.await
 }
 
 /// Makes a file on `disk` this node's copy of a block as in [`adopt_file`], and waits for the

@@ -456,6 +456,8 @@ fn start_adoption(
 /// Moves the file of a block from a `folder` that was set aside into the data folder, unless that
 /// has such a file already. The file becomes this node's copy, or a suspect if it is damaged.
 async fn adopt_from(shared: &Arc<Shared>, folder: PathBuf, hash: ContentHash) -> io::Result<()> {
+    // A deletion that is under way must end first, or it would unlink the moved file.
+    let guard = shared.guard(hash).await;
     let moving = shared.run_blocking(move |shared| {
         let target = shared.folder.disk.block(hash);
         let relative_path = target.strip_prefix(&shared.folder.dir).unwrap_or(&target);
@@ -466,10 +468,14 @@ async fn adopt_from(shared: &Arc<Shared>, folder: PathBuf, hash: ContentHash) ->
         }
         Ok(may_move)
     });
-    let was_moved = moving.await?;
+    if !moving.await? {
+        return Ok(());
+    }
 
     let disk = &shared.folder.disk;
-    if was_moved && let Err(error) = presence::adopt_and_commit(shared, disk, hash).await {
+    let adopted = presence::adopt_and_commit(shared, disk, hash).await;
+    drop(guard);
+    if let Err(error) = adopted {
         presence::keep_as_suspect(shared, disk, hash, error).await?;
     }
     Ok(())
