@@ -249,7 +249,7 @@ impl Folder {
         remove(&self.database()).and_then(|()| remove(&self.journal()))
     }
 
-    /// Removes the files and trees of the blocks for which `is_needed` returns false.
+    /// Removes the files of the blocks for which `is_needed` returns false.
     pub(super) fn sweep<E: From<io::Error>>(
         &self,
         is_needed: impl Fn(ContentHash) -> Result<bool, E>,

@@ -127,6 +127,13 @@ impl RemoteObject {
         Ok(Excerpt { start: 0, bytes })
     }
 
+    /// Reads the last byte of the object, which shows that it exists and is not cut off. Fails like
+    /// [`Self::read`].
+    pub(crate) async fn check_end(&self) -> io::Result<()> {
+        let length = tree::file_length(self.size);
+        self.fetch(length - 1..length).await.map(drop)
+    }
+
     /// Fetches the window that begins with `wanted`. Windows double for as long as each one begins
     /// at the end of the `last`.
     async fn next_window(&self, last: &Excerpt, wanted: Range<u64>) -> io::Result<Excerpt> {

@@ -415,11 +415,26 @@ async fn spare_files_stay_while_the_bucket_is_empty() {
 }
 
 #[tokio::test]
+async fn a_scrub_notices_an_object_that_is_cut_off_within_its_tree() {
+    let scene = Scene::unsent().await;
+    scene.carry().await;
+    let name = scene.name().to_string();
+    scene.remote.objects.lock().get_mut(&name).unwrap().pop();
+    assert!(!scene.fixture.store.is_whole(scene.hash).await);
+}
+
+#[tokio::test]
 async fn an_object_outlasts_damage_to_its_tree() {
+    spoil_and_rebuild(|object| object[SIZE + 3] ^= 1).await;
+    spoil_and_rebuild(|object| object.truncate(SIZE + 3)).await;
+}
+
+/// Spoils the object of a block that has no file, and rebuilds the block from that object alone.
+async fn spoil_and_rebuild(spoil: fn(&mut Vec<u8>)) {
     let scene = Scene::only_offloaded().await;
     let store = &scene.fixture.store;
     let names = scene.remote.names();
-    scene.remote.objects.lock().get_mut(&names[0]).unwrap()[SIZE + 3] ^= 1;
+    spoil(scene.remote.objects.lock().get_mut(&names[0]).unwrap());
     assert!(!store.is_whole(scene.hash).await);
     scene.carry().await;
     let suspect = store.suspects_after(None, 9).unwrap().remove(0);

@@ -120,8 +120,8 @@ impl Store {
         if !file.is_from_remote()
             && let Some(object) = shared.object(hash, file.size())?
         {
-            match object.read(file.size() - 1..file.size()).await {
-                Ok(_) => {}
+            match object.check_end().await {
+                Ok(()) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                     shared.note_damage(hash, Evidence::Object(object.name));
                     return Ok(Inspection::Damaged);

@@ -267,7 +267,14 @@ impl OpenPiece {
                 let file = data.clone();
                 Ok(Tolerant::Tree(Arc::new(Trailer { file, size })))
             }
-            Self::Object(object) => Ok(Tolerant::Memory(object.tree().await?.bytes)),
+            Self::Object(object) => match object.tree().await {
+                Ok(tree) => Ok(Tolerant::Memory(tree.bytes)),
+                // A tree that is cut off reads as zeros. The bytes before it may be intact.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    Ok(Tolerant::Memory(Bytes::new()))
+                }
+                Err(error) => Err(error),
+            },
         }
     }
 

@@ -207,8 +207,7 @@ impl Batch<'_> {
              delete it"
         );
         self.withdraw_from_remote(hash, size)?;
-        // Keep the object, which may be intact: the damage may be in the Merkle tree on this disk,
-        // against which it was verified.
+        // Keep the object, whose bytes may be intact: the damage may be in its Merkle tree.
         self.cancel_deletion(name)?;
         self.newly_kept.push(hash);
         // The block stays readable only if it has a local file, and the damage was not in that
