@@ -173,13 +173,14 @@ pub(crate) fn adopt_file(
     let length = file.length()?;
 
     let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
-    let expected_size = match suspect {
-        Some(suspect) => Some(suspect.size),
-        None => reading(|| shared.view()?.size_of_missing(hash)).map_err(io::Error::other)?,
-    };
-    // The length of a file gives the size of its block, unless the tree is cut off.
-    let mut sizes = Vec::from_iter(expected_size.into_iter().chain(tree::size_in_file(length)));
+    let stated_size = reading(|| shared.view()?.size_of_missing(hash)).map_err(io::Error::other)?;
+    let expected_size = suspect.map(|suspect| suspect.size).or(stated_size);
+    // The length of a file gives the size of its block, unless the tree is cut off. The size of a
+    // suspect may come from such a length, so the size that a record states is tried too.
+    let candidates = [expected_size, stated_size, tree::size_in_file(length)];
+    let mut sizes = Vec::from_iter(candidates.into_iter().flatten());
     sizes.retain(|size| (INLINE_MAX as u64 + 1..=length).contains(size));
+    sizes.sort_unstable();
     sizes.dedup();
 
     // A further disk has too many files to hash them all when it returns. There the right length
@@ -525,6 +526,22 @@ mod tests {
             "some of those may be right"
         );
         assert!(fixture.reopened().bytes(ContentHash::of(&all[2])).as_ref() == Some(&all[2]));
+    }
+
+    #[tokio::test]
+    async fn a_file_that_returns_with_a_cut_tree_and_fails_one_check_counts_after_the_next() {
+        let (fixture, all) = filled().await;
+        let hash = ContentHash::of(&all[2]);
+        let path = fixture.store.shared.folder.disk.block(hash);
+        std::fs::remove_file(&path).unwrap();
+        run_check(&fixture).await;
+        std::fs::write(&path, noise(all[2].len() + 3, 2)).unwrap();
+        run_check(&fixture).await;
+
+        std::fs::write(&path, [all[2].as_slice(), &[0; 3]].concat()).unwrap();
+        let suspects = fixture.store.suspects_after(None, 9).unwrap();
+        suspects[0].check().await.unwrap();
+        assert!(fixture.bytes(hash).as_ref() == Some(&all[2]));
     }
 
     #[tokio::test]
