@@ -26,8 +26,10 @@ pub(crate) use self::calls::RemoteCalls;
 use self::calls::RemoteClient;
 use crate::config::{Provider, RemoteTierConfig};
 
-/// A larger object is sent in parts of this many bytes, or in [`MAX_PARTS`] larger ones.
-const PART: u64 = 8 << 20;
+/// A larger object is sent in parts of this many bytes, or in [`MAX_PARTS`] larger ones. It is
+/// enough for 8 MiB of a block and their share of its Merkle tree, so that the usual blocks of 8
+/// and 16 MiB need no further part.
+const PART: u64 = (8 << 20) + (32 << 10);
 /// The limit of S3.
 const MAX_PARTS: u64 = 10_000;
 
