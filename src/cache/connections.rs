@@ -13,6 +13,7 @@
 mod dialer;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -55,14 +56,14 @@ type Client = hyper_util::client::legacy::Client<Connector, Outgoing>;
 /// The connections of one thread.
 pub(crate) struct Connections {
     authorities: Arc<RootCertStore>,
-    /// The clients for each origin and its names without `Host`, the oldest first.
-    clients: RefCell<Vec<(Names, Clients)>>,
+    /// By the names without `Host`, and by the memory address of the origin.
+    clients: RefCell<BTreeMap<(Names, *const Origin), Clients>>,
     /// When all clients were last replaced.
     last_replaced: Cell<Instant>,
 }
 
 /// The names with which a request goes to an origin.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Names {
     /// The name that the visitor has used.
     pub(crate) public: String,
@@ -85,8 +86,8 @@ pub(crate) enum ConnectionReuse {
 
 /// The HTTP clients for one origin under one name.
 struct Clients {
-    /// Identifies the origin. While this exists, no other origin gets the same memory address.
-    origin: Weak<Origin>,
+    /// Keeps another origin from getting the memory address that is these clients' key.
+    _origin: Weak<Origin>,
     any: Client,
     barely_idle: Client,
     never: Client,
@@ -162,15 +163,9 @@ impl Connections {
             host: None,
             ..names.clone()
         };
-        let known = pools.iter().position(|(names, clients)| {
-            clients.origin.as_ptr() == Arc::as_ptr(origin) && *names == connection_names
-        });
-        let index = known.unwrap_or(pools.len());
-        if known.is_none() {
-            let clients = Clients::new(origin, &self.connector(origin, names));
-            pools.push((connection_names, clients));
-        }
-        let (_, clients) = &pools[index];
+        let clients = pools
+            .entry((connection_names, Arc::as_ptr(origin)))
+            .or_insert_with(|| Clients::new(origin, &self.connector(origin, names)));
         match reuse {
             ConnectionReuse::Any => clients.any.clone(),
             ConnectionReuse::BarelyIdle => clients.barely_idle.clone(),
@@ -251,7 +246,7 @@ impl Clients {
             .build(connector.clone());
         let never = builder.pool_max_idle_per_host(0).build(connector.clone());
         Self {
-            origin: Arc::downgrade(origin),
+            _origin: Arc::downgrade(origin),
             any,
             barely_idle,
             never,
