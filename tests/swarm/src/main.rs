@@ -76,6 +76,9 @@ fn run_one(arguments: &Arguments, seed: u64) -> bool {
     for feature in &arguments.without {
         plan.remove(feature);
     }
+    if !arguments.child {
+        println!("{plan}");
+    }
     let began = Instant::now();
     let history = run(&plan);
     let real_seconds = began.elapsed().as_secs();
@@ -87,7 +90,7 @@ fn run_one(arguments: &Arguments, seed: u64) -> bool {
     if arguments.child {
         println!("{}", serde_json::to_string(&history.coverage).unwrap());
     } else {
-        println!("{plan}\n{history}");
+        println!("{history}");
     }
     let Some(failure) = failure else {
         println!(
