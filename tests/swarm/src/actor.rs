@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom as _;
 
 use crate::body::{Body, PRIVATE_MARKER};
 use crate::history::Line;
-use crate::model::{Freshness, Outcome, Register, Span, Time};
+use crate::model::{Freshness, Outcome, Register, SOON, Span, Time};
 use crate::network::Node;
 use crate::request::{Reply, Request, Sender};
 use crate::swarm::Swarm;
@@ -103,6 +103,11 @@ impl Actor {
         sleep(Duration::from_millis(
             rest + self.random.random_range(0..30),
         ));
+    }
+
+    /// Waits until all connected nodes must have heard of what was just acknowledged.
+    pub(crate) fn await_gossip(&mut self) {
+        self.pause(SOON.as_secs()..=SOON.as_secs() + 1);
     }
 
     /// Tries once a second until `attempt` succeeds or `limit` has passed, and returns the last
@@ -198,14 +203,14 @@ impl Actor {
     /// Runs a command of the program on the machine of `node`, where it finds the admin key. The
     /// words of `line` are separated by spaces.
     pub(crate) fn command(&self, node: &Node, line: &str) -> Ended {
-        self.run_command(node, line, &[("GOSSIP_CDN_NODE", &node.url())])
+        self.run_command(node, line, &["--node", &node.url()])
     }
 
-    /// Runs a command with these variables.
-    pub(crate) fn run_command(&self, node: &Node, line: &str, variables: &[(&str, &str)]) -> Ended {
+    /// Runs a command, with further `flags` that the history does not show.
+    pub(crate) fn run_command(&self, node: &Node, line: &str, flags: &[&str]) -> Ended {
         let began = self.swarm.now();
         let mut command = node_command();
-        command.args(line.split(' ')).envs(variables.to_vec());
+        command.args(line.split(' ')).args(flags);
         let process = simulate(&command, &Machine::of_test(), &[], None);
         while process.try_wait().is_none() && self.swarm.now() < began + COMMAND_LIMIT {
             sleep(Duration::from_millis(50));

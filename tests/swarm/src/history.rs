@@ -62,11 +62,14 @@ impl History {
             // A listing of a bucket concerns each of its keys.
             own.is_some_and(|own| subject.starts_with(own))
         };
-        let relevant = self.lines.iter().filter(is_relevant).count();
+        // What was repeated in vain is shown once.
+        let mut lines = self.lines.clone();
+        lines.dedup_by(|line, previous| line.text == previous.text);
+        let relevant = lines.iter().filter(is_relevant).count();
         let mut to_skip = relevant.saturating_sub(MAX_RELEVANT);
 
         let mut report = String::new();
-        for line in &self.lines {
+        for line in &lines {
             if is_relevant(&line) && to_skip > 0 {
                 to_skip -= 1;
             } else if is_relevant(&line) || line.subject.is_none() {

@@ -14,7 +14,7 @@ mod timeline;
 use std::time::Duration;
 
 pub(crate) use self::register::{Freshness, Register, Write};
-pub(crate) use self::timeline::{Outage, SETTLED, Timeline};
+pub(crate) use self::timeline::{Outage, SETTLED, SOON, Timeline};
 
 /// Identifies a node for as long as it keeps its data folder.
 pub(crate) type NodeId = usize;

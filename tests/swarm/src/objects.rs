@@ -76,6 +76,12 @@ impl Object {
         }
     }
 
+    /// Returns the size of what was written last, whether or not that has succeeded.
+    fn last_size(&self) -> usize {
+        let last = self.content.writes().pop().and_then(|write| write.value);
+        last.map_or(0, |body| body.size)
+    }
+
     /// Returns whether a rule may have deleted what was written on `day`.
     pub(crate) fn may_have_expired(&self, day: u32, today: u32) -> bool {
         self.lifetime.get().is_some_and(|days| day + days <= today)
@@ -254,11 +260,25 @@ impl Actor {
         (reply, body)
     }
 
+    /// Downloads several of the largest objects. Clients alone would rarely ask for one while a
+    /// short fault of a disk lasts.
+    pub(crate) fn download_some(&mut self) {
+        let mut objects = Vec::new();
+        for bucket in self.buckets(|_| true) {
+            objects.extend(bucket.objects.iter().cloned());
+        }
+        objects.sort_by_key(|object| object.last_size());
+        for object in objects.iter().rev().take(4) {
+            let node = self.node();
+            if self.download(&node, object).0.status() == 0 {
+                return;
+            }
+        }
+    }
+
     fn download_range(&mut self, node: &Node, object: &Object) {
         // Most ranges begin inside the content that was written last.
-        let last = object.content.writes().pop().and_then(|write| write.value);
-        let size = last.map_or(40, |body| body.size);
-        let first = self.random.random_range(0..size);
+        let first = self.random.random_range(0..=object.last_size());
         let last = first + self.random.random_range(0..200_000);
         let request = Request::get(object.path()).header("range", format!("bytes={first}-{last}"));
         let request = self.either_api(request);
@@ -294,6 +314,9 @@ impl Actor {
         }
         if reply.is_not_found() {
             self.observe(object, reply, freshness, |content| content.is_none());
+        } else if reply.describe() == "503 lost" && !self.may_be_lost(object) {
+            // A later write would hide the loss from the final checks.
+            self.fail(object.path(), "a node says that its content is lost");
         }
         None
     }
@@ -350,6 +373,7 @@ impl Actor {
             // It may have no bytes, so do what `doctor` advises for such a file.
             self.insist(object.path(), |actor| {
                 let node = actor.node();
+                actor.download(&node, object);
                 let reply = actor.upload(&node, object);
                 reply.is_success().then_some(()).ok_or(reply.describe())
             });
@@ -372,22 +396,15 @@ impl Actor {
         }
     }
 
-    /// Returns whether a current version of an object may have been on only one disk, which was
-    /// then destroyed. The guarantees allow that only outside strong buckets.
+    /// Returns whether some content of an object may have been on only one disk, which was then
+    /// destroyed. The guarantees allow that only outside strong buckets.
     fn may_be_lost(&self, object: &Object) -> bool {
-        let now = self.swarm.now();
-        let read = Span {
-            node: self.own_nodes()[0].id,
-            began: now,
-            ended: now,
-        };
         let timeline = self.swarm.timeline.lock();
-        let candidates = object.content.candidates(read, Freshness::Local, &timeline);
-        !object.is_strong()
-            && candidates.iter().any(|(_, write)| {
-                let is_safe = write.outcome == Outcome::Done && write.is_on_two_disks;
-                write.value.is_some() && !is_safe && timeline.is_destroyed(write.node)
-            })
+        let is_exposed = |write: &Write<Option<Body>>| {
+            let is_safe = write.outcome == Outcome::Refused || write.is_on_two_disks;
+            write.value.is_some() && !is_safe && timeline.is_destroyed(write.node)
+        };
+        !object.is_strong() && object.content.writes().iter().any(is_exposed)
     }
 }
 

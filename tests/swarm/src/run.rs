@@ -19,7 +19,7 @@ use crate::plan::Plan;
 use crate::swarm::Swarm;
 
 /// How many clients work at the same time.
-const CLIENTS: usize = 4;
+const CLIENTS: usize = 5;
 /// The steps go on for at least this long, and until [`MIN_REQUESTS`] have been made.
 const MIN_DURATION: Duration = Duration::from_secs(90);
 const MIN_REQUESTS: u64 = 200;

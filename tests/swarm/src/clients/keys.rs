@@ -40,6 +40,8 @@ impl Feature for Keys {
             10..16 => {
                 let request = Request::delete(&format!("/-/keys/{}", key.id));
                 actor.write(&node, &key.is_valid, false, request);
+                actor.await_gossip();
+                key.try_everywhere(actor);
             }
             16..26 => key.trespass(actor, &node),
             26..50 => key.upload(actor, &node),
@@ -49,11 +51,7 @@ impl Feature for Keys {
 
     fn check(&self, actor: &mut Actor) {
         for key in self.0.get() {
-            for node in actor.own_nodes() {
-                let request = Request::get("/-/whoami").by(key.sender.clone());
-                let reply = actor.send(&node, &request.about(&key.is_valid.name));
-                actor.expect_right(&key.is_valid, &reply, 401);
-            }
+            key.try_everywhere(actor);
         }
     }
 }
@@ -86,6 +84,14 @@ impl Keys {
 }
 
 impl Key {
+    fn try_everywhere(&self, actor: &Actor) {
+        for node in actor.own_nodes() {
+            let request = Request::get("/-/whoami").by(self.sender.clone());
+            let reply = actor.send(&node, &request.about(&self.is_valid.name));
+            actor.expect_right(&self.is_valid, &reply, 401);
+        }
+    }
+
     fn download(&self, actor: &mut Actor, node: &Node) {
         let object = actor.object(&self.bucket, PRIVATE);
         let request = actor.either_api(Request::get(object.path()).by(self.sender.clone()));

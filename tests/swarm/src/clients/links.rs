@@ -46,6 +46,8 @@ impl Feature for Links {
             10..16 => {
                 let request = Request::delete(&format!("/-/links/{}", link.id));
                 actor.write(&node, &link.is_valid, false, request);
+                actor.await_gossip();
+                link.open_everywhere(actor);
             }
             16..26 => {
                 // Outside its folder, the holder of a link is a stranger.
@@ -59,9 +61,7 @@ impl Feature for Links {
 
     fn check(&self, actor: &mut Actor) {
         for link in self.0.get() {
-            for node in actor.own_nodes() {
-                link.open(actor, &node);
-            }
+            link.open_everywhere(actor);
         }
     }
 }
@@ -95,6 +95,12 @@ impl Links {
 }
 
 impl Link {
+    fn open_everywhere(&self, actor: &mut Actor) {
+        for node in actor.own_nodes() {
+            self.open(actor, &node);
+        }
+    }
+
     fn open(&self, actor: &mut Actor, node: &Node) {
         let object = actor.object(&self.bucket, PRIVATE);
         let request = Request::get(&format!("{}?{}", object.path(), self.query));

@@ -23,9 +23,14 @@ impl Feature for PublicBuckets {
 
     fn step(&self, actor: &mut Actor) {
         let bucket = actor.bucket(|_| true);
-        if !bucket.has_site.get() && actor.chance(15) {
+        if !bucket.has_site.get() && actor.chance(25) {
             let last = bucket.is_public.writes().pop();
-            set_public(actor, &bucket, !last.is_some_and(|write| write.value));
+            let was_public = last.is_some_and(|write| write.value);
+            set_public(actor, &bucket, !was_public);
+            if was_public {
+                actor.await_gossip();
+                read_everywhere(actor, &bucket, PUBLIC);
+            }
         } else {
             let folder = if actor.chance(85) { PUBLIC } else { "" };
             read_everywhere(actor, &bucket, folder);

@@ -79,8 +79,16 @@ impl Feature for Sites {
         match actor.random.random_range(0..100) {
             0..6 => drop(self.publish(actor, &node)),
             6..14 => {
-                let is_blocked = actor.chance(40);
-                self.block(actor, &node, is_blocked);
+                let was_blocked = self
+                    .is_blocked
+                    .writes()
+                    .pop()
+                    .is_some_and(|last| last.value);
+                self.block(actor, &node, !was_blocked);
+                // No change of a setting may open a page.
+                for page in STAFF_PAGES {
+                    actor.send(&node, &Request::visit(HOST, page));
+                }
             }
             14..20 => {
                 let login = format!("Basic {}", BASE64_STANDARD.encode(LOGIN));

@@ -58,7 +58,8 @@ impl Feature for FlippedBits {
             node.needs_scrub.set(true);
         }
         drop(window);
-        // Clients meet the damage before any scrub does.
+        // Readers meet the damage before any scrub does.
+        actor.download_some();
         actor.pause(10..=25);
     }
 }

@@ -39,6 +39,7 @@ impl Feature for ReadErrors {
                 actor.probe(node, &Request::post("/-/scrub").by(node.admin()));
             }
         }
+        actor.download_some();
         actor.pause(2..=10);
         for node in &nodes {
             node.machine.repair_disks();

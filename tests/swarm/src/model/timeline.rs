@@ -7,7 +7,7 @@ use super::{NodeId, Time};
 
 /// How long connected nodes may take to hear of a change. Gossip needs a fraction of a second, and
 /// anti-entropy a few rounds of one second.
-const SOON: Duration = Duration::from_secs(10);
+pub(crate) const SOON: Duration = Duration::from_secs(10);
 /// How long nodes may take to find each other again after an outage.
 const RECONNECTION: Duration = Duration::from_secs(15);
 /// How long after the last outage every node knows everything.

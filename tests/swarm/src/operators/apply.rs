@@ -43,7 +43,7 @@ impl Feature for Apply {
         std::fs::write(folder.join("secret"), secret(number)).unwrap();
         std::fs::write(folder.join("setup.toml"), file).unwrap();
         let node = actor.node();
-        let line = format!("setup apply {}/setup.toml", folder.display());
+        let line = format!("apply {}/setup.toml", folder.display());
         actor.write_by_command(&node, &self.secret, number, &line);
     }
 
