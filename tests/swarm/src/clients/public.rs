@@ -22,16 +22,10 @@ impl Feature for PublicBuckets {
     }
 
     fn step(&self, actor: &mut Actor) {
-        let bucket = actor.bucket(|_| true);
-        if !bucket.has_site.get() && actor.chance(25) {
-            let last = bucket.is_public.writes().pop();
-            let was_public = last.is_some_and(|write| write.value);
-            set_public(actor, &bucket, !was_public);
-            if was_public {
-                actor.await_gossip();
-                read_everywhere(actor, &bucket, PUBLIC);
-            }
+        if actor.chance(30) {
+            switch_some(actor);
         } else {
+            let bucket = actor.bucket(|_| true);
             let folder = if actor.chance(85) { PUBLIC } else { "" };
             read_everywhere(actor, &bucket, folder);
         }
@@ -41,6 +35,25 @@ impl Feature for PublicBuckets {
         for bucket in actor.buckets(|_| true) {
             read_everywhere(actor, &bucket, PUBLIC);
         }
+    }
+}
+
+/// Makes some private buckets public and some public ones private, and sees that the latter close.
+fn switch_some(actor: &mut Actor) {
+    let mut closed = Vec::new();
+    for bucket in actor.buckets(|bucket| !bucket.has_site.get()) {
+        if actor.chance(70) {
+            let last = bucket.is_public.writes().pop();
+            let was_public = last.is_some_and(|write| write.value);
+            set_public(actor, &bucket, !was_public);
+            closed.extend(was_public.then_some(bucket));
+        }
+    }
+    if !closed.is_empty() {
+        actor.await_gossip();
+    }
+    for bucket in closed {
+        read_everywhere(actor, &bucket, PUBLIC);
     }
 }
 

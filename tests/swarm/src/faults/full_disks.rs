@@ -10,8 +10,8 @@ pub(super) const SIZE: u64 = 100 << 30;
 pub(super) const USUALLY_FREE: u64 = 80 << 30;
 
 /// The free space in MiB at which a node refuses blocks, then records, then the log, and at which
-/// every write fails.
-const LEVELS: [u64; 4] = [1500, 800, 100, 0];
+/// every write fails. A node that lacks the log but still works has the most to get wrong.
+const LEVELS: [u64; 6] = [1500, 800, 100, 100, 100, 0];
 
 #[derive(Default)]
 pub(crate) struct FullDisks;
@@ -24,8 +24,8 @@ impl Feature for FullDisks {
         let _outage = actor.outage(&node, Outage::Full);
         node.machine.set_space(SIZE, free << 20);
         // The others go on only if they are a majority, and the node then falls far behind.
-        let longest = if actor.swarm.shape.nodes < 3 { 12 } else { 40 };
-        actor.pause(longest / 3..=longest);
+        let longest = if actor.swarm.shape.nodes < 3 { 12 } else { 50 };
+        actor.pause(longest / 2..=longest);
         node.machine.set_space(SIZE, USUALLY_FREE);
     }
 }
