@@ -22,8 +22,8 @@ const CRATES: &[&[&str]] = &[
     &["blocks"],
     &["runtime"],
     &["server"],
-    &["store"],
-    &["platform", "schema"],
+    &["schema", "store"],
+    &["platform"],
     &["protocol"],
     &["model"],
 ];
