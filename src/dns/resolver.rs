@@ -105,6 +105,10 @@ async fn ask(server: IpAddr, query: &Message) -> Option<Message> {
         return Some(response);
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "like the datagram before, this is only for a real network"
+    )]
     let mut stream = TcpStream::connect((server, PORT)).await.ok()?;
     write_frame(&mut stream, &packet).await?;
     let frame = read_frame(&mut stream, u16::MAX).await?;

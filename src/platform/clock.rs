@@ -1,4 +1,4 @@
-//! Reads the current time and random bytes from the [host](crate::host).
+//! Reads the current time and random bytes from the [`host`].
 
 use std::time::SystemTime;
 

@@ -1,4 +1,4 @@
-//! Replaces files atomically and durably, and asks the [host](crate::host) about their disks.
+//! Replaces files atomically and durably, and asks the [`host`] about their disks.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

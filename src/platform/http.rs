@@ -1,4 +1,4 @@
-//! Builds HTTP clients whose connections come from the [host](crate::host).
+//! Builds HTTP clients whose connections come from the [`host`].
 //!
 //! 1. Every client of awc is built here, with one type of connector, so that awc is compiled once.
 //! 2. `ClientResponse::timeout` must not be used, because it computes its deadline from the

@@ -1,4 +1,4 @@
-//! Connections and listeners of the [host](crate::host): TCP sockets, or a test's pipes in memory.
+//! Connections and listeners of the [`host`]: TCP sockets, or a test's pipes in memory.
 
 use std::fmt::Debug;
 use std::io;

@@ -1,4 +1,4 @@
-//! Runs work on other threads, or in tasks of this thread if the [host](crate::host) has no others.
+//! Runs work on other threads, or in tasks of this thread if the [`host`] has no others.
 //!
 //! Blocking work only computes or touches a disk. It must never wait for a channel, the network or
 //! another task: on a host without threads, nothing else runs until it has ended.

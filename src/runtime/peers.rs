@@ -670,6 +670,7 @@ mod tests {
                     .write_all(b"HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n")
                     .await;
             };
+            #[expect(clippy::disallowed_methods, reason = "this test uses real sockets")]
             let mut target =
                 tokio::net::TcpStream::connect(target.trim_start_matches("http://")).await?;
             tokio::io::copy_bidirectional(&mut caller, &mut target)

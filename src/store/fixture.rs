@@ -149,6 +149,7 @@ impl Store {
 
 impl crate::Snapshot {
     /// Appends the whole dump to `sink`. It is read row by row, and must equal a reading at once.
+    #[expect(clippy::panic_in_result_fn, reason = "in a test a panic is the answer")]
     pub(crate) fn dump(&self, sink: &mut Vec<u8>) -> Result<(), StoreError> {
         let mut cursor = crate::DumpCursor::default();
         let mut dump = Vec::new();

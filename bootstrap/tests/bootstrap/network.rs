@@ -171,6 +171,10 @@ fn who_is_silent_for_fifteen_seconds_is_dead_and_who_renews_is_not() {
     while state(&bootstrap, &silent).as_deref() == Some("alive") && silence(start) {
         bootstrap.join(&renewing.claim());
         // This sleep only sets the polling interval. No result depends on it.
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the test waits for a real process"
+        )]
         std::thread::sleep(Duration::from_millis(250));
     }
     assert!(

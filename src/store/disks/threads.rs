@@ -61,6 +61,7 @@ pub(super) fn timeout_error() -> io::Error {
 }
 
 /// Waits for the next job. The lock is released before the job runs.
+#[expect(clippy::disallowed_methods, reason = "a thread takes its next job")]
 fn next_job(jobs: &Mutex<mpsc::Receiver<Job>>) -> Option<Job> {
     jobs.lock().recv().ok()
 }
@@ -130,6 +131,10 @@ impl Threads {
     ///
     /// This is the only place where blocking work waits for another thread of a disk. On a host
     /// without threads, the result is there at once.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a system call on a disk that hangs can be given up only from another thread"
+    )]
     pub(super) fn run_and_wait<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -3,7 +3,7 @@
 //!
 //! Each seed draws a [`Plan`]: the shape of a network, and a random subset of the table in
 //! `features.rs`. Leaving features out matters as much as putting them in, because one feature
-//! often hides the bugs of another (Groce et al., "Swarm Testing", 2012). [`run`] then sets the
+//! often hides the bugs of another (Groce et al., "Swarm Testing", 2012). [`run()`] then sets the
 //! features up, lets them all work at the same time, ends the faults, and makes the final checks.
 //!
 //! | Module | Subject |

@@ -85,6 +85,7 @@ fn completion() -> Write {
 }
 
 /// Submits a write, and returns its only persist of records, or its refusal.
+#[expect(clippy::panic_in_result_fn, reason = "in a test a panic is the answer")]
 fn submit(node: &mut Node<MemoryStore>, write: Write) -> Result<Persist, WriteError> {
     let mut out = Vec::new();
     let input = Input::Command(ClientCall(1), Command::Write(write));

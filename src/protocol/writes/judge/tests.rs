@@ -99,6 +99,7 @@ fn completion(seen: Version) -> WriteRequest {
 
 /// Judges a request at a leader that has the ordered part, and the `known` version of the upload's
 /// record. Returns the new versions by their blobs.
+#[expect(clippy::panic_in_result_fn, reason = "in a test a panic is the answer")]
 fn judge(
     request: &WriteRequest,
     known: Option<Version>,

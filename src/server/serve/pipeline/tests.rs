@@ -156,7 +156,9 @@ where
         ..Settings::default()
     };
     serve(listener, settings, app, |_, _| ()).unwrap();
-    TcpStream::connect(address).await.unwrap()
+    #[expect(clippy::disallowed_methods, reason = "these tests use real sockets")]
+    let connecting = TcpStream::connect(address);
+    connecting.await.unwrap()
 }
 
 /// Sends everything in one write, closes that side of the connection, and returns the responses
