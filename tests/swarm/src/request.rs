@@ -27,7 +27,7 @@ pub(crate) enum Sender {
 /// A request that has not been sent yet.
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
-    method: Method,
+    method: &'static str,
     /// The path and the query. Nothing in them needs percent-encoding.
     target: String,
     headers: Vec<(&'static str, String)>,
@@ -40,7 +40,7 @@ pub(crate) struct Request {
 
 impl Request {
     /// Creates a request of the root key to the HTTP API.
-    fn new(method: Method, target: &str) -> Self {
+    fn new(method: &'static str, target: &str) -> Self {
         Self {
             method,
             target: target.to_owned(),
@@ -53,19 +53,23 @@ impl Request {
     }
 
     pub(crate) fn get(target: &str) -> Self {
-        Self::new(Method::Get, target)
+        Self::new("GET", target)
     }
 
     pub(crate) fn put(target: &str) -> Self {
-        Self::new(Method::Put, target)
+        Self::new("PUT", target)
     }
 
     pub(crate) fn post(target: &str) -> Self {
-        Self::new(Method::Post, target)
+        Self::new("POST", target)
+    }
+
+    pub(crate) fn patch(target: &str) -> Self {
+        Self::new("PATCH", target)
     }
 
     pub(crate) fn delete(target: &str) -> Self {
-        Self::new(Method::Delete, target)
+        Self::new("DELETE", target)
     }
 
     /// Creates a stranger's request for a page of a site.
@@ -124,9 +128,9 @@ impl Request {
             Some(_) => headers.push(("authorization", &bearer)),
             None => {}
         }
-        let has_body = matches!(self.method, Method::Put | Method::Post);
+        let has_body = matches!(self.method, "PUT" | "POST" | "PATCH");
         let body = has_body.then_some(&*self.body);
-        try_send(self.method.to_str(), &url, &headers, body).map_err(|error| error.to_string())
+        try_send(self.method, &url, &headers, body).map_err(|error| error.to_string())
     }
 
     /// Describes it in one line, without its secrets.
@@ -148,7 +152,9 @@ impl Request {
 }
 
 /// Returns `url` with a signature of version 4, by the clock of the test.
-fn sign(method: Method, url: &str, headers: &[(&str, &str)], key: &str) -> String {
+fn sign(method: &str, url: &str, headers: &[(&str, &str)], key: &str) -> String {
+    let methods = [Method::Get, Method::Put, Method::Post, Method::Delete];
+    let method = methods.into_iter().find(|known| known.to_str() == method);
     let (address, query) = url.split_once('?').unwrap_or((url, ""));
     let mut parameters = Vec::new();
     for parameter in query.split_terminator('&') {
@@ -158,7 +164,7 @@ fn sign(method: Method, url: &str, headers: &[(&str, &str)], key: &str) -> Strin
     let (id, secret) = key.split_once(':').unwrap();
     let signed = rusty_s3::signing::sign(
         &jiff::Timestamp::try_from(wall_time()).unwrap(),
-        method,
+        method.unwrap(),
         address.parse().unwrap(),
         id,
         secret,

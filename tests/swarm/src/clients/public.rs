@@ -1,6 +1,7 @@
 //! Makes a folder of each bucket public and private again, and reads as a stranger.
 
 use crate::actor::Actor;
+use crate::exclusive::Exclusive;
 use crate::features::Feature;
 use crate::model::Freshness;
 use crate::objects::{Bucket, PUBLIC};
@@ -8,7 +9,11 @@ use crate::plan::Shape;
 use crate::request::{Request, Sender};
 
 #[derive(Default)]
-pub(crate) struct PublicBuckets;
+pub(crate) struct PublicBuckets {
+    /// Whether a client is switching buckets. A second one would reopen what the first has closed,
+    /// before a node that has missed the change is found out.
+    is_switching: Exclusive<bool>,
+}
 
 impl Feature for PublicBuckets {
     fn fits(&self, shape: &Shape) -> bool {
@@ -22,8 +27,10 @@ impl Feature for PublicBuckets {
     }
 
     fn step(&self, actor: &mut Actor) {
-        if actor.chance(30) {
+        if !self.is_switching.get() && actor.chance(50) {
+            self.is_switching.set(true);
             switch_some(actor);
+            self.is_switching.set(false);
         } else {
             let bucket = actor.bucket(|_| true);
             let folder = if actor.chance(85) { PUBLIC } else { "" };
@@ -59,9 +66,9 @@ fn switch_some(actor: &mut Actor) {
 
 fn set_public(actor: &mut Actor, bucket: &Bucket, is_public: bool) {
     let node = actor.node();
-    let verb = if is_public { "public" } else { "private" };
-    let line = format!("bucket {verb} {}/{PUBLIC}", bucket.name);
-    actor.write_by_command(&node, &bucket.is_public, is_public, &line);
+    let name = bucket.name;
+    let target = format!("/-/buckets/{name}?public={is_public}&prefix={PUBLIC}");
+    actor.write(&node, &bucket.is_public, is_public, Request::patch(&target));
 }
 
 /// Asks each node for an object, because a single one that misses a change is enough for a leak.
