@@ -4,7 +4,7 @@ use crate::actor::Actor;
 use crate::exclusive::Exclusive;
 use crate::features::Feature;
 use crate::model::Freshness;
-use crate::objects::{Bucket, PUBLIC};
+use crate::objects::{Bucket, Object, PUBLIC};
 use crate::plan::Shape;
 use crate::request::{Request, Sender};
 
@@ -34,13 +34,14 @@ impl Feature for PublicBuckets {
         } else {
             let bucket = actor.bucket(|_| true);
             let folder = if actor.chance(85) { PUBLIC } else { "" };
-            read_everywhere(actor, &bucket, folder);
+            let object = actor.object(&bucket, folder);
+            read_everywhere(actor, &bucket, &object);
         }
     }
 
     fn check(&self, actor: &mut Actor) {
         for bucket in actor.buckets(|_| true) {
-            read_everywhere(actor, &bucket, PUBLIC);
+            read_folder_everywhere(actor, &bucket);
         }
     }
 }
@@ -60,7 +61,7 @@ fn switch_some(actor: &mut Actor) {
         actor.await_gossip();
     }
     for bucket in closed {
-        read_everywhere(actor, &bucket, PUBLIC);
+        read_folder_everywhere(actor, &bucket);
     }
 }
 
@@ -71,21 +72,26 @@ fn set_public(actor: &mut Actor, bucket: &Bucket, is_public: bool) {
     actor.write(&node, &bucket.is_public, is_public, Request::patch(&target));
 }
 
+fn read_folder_everywhere(actor: &Actor, bucket: &Bucket) {
+    for object in bucket.folder(PUBLIC) {
+        read_everywhere(actor, bucket, &object);
+    }
+}
+
 /// Asks each node for an object, because a single one that misses a change is enough for a leak.
-fn read_everywhere(actor: &mut Actor, bucket: &Bucket, folder: &str) {
-    let object = actor.object(bucket, folder);
+fn read_everywhere(actor: &Actor, bucket: &Bucket, object: &Object) {
     for node in actor.swarm.nodes.get() {
         let owner = if node.is_guest { "/~founder" } else { "" };
         let request = Request::get(&format!("{owner}{}", object.path()));
         let reply = actor.send(&node, &request.by(Sender::Stranger).about(object.path()));
         if reply.is_success() {
             actor.expect(&bucket.is_public, &reply, Freshness::Access, |is| *is);
-            actor.judge_download(&object, &reply, Freshness::Local);
+            actor.judge_download(object, &reply, Freshness::Local);
         } else if !reply.is_failure() && !object.is_private {
             // A stranger cannot distinguish a missing object from a private one.
             let possible = actor.possible(&bucket.is_public, reply.span, Freshness::Local);
             if !possible.contains(&false) {
-                actor.observe(&object, &reply, Freshness::Local, |body| body.is_none());
+                actor.observe(object, &reply, Freshness::Local, |body| body.is_none());
             }
         }
     }
