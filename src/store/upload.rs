@@ -256,7 +256,12 @@ impl Upload {
             return appender.append(buffer).await;
         }
         let observer = self.observer.clone();
-        self.appender = Some(Appender::start(&self.shared, length as u64, buffer, observer));
+        self.appender = Some(Appender::start(
+            &self.shared,
+            length as u64,
+            buffer,
+            observer,
+        ));
         Ok(())
     }
 

@@ -36,7 +36,13 @@ fn assert_cheap(fixture: &Fixture, bytes: &[u8]) {
     assert!((1..=20).contains(&writes.len()), "{}", writes.len());
     assert!(writes.iter().all(|inode| *inode == file.ino()));
     assert_eq!(tree::size_in_file(file.len()), Some(SIZE as u64));
-    assert!(fixture.after_a_crash().bytes(ContentHash::of(bytes)).as_deref() == Some(bytes));
+    assert!(
+        fixture
+            .after_a_crash()
+            .bytes(ContentHash::of(bytes))
+            .as_deref()
+            == Some(bytes)
+    );
 }
 
 #[tokio::test]
