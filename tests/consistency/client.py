@@ -12,9 +12,9 @@ BUCKET = "checked"
 
 
 class Client(Connection):
-    def __init__(self, authority, timeout, key=(KEY, SECRET), clock=time.time):
+    def __init__(self, authority, timeout, key=(KEY, SECRET)):
         super().__init__(authority, timeout)
-        self.key, self._clock = key, clock
+        self.key = key
 
     def native(self, method, path, body=None):
         """Sends a request to the native API."""
@@ -22,7 +22,7 @@ class Client(Connection):
 
     def s3(self, method, key="", body=None, headers=(), query=(), streams=False, bucket=BUCKET):
         """Sends a request for a key of the bucket, with a signature of version 4."""
-        path, date = f"/{bucket}/{key}".rstrip("/"), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self._clock()))
+        path, date = f"/{bucket}/{key}".rstrip("/"), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         query = urlencode(sorted(dict(query).items()), quote_via=quote)
         headers = {"host": self.authority, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": date, **dict(headers)}
         names, scope = ";".join(sorted(headers)), f"{date[:8]}/us-east-1/s3/aws4_request"

@@ -8,6 +8,10 @@
     reason = "a test reads its seed from the environment"
 )]
 
+mod clocks;
+mod events;
+mod s3;
+
 use gossip_cdn_world::{Program, World};
 
 /// Moves the test into virtual time, until the result is dropped. The variable `WORLD_SEED` gives
