@@ -1,9 +1,9 @@
-"""Loses files for good, and checks that the operator learns of it within a minute.
+"""Loses files for good, and checks that the alert fires within a minute in a real Prometheus.
 
 First, two of five nodes are destroyed with copies=2, and forgotten. Then the block folder of a single node is removed
-while the node is stopped. In both cases `doctor` must exit with 1 at every node, `ls --lost` must name exactly the keys
-whose GET fails, and the alert must fire in a real Prometheus. That runs with the configuration and the rules in
-deploy/, and must also accept every query of the dashboard. Needs the program `prometheus`.
+while the node is stopped. Prometheus runs with the configuration and the rules in deploy/, and must also accept every
+query of the dashboard. Needs the program `prometheus`. tests/swarm/tests/scenarios/loss.rs checks what the nodes
+themselves report.
 """
 
 import json
@@ -12,12 +12,11 @@ import re
 import shutil
 import signal
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlencode
 
-from client import BUCKET, Client
+from client import Client
 from cluster import Cluster, argument_parser, wait_until
 from harness import expect, now
 from network import Network
@@ -70,8 +69,6 @@ def fill(cluster):
     safe = f'gossip_cdn_files{{state="replicated"}} == {len(OBJECTS)}'
     wait_until("Prometheus has scraped every node", lambda: len(query(safe) or []) == len(cluster.nodes))
     expect(not firing(), f"alerts fire in a healthy network: {firing()}")
-    for node in cluster.nodes:
-        node.output("doctor")
 
 
 def check_dashboard():
@@ -81,42 +78,13 @@ def check_dashboard():
         query(target["expr"].replace("$job", "gossip-cdn").replace("$instance", ".*").replace("$__rate_interval", "1m"))
 
 
-def failing_keys(node):
-    def fails(key):
-        answer = node.client(timeout=120).s3("GET", key)
-        expect(answer.status != 200 or answer.body == OBJECTS[key], f"node {node.number} sent wrong bytes for {key}")
-        return answer.status != 200
-
-    with ThreadPoolExecutor(8) as pool:
-        return {key for key, has_failed in zip(OBJECTS, pool.map(fails, OBJECTS)) if has_failed}
-
-
-def check_loss(nodes, since):
-    """No object is read until the end, because a failed read could tell a node what it should find out by itself."""
-
-    def wait(what, probe):
-        result = wait_until(what, probe)
-        print(f"  after {now() - since:4.1f} s: {what}")
-        expect(now() - since <= LIMIT, f"that took more than {LIMIT} s")
-        return result
-
-    def lost_keys(node):
-        return set(re.findall(f" {BUCKET}/(\\S+)$", node.output("ls", "--lost"), re.MULTILINE))
-
-    def reports_loss(node):
-        ended = node.command("doctor")
-        return ended.returncode == 1 and "lost" in ended.stdout.splitlines()[0]
-
-    wait("doctor reports lost files and exits with 1 at every node", lambda: all(map(reports_loss, nodes)))
-    listed = wait("ls --lost has answered at every node", lambda: [lost_keys(node) for node in nodes])
-    wait(f"{ALERT} fires", lambda: ALERT in firing())
+def check_alert(node, since):
+    wait_until(f"{ALERT} fires", lambda: ALERT in firing())
+    print(f"  after {now() - since:.1f} s, these alerts fire: {', '.join(firing())}")
+    expect(now() - since <= LIMIT, f"that took more than {LIMIT} s")
     counted = int(query('max(gossip_cdn_files{state="lost"})')[0]["value"][1])
-    for node, named in zip(nodes, listed):
-        failing = failing_keys(node)
-        expect(named == failing, f"node {node.number} lists {named - failing} too many, and omits {failing - named}")
-        expect(counted == len(failing), f"Prometheus counts {counted} lost files, but {len(failing)} cannot be read")
-    print(f"  every node names exactly the {counted} of {len(OBJECTS)} keys whose GET fails")
-    print(f"  firing: {', '.join(firing())}")
+    listed = len(node.output("ls", "--lost").splitlines())
+    expect(counted == listed, f"Prometheus counts {counted} lost files, but the node lists {listed}")
 
 
 def destroy_two_of_five(cluster):
@@ -127,7 +95,7 @@ def destroy_two_of_five(cluster):
     wait_until("the destroyed nodes are declared dead", lambda: all(survivors[0].state_of(id) == "dead" for id in ids))
     since = now()
     survivors[0].output("forget", *ids, "--yes")
-    check_loss(survivors, since)
+    check_alert(survivors[0], since)
 
 
 def remove_block_folder(cluster):
@@ -136,7 +104,7 @@ def remove_block_folder(cluster):
     shutil.rmtree(node.data / "blocks")
     since = now()
     node.start()
-    check_loss([node], since)
+    check_alert(node, since)
 
 
 def main():

@@ -1,5 +1,5 @@
-//! Tests nodes that have the network secret and a list of peers. `tests/consistency/peers.py` has
-//! the longer cases.
+//! Tests nodes that have the network secret and a list of peers. The longer cases are in
+//! `tests/swarm/tests/scenarios/peers.rs`.
 
 use std::fs;
 

@@ -83,6 +83,11 @@ impl Machine {
         self.network.set_delay(self.id, other.id, delay);
     }
 
+    /// Returns how many bytes its processes have read from the network so far.
+    pub fn received_bytes(&self) -> usize {
+        self.network.received_bytes(self.id)
+    }
+
     /// Sets the wall clock `millis` ahead of the true time, or behind it if that is negative.
     pub fn set_clock_offset(&self, millis: i64) {
         self.faults.lock().clock_offset = millis;

@@ -44,7 +44,8 @@ pub(crate) struct Network(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    machines: usize,
+    /// How many bytes each machine has read, by its id.
+    received_bytes: Vec<usize>,
     /// By the lower and the higher id. Links that have never had a fault are absent.
     links: BTreeMap<[MachineId; 2], Link>,
     listeners: BTreeMap<SocketAddr, Weak<Backlog>>,
@@ -61,7 +62,7 @@ fn pair(one: MachineId, other: MachineId) -> [MachineId; 2] {
 impl Network {
     pub(crate) fn new(seed: u64) -> Self {
         Self(Mutex::new(State {
-            machines: 0,
+            received_bytes: Vec::new(),
             links: BTreeMap::new(),
             listeners: BTreeMap::new(),
             connections: Vec::new(),
@@ -73,8 +74,16 @@ impl Network {
 
     pub(crate) fn add_machine(&self) -> MachineId {
         let mut state = self.0.lock();
-        state.machines += 1;
-        MachineId(state.machines - 1)
+        state.received_bytes.push(0);
+        MachineId(state.received_bytes.len() - 1)
+    }
+
+    pub(crate) fn count_received(&self, machine: MachineId, bytes: usize) {
+        self.0.lock().received_bytes[machine.0] += bytes;
+    }
+
+    pub(crate) fn received_bytes(&self, machine: MachineId) -> usize {
+        self.0.lock().received_bytes[machine.0]
     }
 
     pub(crate) fn link(&self, one: MachineId, other: MachineId) -> Link {

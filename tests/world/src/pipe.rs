@@ -380,9 +380,13 @@ impl AsyncRead for End {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let connection = &self.0.connection;
+        let machine = connection.endpoints[self.0.index].machine;
         self.0.with(|view| {
-            let peeked = view.poll_peek(context, buffer);
-            peeked.map_ok(|count| view.other.consume(count))
+            view.poll_peek(context, buffer).map_ok(|count| {
+                view.other.consume(count);
+                connection.network.count_received(machine, count);
+            })
         })
     }
 }

@@ -9,8 +9,13 @@
 )]
 
 mod clocks;
+mod doctor;
+mod equal_nodes;
 mod events;
+mod loss;
+mod peers;
 mod s3;
+mod steady_client;
 
 use gossip_cdn_world::{Program, World};
 
