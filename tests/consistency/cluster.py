@@ -202,7 +202,7 @@ class Cluster:
         """Removes the whole copies of all blocks that have shards. Call it after `await_repair`."""
         coded = {block for node in self.nodes for block, shard in node.pieces() if shard}
         for node in self.running():
-            if files := [file for file in node.data.glob("blocks/*/*") if file.stem in coded]:
+            if files := [file for file in node.data.glob("blocks/*/*") if file.name in coded]:
                 node.stop(signal.SIGTERM)
                 for file in files:
                     file.unlink()

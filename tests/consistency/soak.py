@@ -18,7 +18,7 @@ from cluster import Cluster, argument_parser, wait_until
 from faults import Faults
 from harness import expect, now
 from network import Network
-from rot import PLACES, flip, random_bit
+from rot import PLACES, flip, random_bit, tree_bits
 from visitors import Visitors
 
 KINDS = "kill", "partition", "link", "clock", "rot"
@@ -43,8 +43,8 @@ class SoakFaults(Faults):
         for place in "database", "file", "file", "file", "tree", "cache":
             # The node may have no such file, or remove it meanwhile.
             with suppress(IndexError, FileNotFoundError):
-                file = self.chance.choice(list(victim.data.glob(PLACES[place])))
-                flip(file, random_bit(file))
+                file = self.chance.choice([file for file in victim.data.glob(PLACES[place]) if place != "tree" or tree_bits(file)])
+                flip(file, self.chance.choice(tree_bits(file)) if place == "tree" else random_bit(file))
         yield [victim]
         victim.command("data", "scrub")
         self.acted["rot"] += victim.status()["damage"] != before
