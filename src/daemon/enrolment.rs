@@ -49,12 +49,16 @@ struct Opening<'a> {
 
 /// Opens the store in the data folder `dir`. If its database is damaged, tries to set it aside and
 /// join again as a new node. While the node waits for its peers, it answers on `listener`.
+///
+/// Puts the store into `opened` as soon as it is open, so that the caller can ask it for the cause
+/// of a later error.
 pub(super) async fn open(
     config: &NodeConfig,
     dir: &Path,
     state_file: &StateFile,
     listener: &Listener,
     announcer: &mut Announcer,
+    opened: &mut Option<Store>,
 ) -> Result<(Store, Writer), StartError> {
     if !dir.exists() {
         // This is logged because the cause may be a disk that is not mounted.
@@ -81,6 +85,7 @@ pub(super) async fn open(
         }
         result => result?,
     };
+    *opened = Some(store.clone());
 
     check_credentials(config, &store.identity())?;
     disks::attach(config, &store).await?;

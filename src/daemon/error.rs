@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddrV4;
 
 use gossip_cdn_protocol::StoreError;
-use gossip_cdn_store::{DiskError, OpenError};
+use gossip_cdn_store::{DiskError, OpenError, Store};
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -18,9 +18,13 @@ pub enum StartError {
     /// The data folder cannot be used.
     #[error(transparent)]
     Store(#[from] OpenError),
-    /// The data folder was opened, but what is in it cannot be read.
-    #[error("--data: {0}")]
+    /// The data folder was opened, but what is in it cannot be read. The start replaces this error
+    /// by its cause before it returns.
+    #[error("{0}")]
     Unreadable(StoreError),
+    /// The disk has failed the import from a damaged database that was set aside.
+    #[error("--data: {0}")]
+    Import(StoreError),
     /// A further disk, or the list of them, cannot be used.
     #[error(transparent)]
     Disks(#[from] DiskError),
@@ -42,6 +46,19 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// Returns the cause of an error that a start has met after it had opened `store`.
+    ///
+    /// Any step of a start may be the first to read a damaged page of the database, or to meet a
+    /// failing disk. Whatever error that step makes of it, the operator gets the same message and
+    /// exit code as if the opening had found it.
+    pub(crate) fn with_cause_in(self, store: &Store) -> Self {
+        if matches!(self, Self::Unreadable(_)) || store.has_database_fault() {
+            Self::Store(store.open_error(self.to_string()))
+        } else {
+            self
+        }
+    }
+
     /// Returns whether the error may be temporary, so that the same start may succeed later: when
     /// the disk has room or can be read again, or the network is up.
     pub fn may_pass(&self) -> bool {
@@ -51,9 +68,11 @@ impl StartError {
             Self::Store(error) => matches!(error, OpenError::Disk { .. }),
             Self::Disks(error) => error.may_pass(),
             Self::Lan(_, error) => error.kind() != ErrorKind::Unsupported,
-            Self::System(_) | Self::Unreadable(_) => true,
+            // Invalid data is the content of a damaged file, which the next start would read again.
+            Self::System(error) => error.kind() != ErrorKind::InvalidData,
+            Self::Import(_) => true,
             Self::Bootstrap(error) => error.may_pass(),
-            Self::Ports(_) | Self::Config(_) => false,
+            Self::Ports(_) | Self::Config(_) | Self::Unreadable(_) => false,
         }
     }
 }

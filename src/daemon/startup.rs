@@ -24,6 +24,7 @@ use gossip_cdn_server::serve;
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::LinkAliases;
+use gossip_cdn_store::Store;
 use tokio_util::task::TaskTracker;
 
 use self::backend::Backend;
@@ -40,6 +41,20 @@ pub(crate) async fn start(
     config: NodeConfig,
     announcer: &mut Announcer,
 ) -> Result<RunningNode, StartError> {
+    let mut opened = None;
+    let result = Box::pin(run_steps(config, announcer, &mut opened)).await;
+    match opened {
+        Some(store) => result.map_err(|error| error.with_cause_in(&store)),
+        None => result,
+    }
+}
+
+/// Runs the steps of a start. Puts the store into `opened` as soon as it is open.
+async fn run_steps(
+    config: NodeConfig,
+    announcer: &mut Announcer,
+    opened: &mut Option<Store>,
+) -> Result<RunningNode, StartError> {
     let open_files = open_files::raise();
     let certificate = open_certificate(&config)?;
     let listener = serve::listen(config.listen.unwrap_or(LISTEN)).map_err(StartError::Listen)?;
@@ -50,7 +65,7 @@ pub(crate) async fn start(
 
     let dir = config.folder(port);
     let state_file = StateFile::at_start(&dir)?;
-    let opening = sockets::open_with_store(&config, listener, &dir, &state_file, announcer);
+    let opening = sockets::open_with_store(&config, listener, &dir, &state_file, announcer, opened);
     let (store, writer, sockets) = Box::pin(opening).await?;
     let address = sockets.listener.local_addr()?;
 

@@ -80,7 +80,7 @@ pub(crate) fn spawn_writer(
 /// built, with a receiver that resolves when it has ended.
 pub(crate) async fn spawn_driver(
     event_loop: &EventLoop,
-    build: impl FnOnce() -> Result<Driver, StoreError> + Send + 'static,
+    build: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
     guard: HealthGuard,
 ) -> Result<oneshot::Receiver<()>, StartError> {
     let (send_built, built) = oneshot::channel();
@@ -104,7 +104,7 @@ pub(crate) async fn spawn_driver(
     event_loop.spawn(run);
 
     if let Ok(Err(error)) = built.await {
-        return Err(StartError::Unreadable(error));
+        return Err(error);
     }
     Ok(ended)
 }

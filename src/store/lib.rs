@@ -449,6 +449,24 @@ impl Store {
         self.shared.database.health.degraded()
     }
 
+    /// Returns whether the disk has failed an operation on the database, or a page of it has failed
+    /// its checksum and was not examined since.
+    pub fn has_database_fault(&self) -> bool {
+        let health = &self.shared.database.health;
+        health.has_disk_error() || health.has_mismatch()
+    }
+
+    /// Returns the error that [`Self::open`] would have returned if it had met this failure of the
+    /// database itself. That error says whether the disk or the content is to blame.
+    pub fn open_error(&self, reason: String) -> OpenError {
+        let dir = self.shared.folder.dir.clone();
+        if self.shared.database.health.has_disk_error() {
+            OpenError::Disk { dir, reason }
+        } else {
+            OpenError::Database { dir, reason }
+        }
+    }
+
     /// Watches [`Self::degraded`].
     pub fn watch_degraded(&self) -> watch::Receiver<Option<Degraded>> {
         self.shared.database.health.watch()

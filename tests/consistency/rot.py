@@ -13,7 +13,6 @@ import http.server
 import itertools
 import os
 import random
-import re
 import signal
 import threading
 import time
@@ -178,7 +177,7 @@ class Run:
         try:
             self.victim.start()
         except Failure as failure:
-            expect(self.victim.process.wait() == 2 and re.search("cannot open the database|does not match its checksum$", str(failure)), failure)
+            expect(self.victim.process.wait() == 2 and "cannot open the database" in str(failure), failure)
             self.tally["starts refused"] += 1
             self.start_with_bits_back()
 

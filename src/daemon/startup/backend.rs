@@ -55,7 +55,7 @@ impl Backend {
         // writer, and must precede the start of the protocol core.
         Box::pin(store.import_set_aside())
             .await
-            .map_err(StartError::Unreadable)?;
+            .map_err(StartError::Import)?;
 
         let (driver, inbox) = driver::channel(store.clone());
         let (transfers, transfer_worker) = Transfers::new(
@@ -185,11 +185,8 @@ fn build_driver(
     transfers: Transfers,
     lan: Option<Lan>,
     inbox: Inbox,
-) -> Result<Driver, StoreError> {
-    let lan = lan
-        .map(Lan::start)
-        .transpose()
-        .map_err(|error| StoreError(format!("cannot use the local network: {error}")))?;
+) -> Result<Driver, StartError> {
+    let lan = lan.map(Lan::start).transpose()?;
     let peers = Peers::new(&own_key(&store), inbox.routes());
 
     let clock = Clock::new();
@@ -204,7 +201,7 @@ fn build_driver(
         }
         build_core(config, &core_store, clock)
     });
-    Driver::new(inbox, build, clock, store, peers, transfers, lan)
+    Driver::new(inbox, build, clock, store, peers, transfers, lan).map_err(StartError::Unreadable)
 }
 
 /// Builds a protocol core from the current content of the store. The driver calls this at its

@@ -46,7 +46,8 @@ impl Sockets {
     }
 }
 
-/// Opens the store in the data folder `dir`, and the node's sockets.
+/// Opens the store in the data folder `dir`, and the node's sockets. Puts the store into `opened`
+/// as soon as it is open.
 ///
 /// Does not return if the node has stopped serving because of an older network with its secret.
 pub(super) async fn open_with_store(
@@ -55,14 +56,22 @@ pub(super) async fn open_with_store(
     dir: &Path,
     state_file: &StateFile,
     announcer: &mut Announcer,
+    opened: &mut Option<Store>,
 ) -> Result<(Store, Writer, Sockets), StartError> {
     let has_peers = !config.peers.is_empty();
 
     // Where possible the sockets come first, so that a failed start creates no folder.
     if Store::is_new(dir) && !has_peers {
         let sockets = Sockets::open(config, listener, None).await?;
-        let (store, writer) =
-            enrolment::open(config, dir, state_file, &sockets.listener, announcer).await?;
+        let (store, writer) = enrolment::open(
+            config,
+            dir,
+            state_file,
+            &sockets.listener,
+            announcer,
+            opened,
+        )
+        .await?;
         return Ok((store, writer, sockets));
     }
 
@@ -72,7 +81,8 @@ pub(super) async fn open_with_store(
         let contacts = Contacts::gather(config, None)?;
         listener = contacts.make_reachable(config, listener).await?;
     }
-    let (store, writer) = enrolment::open(config, dir, state_file, &listener, announcer).await?;
+    let (store, writer) =
+        enrolment::open(config, dir, state_file, &listener, announcer, opened).await?;
 
     let identity = store.identity();
     if let Some(meeting) = state_file.meeting()

@@ -97,7 +97,12 @@ impl Health {
     /// Returns whether the disk may have caused that error. redb can report a page that it could
     /// not read as corrupt.
     pub(crate) fn blames_disk_for(&self, error: &Error) -> bool {
-        is_disk_error(error) || self.has_disk_error.load(Ordering::Relaxed)
+        is_disk_error(error) || self.has_disk_error()
+    }
+
+    /// Returns whether the operating system has failed an operation on the database.
+    pub(crate) fn has_disk_error(&self) -> bool {
+        self.has_disk_error.load(Ordering::Relaxed)
     }
 
     /// Marks the store as degraded (read-only), and logs why. Does nothing if it is degraded

@@ -301,6 +301,36 @@ fn a_damaged_index_of_keys_is_rebuilt_at_the_start() {
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("rebuilt"));
 }
 
+/// The opening of the store reads only the first page of each table. The protocol core, which
+/// starts later, reads the last message.
+#[test]
+fn damage_that_is_found_late_in_a_start_exits_with_2_and_names_the_remedy() {
+    let _world = virtual_time();
+    let mut network = Network::voting(1);
+    let node = &mut network.nodes[0];
+    let messages = Vec::from_iter((0..20).map(|number| format!("<{number:02}>").repeat(250)));
+    for message in &messages {
+        let text = [("content-type", "text/plain")];
+        let answer = node.post_with("/-/messages?channel=causal", &text, message.as_bytes());
+        assert_eq!(answer.status / 100, 2, "{}", answer.text());
+    }
+    eventually("all are delivered", || {
+        node.status()["history"]["messages"] == 20
+    });
+    assert!(node.server.terminate().success());
+    flip_in_database(node, messages[19].as_bytes(), 2);
+
+    let mut command = node_command();
+    command.args(["node", "--listen", "127.0.0.1:0", "--data"]);
+    let output = output_of(command.arg(&node.data), &[]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    let last_line = said.lines().last().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{said}");
+    assert!(last_line.contains("does not match its checksum"), "{said}");
+    assert!(last_line.contains("cannot open the database"), "{said}");
+    assert!(last_line.contains("gossip-cdn restore"), "{said}");
+}
+
 /// Runs the command line's `scrub` at a node. Returns its exit code and its output.
 fn scrub(node: &Node) -> (Option<i32>, serde_json::Value) {
     let output = output_of(
