@@ -216,7 +216,7 @@ tables! {
     /// shards of its code: see [`super::shards`].
     40 SHARD_FILES: &[u8; 32] => (&[u8; 32], &[u8]), "shard_files_v1";
     /// The batches of bucket events that wait for their delivery: see [`events`].
-    41 EVENTS: &[u8] => (), "events_v1";
+    41 EVENTS: &[u8] => (), "events_v2";
     /// The tombstones that a floor may remove, by their log, their stamp and their GUID.
     42 COLLECTABLE: &[u8; 40] => (), "collectable_v1";
     /// The objects that a catch-up has dropped, by record key, with the time: see [`dropped`].

@@ -309,6 +309,7 @@ mod tests {
             others: [None; 2],
             descent: None,
             began_empty: false,
+            time: WallTime(0),
         };
         drop(
             store

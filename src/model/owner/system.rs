@@ -16,6 +16,7 @@ use crate::owner::access_log::AccessLog;
 use crate::owner::dns::DomainSettings;
 use crate::owner::hosts::ApiHosts;
 use crate::record::Record;
+use crate::time::WallTime;
 
 /// The content of a system record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -79,8 +80,9 @@ pub struct Webhook {
 pub struct EventBatch {
     /// The name of the webhook.
     pub webhook: String,
-    /// The timeline of the log, and the slot. Batches are delivered in this order.
-    pub position: (u16, u64),
+    /// The time at which the log was founded, and the slot. Batches are delivered in this order.
+    /// The slots begin again in each log, as after a restore or a recovery.
+    pub position: (WallTime, u64),
     /// A random name. A recovery may keep two proposals for one slot.
     pub id: Uuid,
     /// At least one event.
@@ -152,10 +154,10 @@ impl EventBatch {
         }
     }
 
-    /// Returns S3's `sequencer` of the event at `index`: hexadecimal digits that are greater for
+    /// Returns S3's `sequencer` of the event at `index`: 36 hexadecimal digits that are greater for
     /// each later write.
     pub fn sequencer(&self, index: usize) -> String {
-        let (timeline, slot) = self.position;
-        format!("{timeline:04X}{slot:016X}{index:04X}")
+        let (WallTime(founded), slot) = self.position;
+        format!("{founded:016X}{slot:016X}{index:04X}")
     }
 }

@@ -39,6 +39,9 @@ pub struct Founding {
     /// Whether the founder had no records, so that the log contains everything that was written.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub began_empty: bool,
+    /// When the log was founded, by its founder's clock, but later than each log that the founder
+    /// knew it to replace. It is zero for [`Self::of_network`], which replaces no log.
+    pub time: WallTime,
 }
 
 impl Founding {
@@ -53,6 +56,7 @@ impl Founding {
             others: [voters.get(1).copied(), voters.get(2).copied()],
             descent: None,
             began_empty: true,
+            time: WallTime(0),
         })
     }
 

@@ -88,6 +88,7 @@ mod tests {
             others: [None; 2],
             descent: None,
             began_empty: true,
+            time: crate::model::time::WallTime(0),
         }
     }
 

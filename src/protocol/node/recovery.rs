@@ -602,14 +602,17 @@ impl<S: Store> Node<S> {
         let entries = undecided_versions(&survivors, &self.records)?;
         self.merge_records(now, self.id(), entries, Via::CatchUp, Belief::Doubted, out)?;
 
-        let next_timeline = survivors
+        let replaced: Vec<Founding> = survivors
             .values()
             .filter_map(|survivor| survivor.founding)
+            .collect();
+        let next_timeline = replaced
+            .iter()
             .map(|founding| founding.timeline().saturating_add(1))
             .max();
         let descent = ancestor.zip(next_timeline);
         self.with_log(now, out, |replica, world, out| {
-            replica.found_replacement_log(world, descent, &voters, out)
+            replica.found_replacement_log(world, descent, &replaced, &voters, out)
         });
         Ok(())
     }
@@ -625,7 +628,7 @@ impl<S: Store> Node<S> {
         let is_log_needed = self.writes.has_clients() || self.log.pending().next().is_some();
         if is_log_needed && now.instant >= self.started + DISCOVERY_WAIT {
             self.with_log(now, out, |replica, world, out| {
-                replica.found_replacement_log(world, None, &[], out)
+                replica.found_replacement_log(world, None, &[], &[], out)
             });
         }
     }

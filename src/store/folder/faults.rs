@@ -248,6 +248,7 @@ mod tests {
                         others: [None; 2],
                         descent: None,
                         began_empty: false,
+                        time: WallTime(0),
                     }),
                 );
                 // This is too long for the journal, so the tables take everything at once.

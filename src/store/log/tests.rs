@@ -30,6 +30,7 @@ fn founding(n: u8) -> Founding {
         others: [None; 2],
         descent: None,
         began_empty: false,
+        time: WallTime(0),
     }
 }
 

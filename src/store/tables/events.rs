@@ -1,7 +1,7 @@
 //! Indexes the batches of bucket events in the order of their delivery.
 //!
 //! ```text
-//! key    owner (4), the name of the webhook, a zero byte, timeline (2), slot (8), GUID (16)
+//! key    owner (4), the name of the webhook, a zero byte, time of founding (8), slot (8), GUID (16)
 //! ```
 
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -18,9 +18,9 @@ const OWNER_LENGTH: usize = 4;
 /// waits for delivery.
 pub(crate) fn index_key(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
     let batch = EventBatch::of(record)?;
-    let (timeline, slot) = batch.position;
+    let (founded, slot) = batch.position;
     let mut key = queue_start(blob.owner()?, &batch.webhook);
-    key.extend_from_slice(&timeline.to_be_bytes());
+    key.extend_from_slice(&founded.0.to_be_bytes());
     key.extend_from_slice(&slot.to_be_bytes());
     key.extend_from_slice(blob.0.as_bytes());
     Some(key)

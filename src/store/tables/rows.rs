@@ -458,6 +458,7 @@ mod tests {
             others: [None; 2],
             descent: None,
             began_empty: true,
+            time: gossip_cdn_protocol::WallTime(0),
         };
         let log = vec![LogChange::Join(founding), LogChange::Skip(7)];
         fixture

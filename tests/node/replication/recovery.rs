@@ -4,6 +4,7 @@
 use gossip_cdn_cluster::{Answer, Network, Node, alive, eventually, noise};
 
 use crate::access::closed::{join, run as printed};
+use crate::cache::origin::Origin;
 use crate::commands::cli::{at, run};
 use crate::virtual_time;
 

@@ -30,7 +30,7 @@ use crate::log::message::{Channel, Frontier, Message, MessageId};
 use crate::log::rpc::Head;
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
-use crate::model::time::Instant;
+use crate::model::time::{Instant, WallTime};
 use crate::planted::{Bug, is_planted};
 
 /// The maximum number of nodes that vote in a new log besides its founder.
@@ -118,6 +118,7 @@ impl Replica {
             others: [co_founders.first().copied(), co_founders.get(1).copied()],
             descent: None,
             began_empty: has_no_records,
+            time: world.now.wall,
         };
         self.join(founding, out);
         true
@@ -127,14 +128,22 @@ impl Replica {
     /// given `voters` vote in it besides this node.
     ///
     /// With a `descent` ([`Founding::descent`]), the new log is a later timeline of the old one,
-    /// and the other nodes switch to it by themselves.
+    /// and the other nodes switch to it by themselves. `replaced` has the logs that other survivors
+    /// belong to.
     pub fn found_replacement_log(
         &mut self,
         world: &mut World<'_>,
         descent: Option<(Uuid, u16)>,
+        replaced: &[Founding],
         voters: &[NodeId],
         out: &mut Vec<Effect>,
     ) {
+        // Bucket events are ordered by this time, so it must rise even if a clock is wrong.
+        let mut time = world.now.wall;
+        for log in replaced.iter().chain(&self.founding) {
+            time = time.max(WallTime(log.time.0.saturating_add(1)));
+        }
+
         let mut co_founders = voters.iter().copied().take(self.wanted_co_founders());
         let founding = Founding {
             id: new_log_id(world),
@@ -142,6 +151,7 @@ impl Replica {
             others: [co_founders.next(), co_founders.next()],
             descent,
             began_empty: false,
+            time,
         };
         self.adopt(founding, out);
     }

@@ -118,14 +118,14 @@ impl Judge {
         &mut self,
         cx: &mut Context<'_, impl Store>,
     ) -> Option<Vec<Outcome>> {
-        let timeline = self.log.timeline().unwrap_or_default();
+        let founded = cx.log.founding()?.time;
         let slot = cx.log.decided() + 1;
 
         let mut outcomes = Vec::new();
         for ((owner, webhook), events) in std::mem::take(&mut self.events.by_webhook) {
             let batch = EventBatch {
                 webhook,
-                position: (timeline, slot),
+                position: (founded, slot),
                 id: Uuid::from_bytes(cx.rng.random()),
                 events,
             };

@@ -549,7 +549,7 @@ impl World {
         }
         let mut latest = BTreeMap::new();
         for (
-            timeline,
+            founded,
             BucketEvent {
                 bucket,
                 key,
@@ -572,7 +572,7 @@ impl World {
                 version.is_some_and(was_written) || clients.versions.iter().any(may_be_collected),
                 || format!("at n{host} an event of {key} lacks its write"),
             );
-            let is_in_order = latest.insert((timeline, key), version) < Some(version);
+            let is_in_order = latest.insert((founded, key), version) < Some(version);
             self.checker.require(is_in_order, || {
                 format!("at n{host} the events of {key} are out of order")
             });

@@ -62,6 +62,7 @@ fn founding() -> Founding {
         others: [None; 2],
         descent: None,
         began_empty: true,
+        time: WallTime(0),
     }
 }
 
