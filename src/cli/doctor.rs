@@ -243,6 +243,7 @@ fn inspect_storage(
     }
     findings.extend(storage::check_damaged_records(status));
     findings.extend(storage::check_dropped_objects(status));
+    findings.extend(storage::check_returned_objects(status));
     findings.extend(storage::check_corrected_bits(&status.damage));
     findings.extend(storage::check_rebuilt_indexes(&status.damage));
     if let Some(placement) = placement {

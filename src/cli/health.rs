@@ -2,6 +2,7 @@
 //! `forget`, `recover` and `salvage`.
 
 pub(crate) mod recover;
+pub(crate) mod returned;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub(crate) mod time;

@@ -319,6 +319,13 @@ pub enum DataCommand {
     /// live node.
     #[command(after_help = "Example: gossip-cdn data recover --node http://127.0.0.1:7702 --yes")]
     Recover(recover::RecoverArgs),
+    /// List the deleted files that a recovery has brought back
+    ///
+    /// Only a node that had applied their deletes, and has come back after the recovery, knows
+    /// them. `gossip-cdn doctor` at that node reports them until they are deleted, overwritten or
+    /// kept.
+    #[command(after_help = "Example: gossip-cdn data returned --node http://127.0.0.1:7702")]
+    Returned(health::returned::ReturnedArgs),
     /// Confirm that the time is right, so that files expire and locks end again
     ///
     /// A node doubts the time after a clock has jumped, or after clocks have disagreed;
@@ -417,6 +424,7 @@ async fn run_data(screen: &Screen, command: DataCommand) -> Outcome {
         DataCommand::Scrub(arguments) => scrub::run(screen, arguments).await,
         DataCommand::Salvage(arguments) => salvage::run(screen, arguments).await,
         DataCommand::Recover(arguments) => recover::run(screen, arguments).await,
+        DataCommand::Returned(arguments) => health::returned::run(screen, arguments).await,
         DataCommand::ConfirmTime(arguments) => health::time::confirm(screen, arguments).await,
     }
 }

@@ -244,6 +244,8 @@ fn mount_operations(routes: &mut Routes<'_>) {
     routes.add(salvage::salvage);
     routes.add(salvage::list_dropped);
     routes.add(recovery::recover);
+    routes.add(recovery::list_returned);
+    routes.add(recovery::keep_returned);
     routes.add(admin::time::confirm_time);
     routes.add(backup::backup);
     routes.add(events::events);

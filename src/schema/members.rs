@@ -154,6 +154,19 @@ pub struct Introduction {
     pub address: String,
 }
 
+/// An object that was deleted, and that a recovery has brought back.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReturnedObject {
+    /// Its GUID.
+    pub id: String,
+    /// The name of its bucket.
+    pub bucket: String,
+    /// Its key.
+    pub key: String,
+    /// Its version id if it is an earlier version of the key, or null if it is the current one.
+    pub version: Option<String>,
+}
+
 /// The result of a recovery from a lost majority, or of the check before it.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RecoveryResponse {

@@ -70,6 +70,8 @@ pub struct StatusResponse {
     /// The number of objects that were deleted while this node was away for long, and that it keeps
     /// for a day.
     pub dropped: u64,
+    /// The number of deleted objects that a recovery has brought back, as far as this node knows.
+    pub returned: u64,
     /// The number of blobs with concurrent versions, including deleted blobs.
     pub conflicts: u64,
     /// The number of blocks (blob contents) stored on this node.

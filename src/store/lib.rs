@@ -308,6 +308,8 @@ pub struct Usage {
     pub suspects: u64,
     /// Objects that a catch-up has dropped, and that can still be salvaged.
     pub dropped: u64,
+    /// Deleted objects that a recovery has brought back.
+    pub returned: u64,
     /// For each guest, the bytes of the live versions whose GUIDs name it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<OwnerId, u64>,

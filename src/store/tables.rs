@@ -13,6 +13,7 @@ pub(super) mod indexes;
 pub(super) mod inline;
 mod links;
 pub(super) mod retained;
+pub(super) mod returned;
 pub(super) mod rows;
 pub(super) mod summary;
 mod unfinished;
@@ -228,6 +229,8 @@ tables! {
     /// Blocks whose bytes stay although they are not in [`BLOCKS`], as JSON: see
     /// [`super::suspects`].
     46 SUSPECTS: &[u8; 32] => &[u8], "suspects_v1";
+    /// The objects that were deleted and have returned, by record key: see [`returned`].
+    47 RETURNED: &[u8; 24] => (), "returned_v1";
 }
 
 /// Visits all rows in the order of their tables and keys, except those of the `omitted` tables.
@@ -296,6 +299,8 @@ pub(super) const LEDGER: &str = "access-keys";
 pub(super) const TIME: &str = "time";
 /// In [`META`]: the floors of the logs, JSON.
 pub(super) const FLOORS: &str = "floors";
+/// In [`META`]: the floors up to which the node was complete when it left its earlier logs, JSON.
+pub(super) const FORMER_FLOORS: &str = "former-floors";
 /// In [`META`]: the layout, JSON.
 pub(super) const LAYOUT: &str = "layout";
 /// In [`META`]: the counters of [`super::Usage`], JSON.

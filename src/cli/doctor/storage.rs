@@ -100,6 +100,21 @@ pub(super) fn check_dropped_objects(status: &StatusResponse) -> Option<Finding> 
     Some(Finding::fine("records", detail))
 }
 
+/// Warns if this node knows that a recovery has brought deleted objects back.
+pub(super) fn check_returned_objects(status: &StatusResponse) -> Option<Finding> {
+    if status.returned == 0 {
+        return None;
+    }
+    let detail = format!(
+        "a recovery or a change of history has brought back {}, because the nodes that went on had \
+         missed the deletion",
+        counted(status.returned, "deleted file")
+    );
+    let remedy = "list them with `gossip-cdn data returned` at this node, and delete them again; \
+                  to keep the rest, run `gossip-cdn data returned --keep`";
+    Some(Finding::warning("recovery", detail, remedy))
+}
+
 /// Reports how much of its capacity this node uses, and whether it is still moving copies.
 pub(super) fn check_capacity(placement: Option<&PlacementResponse>) -> Finding {
     let Some(placement) = placement else {

@@ -1,9 +1,10 @@
 //! `POST /-/recover`, which lets the surviving nodes go on after a majority of the voters is lost
-//! for good.
+//! for good, and `/-/returned`, the deleted objects that this has brought back.
 
 use actix_web::web::{Data, Query};
-use actix_web::{HttpResponse, post};
-use gossip_cdn_schema::members::RecoveryResponse;
+use actix_web::{HttpResponse, delete, get, post};
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_schema::members::{RecoveryResponse, ReturnedObject};
 use gossip_cdn_service::Service;
 use serde::Deserialize;
 
@@ -60,4 +61,53 @@ pub(crate) async fn recover(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     Ok(uncached_json(service.recover(query.confirm).await?))
+}
+
+/// Where a page of returned objects begins.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ReturnedQuery {
+    /// The last id of the previous page.
+    after: Option<String>,
+}
+
+/// Lists the deleted objects that a recovery has brought back, as far as this node knows.
+#[utoipa::path(
+    tag = "node",
+    params(ReturnedQuery),
+    responses(
+        (
+            status = 200,
+            description = "The next objects; empty after the last one",
+            body = Vec<ReturnedObject>,
+        ),
+    ),
+)]
+#[get("/-/returned")]
+pub(crate) async fn list_returned(
+    _may: MayAdmin,
+    query: Query<ReturnedQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let after = query
+        .after
+        .as_deref()
+        .map(str::parse::<BlobId>)
+        .transpose()?;
+    Ok(uncached_json(service.returned(after)?))
+}
+
+/// Empties this node's list of the deleted objects that a recovery has brought back. The objects
+/// themselves stay.
+#[utoipa::path(
+    tag = "node",
+    responses((status = 204, description = "The list is empty")),
+)]
+#[delete("/-/returned")]
+pub(crate) async fn keep_returned(
+    _may: MayAdmin,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    service.keep_returned().await?;
+    Ok(HttpResponse::NoContent().finish())
 }

@@ -83,6 +83,7 @@ impl Service {
             blobs: usage.live_blobs,
             tombstones: usage.tombstones,
             dropped: usage.dropped,
+            returned: usage.returned,
             conflicts: usage.conflicts,
             blocks: usage.blocks,
             block_bytes: status.block_bytes,

@@ -3,10 +3,11 @@
 //! A recovery may lose acknowledged writes, so it is refused while a majority answers, and needs a
 //! confirmation.
 
+use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::io::{Barrier, MemberView, RecoverError, Unavailable};
 use gossip_cdn_protocol::log::epoch::Epoch;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_schema::members::{AbsentVoter, RecoveryResponse};
+use gossip_cdn_schema::members::{AbsentVoter, RecoveryResponse, ReturnedObject};
 
 use super::is_answering;
 use crate::{Error, Service};
@@ -40,6 +41,44 @@ impl Service {
             absent,
             history,
         })
+    }
+
+    /// Returns the next page of the deleted objects that a recovery has brought back, without those
+    /// of other owners. The result is empty after the last page.
+    pub fn returned(&self, mut after: Option<BlobId>) -> Result<Vec<ReturnedObject>, Error> {
+        let mut objects = Vec::new();
+        while objects.is_empty() {
+            let page = self.store.returned_page(after)?;
+            let Some(&last) = page.last() else {
+                break;
+            };
+            for blob in page {
+                if !self.is_foreign_object(blob) {
+                    objects.extend(self.describe_returned(blob)?);
+                }
+            }
+            after = Some(last);
+        }
+        Ok(objects)
+    }
+
+    /// Describes a returned object, unless it has just been deleted.
+    fn describe_returned(&self, blob: BlobId) -> Result<Option<ReturnedObject>, Error> {
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        let Some(object) = record.winner().and_then(|winner| winner.object()) else {
+            return Ok(None);
+        };
+        Ok(Some(ReturnedObject {
+            id: blob.to_string(),
+            bucket: object.bucket.clone(),
+            key: object.key.clone(),
+            version: object.is_archived.then(|| object.version_id().to_string()),
+        }))
+    }
+
+    /// Ends the report of the deleted objects that a recovery has brought back. They stay.
+    pub async fn keep_returned(&self) -> Result<(), Error> {
+        Ok(self.store.forget_returned().await?)
     }
 }
 

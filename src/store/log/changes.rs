@@ -57,6 +57,11 @@ pub(crate) fn weight(changes: &[LogChange]) -> usize {
 ///
 /// The transaction must contain all rows of the journal.
 pub(crate) fn mark_incomplete(transaction: &WriteTransaction) -> Result<(), Error> {
+    // The lack of a version no longer shows that it was deleted.
+    transaction
+        .open_table(tables::META.definition)?
+        .remove(tables::FORMER_FLOORS)?;
+
     let id: Uuid = match transaction
         .open_table(tables::META.definition)?
         .get(tables::LOG)?
@@ -127,6 +132,12 @@ impl LogUpdate {
             last_sequences: BTreeMap::new(),
             current_slot: None,
         })
+    }
+
+    /// Returns whether the node belongs to a log, and its records have all versions of the decided
+    /// slots.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.state.founding.is_some() && self.state.lacks.is_none()
     }
 
     /// Writes the counters that were kept in memory. Call this after the last change.

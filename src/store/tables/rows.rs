@@ -268,6 +268,7 @@ pub(crate) fn rebuild_derived_rows(
         remote: stored.remote,
         disks: stored.disks,
         dropped: stored.dropped,
+        returned: stored.returned,
         ..Usage::default()
     };
 

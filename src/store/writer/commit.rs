@@ -33,6 +33,7 @@ mod locations;
 mod offloading;
 mod pinning;
 mod references;
+mod returned;
 mod shards;
 mod suspects;
 
@@ -167,6 +168,7 @@ impl<'guards> Batch<'guards> {
 
     /// Applies everything that the protocol core has asked to persist in one change.
     pub(crate) fn persist(&mut self, persist: &Persist) -> Result<(), Error> {
+        self.track_returned(persist)?;
         for change in &persist.records {
             if let Some(now) = persist.dropped_at {
                 self.keep_dropped(change, now)?;

@@ -255,6 +255,11 @@ impl Committer {
                         changes.forget_dropped(key)?;
                     }
                 }
+                Request::ForgetReturned(keys, _) => {
+                    for key in keys {
+                        changes.forget_returned(key)?;
+                    }
+                }
                 Request::Meta(name, value, _) => changes.set_meta(name, value),
                 // Blocks were added above, and eviction follows below. The others change no rows.
                 Request::Block(..)

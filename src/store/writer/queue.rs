@@ -105,6 +105,8 @@ pub(crate) enum Request {
     Strays(DiskId, Vec<ContentHash>, Reply),
     /// Deletes the dropped objects of these records for good.
     ForgetDropped(Vec<KeyBytes>, Reply),
+    /// Takes the objects of these records off the list of returned objects.
+    ForgetReturned(Vec<KeyBytes>, Reply),
     /// Opens the store again.
     Reopen(Reply),
     /// Moves the whole journal into the tables, in a durable commit of the database.
@@ -145,6 +147,7 @@ impl Request {
             | Self::RemoteTier(..)
             | Self::Strays(..)
             | Self::ForgetDropped(..)
+            | Self::ForgetReturned(..)
             | Self::Reopen(_)
             | Self::Checkpoint(_)
             | Self::Evict(_)
@@ -163,6 +166,7 @@ impl Request {
             | Self::RemoteTier(_, reply)
             | Self::Strays(.., reply)
             | Self::ForgetDropped(_, reply)
+            | Self::ForgetReturned(_, reply)
             | Self::Reopen(reply)
             | Self::Checkpoint(reply)
             | Self::Evict(reply) => Some(reply),

@@ -94,6 +94,8 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("POST /-/recover", "", Only("admin-key")),
     ("POST /-/salvage/{id}", "", AdminsAnd("")),
     ("GET /-/dropped", "", AdminsAnd("")),
+    ("GET /-/returned", "", AdminsAnd("")),
+    ("DELETE /-/returned", "", AdminsAnd("")),
     ("POST /-/scrub", "", AdminsAnd("")),
     ("GET /-/keys", "", AdminsAnd("")),
     ("POST /-/keys", "", AdminsAnd("")),

@@ -101,6 +101,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/-/confirm-time"),
     ("post", "/-/salvage/{id}"),
     ("get", "/-/dropped"),
+    ("get", "/-/returned"),
+    ("delete", "/-/returned"),
     ("post", "/-/sessions"),
     ("post", "/-/versions/{bucket}"),
     ("post", "/-/scrub"),

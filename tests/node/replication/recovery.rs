@@ -378,3 +378,127 @@ fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_salv
         nodes[1].read("/app/deleted").body.ends_with(&bytes) && nodes[0].status()["dropped"] == 0
     );
 }
+
+#[test]
+fn a_node_that_knows_that_a_recovery_has_brought_deleted_files_back_reports_them() {
+    let _world = virtual_time();
+    let flags = ["--keep-tombstones", "0"];
+    let founder = Node::locked_with(&flags);
+    let mut nodes = vec![
+        founder.add_member(&flags),
+        founder.add_member(&flags),
+        founder,
+    ];
+    await_voters(&nodes, 3);
+    let deleted = ["/app/again", "/app/kept", "/app/rewritten"];
+    for path in deleted.iter().chain(&["/app/live"]) {
+        write(&nodes[2], path, path.as_bytes());
+        await_copy(&nodes[0], path);
+    }
+    nodes[0].server.kill();
+    for path in deleted {
+        eventually("it is deleted", || {
+            nodes[2].as_admin("DELETE", path).status != 503
+        });
+    }
+    eventually("the tombstones are collected", || {
+        nodes[1].status()["counters"]["tombstones_collected"] == 3
+    });
+    nodes.truncate(2);
+    nodes[1].server.kill();
+    nodes[0].restart();
+    run(at(&nodes[0]), &["data", "recover", "--yes"]).expect(0);
+    write(&nodes[0], "/app/new", b"new");
+
+    let is_reported = |node: &Node| run(at(node), &["doctor"]).text().contains("data returned");
+    let listed = |node: &Node| {
+        let ended = run(at(node), &["data", "returned"]).expect(0);
+        let mut lines = Vec::from_iter(ended.lines().into_iter().map(str::to_owned));
+        lines.sort();
+        lines
+    };
+    assert!(!is_reported(&nodes[0]), "the survivor cannot know");
+    nodes[1].restart();
+    eventually("the old node has caught up", || {
+        history(&nodes[1]) == history(&nodes[0]) && nodes[1].root() == nodes[0].root()
+    });
+    await_voters(&nodes, 2);
+    nodes[1].server.kill();
+    nodes[1].restart();
+    await_voters(&nodes, 2);
+    let advice = run(at(&nodes[1]), &["doctor"]).text().to_owned();
+    assert!(advice.contains("brought back 3 deleted files"), "{advice}");
+    assert_eq!(
+        listed(&nodes[1]),
+        ["app/again", "app/kept", "app/rewritten"]
+    );
+
+    assert_eq!(nodes[1].as_admin("DELETE", "/app/again").status, 204);
+    write(&nodes[0], "/app/rewritten", b"wanted");
+    eventually("one file is left", || listed(&nodes[1]) == ["app/kept"]);
+    assert!(is_reported(&nodes[1]));
+    run(at(&nodes[1]), &["data", "returned", "--keep"]).expect(0);
+    nodes[1].server.kill();
+    nodes[1].restart();
+    await_voters(&nodes, 2);
+    assert!(!is_reported(&nodes[1]));
+    assert_eq!(nodes[1].read("/app/kept").text(), "/app/kept");
+}
+
+#[test]
+fn the_sequencer_of_events_rises_across_a_restore_and_a_recovery() {
+    let _world = virtual_time();
+    let receiver = Origin::start(|_, wire| wire.respond(200, "", ""));
+    let mut nodes = vec![Node::alone()];
+    write(&nodes[0], "/app/key", b"first");
+    run(at(&nodes[0]), &["webhook", "set", "hook", &receiver.url]).expect(0);
+    let rules = "<NotificationConfiguration><QueueConfiguration>\
+                 <Queue>arn:aws:sqs:::hook</Queue><Event>s3:ObjectCreated:*</Event>\
+                 </QueueConfiguration></NotificationConfiguration>";
+    let as_s3 = [("x-amz-content-sha256", "UNSIGNED-PAYLOAD")];
+    let answer = nodes[0].put_with("/app?notification", &as_s3, rules.as_bytes());
+    assert_eq!(answer.status, 200, "{}", answer.text());
+
+    // Each upload has a size of its own, by which its event is found.
+    let mut sequencers: Vec<String> = Vec::new();
+    let mut upload = |node: &Node| {
+        let size = sequencers.len() + 1;
+        write(node, "/app/key", &vec![0; size]);
+        eventually("the event arrives", || {
+            for request in receiver.seen() {
+                let event: serde_json::Value = serde_json::from_slice(&request.body).unwrap();
+                let object = &event["Records"][0]["s3"]["object"];
+                if object["size"] == size {
+                    sequencers.push(object["sequencer"].as_str().unwrap().to_owned());
+                    return true;
+                }
+            }
+            false
+        });
+    };
+    for _ in 0..3 {
+        upload(&nodes[0]);
+    }
+
+    // The restored node founds its log while its clock is ahead, and is later set right.
+    assert!(nodes[0].server.terminate().success());
+    nodes[0].restore_in_place();
+    nodes[0].machine().set_clock_offset(3_600_000);
+    nodes[0].restart();
+    upload(&nodes[0]);
+    nodes[0].machine().set_clock_offset(0);
+
+    nodes.push(Node::alone());
+    nodes[1].introduce(&nodes[0]);
+    await_voters(&nodes, 2);
+    upload(&nodes[1]);
+    nodes.remove(0);
+    run(at(&nodes[0]), &["data", "recover", "--yes"]).expect(0);
+    upload(&nodes[0]);
+
+    assert!(sequencers.is_sorted_by(|a, b| a < b), "{sequencers:?}");
+    for sequencer in &sequencers {
+        assert_eq!(sequencer.len(), 36);
+        assert!(sequencer.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    }
+}
