@@ -1,7 +1,7 @@
 //! Indexes the batches of bucket events in the order of their delivery.
 //!
 //! ```text
-//! key    owner (4), the name of the webhook, a zero byte, time of founding (8), slot (8), GUID (16)
+//! key    owner (4), the webhook's name, a zero byte, time of founding (8), slot (8), GUID (16)
 //! ```
 
 use gossip_cdn_protocol::model::owner::OwnerId;
