@@ -50,7 +50,7 @@ pub struct RunningNode {
     pub(crate) driver_ended: oneshot::Receiver<()>,
     /// The work that requests have started, and that continues without their clients.
     pub(crate) tasks: TaskTracker,
-    /// The threads of the jobs, the driver and the name server.
+    /// The threads of the jobs, the driver, the tasks and the name server.
     pub(crate) event_loops: Vec<EventLoop>,
     pub(crate) store: Store,
     pub(crate) writer: RunningWriter,

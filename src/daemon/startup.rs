@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use gossip_cdn_dns::{Dns, NameServer};
-use gossip_cdn_platform::threads;
+use gossip_cdn_platform::threads::EventLoop;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::serve;
 use gossip_cdn_server::tasks::Tasks;
@@ -88,7 +88,9 @@ async fn run_steps(
     background::spawn_peers_job(&backend, &config);
 
     let tracker = TaskTracker::new();
-    let tasks = tracked_tasks(tracker.clone());
+    let tasks_thread = EventLoop::start("tasks")?;
+    backend.event_loops.push(tasks_thread.clone());
+    let tasks = tracked_tasks(tracker.clone(), tasks_thread);
     let make_service = Service::factory(
         backend.store.clone(),
         backend.driver.clone(),
@@ -161,6 +163,38 @@ fn start_redirector(
 }
 
 /// Returns a spawner whose tasks are registered with `tracker`, so that a stop can wait for them.
-fn tracked_tasks(tracker: TaskTracker) -> Tasks {
-    Tasks::new(move |task| drop(threads::spawn(tracker.track_future(task))))
+/// They run in `event_loop`, because the HTTP workers end earlier, and cancel their own tasks.
+fn tracked_tasks(tracker: TaskTracker, event_loop: EventLoop) -> Tasks {
+    Tasks::new(move |task| {
+        let tracked = tracker.track_future(task);
+        event_loop.spawn(move || tracked);
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_platform::threads::Thread;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_tracked_task_outlives_the_worker_that_has_started_it() {
+        let tracker = TaskTracker::new();
+        let tasks = tracked_tasks(tracker.clone(), EventLoop::start("tasks").unwrap());
+        let (release, released) = oneshot::channel();
+        let worker = Thread::start("worker", {
+            let tasks = tasks.clone();
+            move || {
+                let runtime = tokio::runtime::Builder::new_current_thread().build();
+                let _entered = runtime.as_ref().unwrap().enter();
+                tasks.spawn(released)
+            }
+        });
+        let result = worker.unwrap().join().unwrap();
+
+        assert_eq!(tracker.len(), 1);
+        release.send(7).unwrap();
+        assert_eq!(result.await, Ok(Ok(7)));
+    }
 }

@@ -15,7 +15,7 @@ use super::{processors, with_own_tasks};
 /// The loop ends when it is stopped, or when its last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct EventLoop {
-    /// The channel needs no bound, because a program sends a fixed number of tasks.
+    /// The channel needs no bound, because each command becomes a task at once.
     commands: mpsc::UnboundedSender<Command>,
 }
 
