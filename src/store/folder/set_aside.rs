@@ -25,6 +25,7 @@ use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::admission::NodeCredentials;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreError, WallTime};
+use parking_lot::Mutex;
 use redb::{Error, ReadableDatabase as _};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -154,8 +155,9 @@ fn salvage<T>(read: impl FnOnce() -> Result<T, Error>) -> Result<Option<T>, Erro
 
 /// A damaged store that was set aside, open for reading. All its functions block.
 struct DamagedStore {
-    /// Is `None` only while this value is being dropped.
-    database: Option<redb::Database>,
+    database_path: PathBuf,
+    /// Is `None` while the database is closed.
+    database: Mutex<Option<redb::Database>>,
     /// The rows that are only in its journal.
     journaled: Memtables,
     mismatches: Arc<MismatchCounter>,
@@ -165,36 +167,67 @@ impl DamagedStore {
     /// Opens the store in `folder`. Returns `None` if it is too damaged, or if it belongs to
     /// another network than this node.
     fn open(shared: &Shared, folder: &Path) -> Result<Option<Self>, Error> {
-        let mismatches = Arc::<MismatchCounter>::default();
-        let Some(database) = salvage(|| mismatches.open(&folder.join("store.redb")))? else {
+        let mut store = Self {
+            database_path: folder.join("store.redb"),
+            database: Mutex::new(None),
+            journaled: Memtables::default(),
+            mismatches: Arc::default(),
+        };
+        store.reopen()?;
+        let journaled = store.read_database(|database| read_journal(shared, folder, database))?;
+        store.journaled = journaled.unwrap_or_default();
+
+        let reading = store.read(|view| view.meta::<NodeCredentials>(tables::CREDENTIALS));
+        let Some(old_credentials) = reading? else {
             return Ok(None);
         };
-        let journaled = salvage(|| read_journal(shared, folder, &database));
-        let mut store = Self {
-            database: Some(database),
-            journaled: Memtables::default(),
-            mismatches,
-        };
-        // Only now may an error end this function, because `store` closes the database safely.
-        store.journaled = journaled?.unwrap_or_default();
-
-        let old_credentials: Option<NodeCredentials> =
-            salvage(|| store.view()?.meta(tables::CREDENTIALS))?.flatten();
         let old_network = old_credentials.map(|credentials| credentials.network.id);
         let credentials = shared.identity.lock().node_credentials.clone();
         let network = credentials.map(|credentials| credentials.network.id);
         Ok((old_network == network).then_some(store))
     }
 
-    fn view(&self) -> Result<View, Error> {
-        let database = self.database.as_ref().ok_or(Error::DatabaseClosed)?;
-        self.journaled.view(|| Ok(database.begin_read()?))
+    /// Closes the database, and opens it again unless it is too damaged.
+    fn reopen(&self) -> Result<(), Error> {
+        self.close();
+        *self.database.lock() = salvage(|| self.mismatches.open(&self.database_path))?;
+        Ok(())
+    }
+
+    fn close(&self) {
+        // redb may panic when it closes a damaged database.
+        let database = self.database.lock().take();
+        drop(catch_corruption(move || {
+            drop(database);
+            Ok(())
+        }));
+    }
+
+    /// Runs a `read` of the database. Returns `None` if what it reads is damaged.
+    fn read_database<T>(
+        &self,
+        read: impl FnOnce(&redb::Database) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        let value = match &*self.database.lock() {
+            Some(database) => salvage(|| read(database))?,
+            None => return Ok(None),
+        };
+        if value.is_none() {
+            // After one page that it could not read, redb refuses to read any other.
+            self.reopen()?;
+        }
+        Ok(value)
+    }
+
+    /// Runs a `read` of the database and the journal. Returns `None` if what it reads is damaged.
+    fn read<T>(&self, read: impl FnOnce(&View) -> Result<T, Error>) -> Result<Option<T>, Error> {
+        self.read_database(|database| read(&self.journaled.view(|| Ok(database.begin_read()?))?))
     }
 
     /// Returns the intact records of a partition, or none if a page of that partition is damaged.
     fn records(&self, shared: &Shared, partition: u8) -> Result<Vec<(RecordKey, Record)>, Error> {
         let mismatches_before = self.mismatches.count();
-        let records = salvage(|| rows::intact_records(&self.view()?, &shared.hasher, partition))?;
+        let records = self.read(|view| rows::intact_records(view, &shared.hasher, partition))?;
         // The hash of a record does not cover all its fields, so only the checksums of the pages
         // can vouch for it.
         if self.mismatches.count() != mismatches_before {
@@ -206,11 +239,8 @@ impl DamagedStore {
     /// Returns the bytes of those small blocks that can be read. They are not verified.
     fn small_blocks(&self, hashes: Vec<ContentHash>) -> Result<Vec<(ContentHash, Bytes)>, Error> {
         let mut blocks = Vec::new();
-        let Some(view) = salvage(|| self.view())? else {
-            return Ok(blocks);
-        };
         for hash in hashes {
-            if let Some(bytes) = salvage(|| inline::get(&view, hash))?.flatten() {
+            if let Some(bytes) = self.read(|view| inline::get(view, hash))?.flatten() {
                 blocks.push((hash, bytes));
             }
         }
@@ -220,12 +250,7 @@ impl DamagedStore {
 
 impl Drop for DamagedStore {
     fn drop(&mut self) {
-        // redb may panic when it closes a damaged database.
-        let database = self.database.take();
-        drop(catch_corruption(move || {
-            drop(database);
-            Ok(())
-        }));
+        self.close();
     }
 }
 
@@ -483,8 +508,11 @@ async fn adopt_from(shared: &Arc<Shared>, folder: PathBuf, hash: ContentHash) ->
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+
     use super::*;
-    use crate::fixture::{Fixture, blob, content, copy_dir, write};
+    use crate::disks::direct::PAGE;
+    use crate::fixture::{Fixture, blob, content, copy_dir, options, write};
 
     #[tokio::test]
     async fn an_import_that_meets_an_error_of_the_disk_is_repeated() {
@@ -515,5 +543,45 @@ mod tests {
             assert_eq!(new.store.usage().live_blobs, 1, "{name}");
             assert_eq!(new.bytes(ContentHash::of(b"small")).unwrap(), b"small");
         }
+    }
+
+    #[tokio::test]
+    async fn a_destroyed_page_does_not_cost_the_records_of_later_partitions() {
+        const NAME: &str = "The Name on the Destroyed Page";
+        let mut old = Fixture::new();
+        let mut blobs = Vec::from_iter((0..200).map(blob));
+        blobs.sort_by_cached_key(|blob| old.store.shared.hasher.key(*blob).hash);
+        let _stored = old.upload(b"small").await;
+        let first = write(&Record::default(), 1, 5, content(b"small", Some(NAME)));
+        let other = write(&Record::default(), 1, 5, content(b"small", None));
+        let mut records = Vec::from_iter(blobs.iter().map(|blob| (*blob, &other)));
+        records[0].1 = &first;
+        old.persist(&records).await;
+        let checkpoint = old.store.shared.queue.ask(crate::Request::Checkpoint);
+        checkpoint.await.unwrap();
+        old.stop().unwrap();
+
+        let new = Fixture::new();
+        let folder = new.dir().join("damaged-1");
+        fs::create_dir(&folder).unwrap();
+        copy_dir(old.dir(), &folder);
+        // The copy is that of a crash, after which redb reads every page.
+        drop(Store::open(&folder, options()).unwrap());
+        File::create(folder.join(NOT_IMPORTED)).unwrap();
+        let path = folder.join("store.redb");
+        let file = File::options().write(true).open(&path).unwrap();
+        for (number, page) in fs::read(&path).unwrap().chunks(PAGE).enumerate() {
+            if String::from_utf8_lossy(page).contains(NAME) {
+                file.write_all_at(&[0; PAGE], (number * PAGE) as u64)
+                    .unwrap();
+            }
+        }
+
+        new.store.import_set_aside().await.unwrap();
+        assert_eq!(new.store.blob(blobs[0]).unwrap(), None);
+        for blob in &blobs[100..] {
+            assert_eq!(new.store.blob(*blob).unwrap().as_ref(), Some(&other));
+        }
+        assert_eq!(new.bytes(ContentHash::of(b"small")).unwrap(), b"small");
     }
 }
