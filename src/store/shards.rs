@@ -99,6 +99,32 @@ impl View {
         Ok(shards)
     }
 
+    /// Returns which shard of which block a listed `file` is. Returns `None` if it is no shard, or
+    /// if the size of its block is unknown. That size may come from a record, and so be false.
+    pub(crate) fn shard_in_file(
+        &self,
+        file: ContentHash,
+    ) -> Result<Option<(Striping, Shard)>, Error> {
+        let Some(row) = self.get(tables::SHARD_FILES, &file.0)? else {
+            return Ok(None);
+        };
+        let (block_hash, _sibling_hashes) = row.value();
+        let hash = ContentHash(*block_hash);
+        let stored_size = self.copy(hash)?.map(|copy| copy.size);
+        let Some(size) = stored_size.or(self.size_of_missing(hash)?) else {
+            return Ok(None);
+        };
+        let shards = self.listed_shards(hash)?;
+        let Some(&(shard, _)) = shards.iter().find(|(_, listed)| *listed == file) else {
+            return Ok(None);
+        };
+        let striping = Striping {
+            block: Block { hash, size },
+            code: shard.code(),
+        };
+        Ok(Some((striping, shard)))
+    }
+
     /// Returns the hashes of all shards of the code to which the shard `file` belongs. The list is
     /// empty if they are not known.
     fn sibling_hashes(&self, file: ContentHash) -> Result<Vec<ContentHash>, Error> {
@@ -299,14 +325,7 @@ fn row_from_label(
     hash: ContentHash,
     file: &DiskFile,
 ) -> io::Result<Option<ShardRow>> {
-    // The label ends the bytes of a shard, which its Merkle tree may follow.
-    let size = tree::size_in_file(file.length()?);
-    let Some(label_offset) = size.and_then(|size| size.checked_sub(LABEL as u64)) else {
-        return Ok(None);
-    };
-    let mut label = [0; LABEL];
-    file.read_exact_at(label_offset, &mut label)?;
-    let Some((block, shard)) = striping::read_label(&label) else {
+    let Some((block, shard)) = find_label(file)? else {
         return Ok(None);
     };
 
@@ -331,4 +350,38 @@ fn row_from_label(
         file: hash,
         hashes: Vec::new(),
     }))
+}
+
+/// Returns the block and the shard that the label in `file` names, or `None` if it has no label.
+/// Blocks the thread.
+fn find_label(file: &DiskFile) -> io::Result<Option<(ContentHash, Shard)>> {
+    // The label ends the bytes of a shard, which its Merkle tree may follow.
+    let length = file.length()?;
+    if let Some(size) = tree::size_in_file(length)
+        && let Some(label) = search_label(file, size.saturating_sub(LABEL as u64)..size)?
+    {
+        return Ok(Some(label));
+    }
+
+    // The file may be cut off anywhere within its tree.
+    let longest_tree = tree::file_length(length) - length;
+    let start = length.saturating_sub(longest_tree + LABEL as u64);
+    search_label(file, start..length)
+}
+
+/// Searches a `range` of `file` for a label that is where the shard which it names has to end.
+fn search_label(file: &DiskFile, range: Range<u64>) -> io::Result<Option<(ContentHash, Shard)>> {
+    let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+    file.read_exact_at(range.start, &mut bytes)?;
+    for (end, window) in (range.start + LABEL as u64..).zip(bytes.windows(LABEL)) {
+        let Some((block, shard)) = striping::read_label(window) else {
+            continue;
+        };
+        let code = shard.code();
+        let striping = Striping { block, code };
+        if striping.shard_size() == Some(end) {
+            return Ok(Some((block.hash, shard)));
+        }
+    }
+    Ok(None)
 }

@@ -175,9 +175,16 @@ pub(crate) fn adopt_file(
     let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
     let stated_size = reading(|| shared.view()?.size_of_missing(hash)).map_err(io::Error::other)?;
     let expected_size = suspect.map(|suspect| suspect.size).or(stated_size);
+    let shard = reading(|| shared.view()?.shard_in_file(hash)).map_err(io::Error::other)?;
+    let shard_size = shard.and_then(|(striping, _)| striping.shard_size());
     // The length of a file gives the size of its block, unless the tree is cut off. The size of a
     // suspect may come from such a length, so the size that a record states is tried too.
-    let candidates = [expected_size, stated_size, tree::size_in_file(length)];
+    let candidates = [
+        expected_size,
+        stated_size,
+        shard_size,
+        tree::size_in_file(length),
+    ];
     let mut sizes = Vec::from_iter(candidates.into_iter().flatten());
     sizes.retain(|size| (INLINE_MAX as u64 + 1..=length).contains(size));
     sizes.sort_unstable();

@@ -247,10 +247,13 @@ impl Striping {
 }
 
 /// Returns the block and the shard that a label names, or `None` if the bytes are no label.
-pub(super) fn read_label(label: &[u8; LABEL]) -> Option<(ContentHash, Shard)> {
-    // The size of the block is between these two fields.
+pub(super) fn read_label(label: &[u8]) -> Option<(Block, Shard)> {
     let fields = label.strip_suffix(MAGIC)?;
-    let block = ContentHash(*fields.first_chunk()?);
-    let shard = Shard::from_bytes(*fields.last_chunk()?)?;
-    Some((block, shard))
+    let (hash, fields) = fields.split_first_chunk()?;
+    let (size, shard) = fields.split_first_chunk()?;
+    let block = Block {
+        hash: ContentHash(*hash),
+        size: u64::from_be_bytes(*size),
+    };
+    Some((block, Shard::from_bytes(shard.try_into().ok()?)?))
 }

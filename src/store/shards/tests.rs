@@ -207,8 +207,11 @@ async fn the_kept_folder_is_read_and_written_as_it_was() {
     let mut kept = Vec::new();
     for path in files(&folder) {
         let file = fs::read(&path).unwrap();
-        let (block, shard) = striping::read_label(file.last_chunk().unwrap()).unwrap();
-        assert!(block == coded.hash() && path.ends_with(coded.hashes[shard.index()].to_string()));
+        let (block, shard) = striping::read_label(&file[file.len() - LABEL..]).unwrap();
+        assert!(
+            block == coded.striping.block
+                && path.ends_with(coded.hashes[shard.index()].to_string())
+        );
         kept.push((shard, file.into()));
     }
     assert!(coded.join(&kept).unwrap() == coded.bytes);
@@ -330,5 +333,25 @@ async fn a_shard_that_was_set_aside_is_taken_when_its_record_has_come_from_anoth
         fixture.store.adopt_shards().await;
         assert_eq!(coded.is_at(&fixture), has_record);
         replace(&fixture, 1, content(&coded.bytes, None)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_shard_that_was_set_aside_is_taken_although_its_tree_is_cut_off() {
+    let coded = Coded::of(noise(2_200_000, 1), "2+1").await;
+    let shard = &coded.shards[0].1;
+    let tree_length = tree::file_length(shard.len() as u64) - shard.len() as u64;
+    assert!(tree_length > 100);
+    for rest_of_tree in [0, 100, usize::try_from(tree_length).unwrap() - 1] {
+        let fixture = Fixture::new();
+        replace(&fixture, 1, content(&coded.bytes, None)).await;
+        let target = fixture.store.shared.folder.disk.block(coded.hashes[0]);
+        let relative_path = target.strip_prefix(fixture.dir()).unwrap();
+        let aside = fixture.dir().join("damaged-1").join(relative_path);
+        fs::create_dir_all(aside.parent().unwrap()).unwrap();
+        fs::write(aside, [&shard[..], &noise(rest_of_tree, 2)].concat()).unwrap();
+
+        fixture.store.adopt_shards().await;
+        assert!(coded.is_at(&fixture), "{rest_of_tree}");
     }
 }

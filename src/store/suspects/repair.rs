@@ -172,9 +172,8 @@ impl Suspect {
     pub fn piece(&self) -> Result<Option<(Block, Piece)>, StoreError> {
         reading(|| {
             let view = self.shared.view()?;
-            if let Some(row) = view.get(tables::SHARD_FILES, &self.hash.0)? {
-                let (block_hash, _sibling_hashes) = row.value();
-                return self.piece_as_shard(&view, ContentHash(*block_hash));
+            if view.has(tables::SHARD_FILES, &self.hash.0)? {
+                return self.piece_as_shard(&view);
             }
             let block = Block {
                 hash: self.hash,
@@ -184,33 +183,17 @@ impl Suspect {
         })
     }
 
-    /// Returns the block with that hash, and which of its shards the suspect is. Returns `None` if
+    /// Returns the block of the suspect, and which of its shards the suspect is. Returns `None` if
     /// the size of the block is unknown, or does not agree with the size of the suspect.
-    fn piece_as_shard(
-        &self,
-        view: &View,
-        hash: ContentHash,
-    ) -> Result<Option<(Block, Piece)>, redb::Error> {
-        let stated_size = view.size_of_missing(hash)?;
-        let stored_size = view.copy(hash)?.map(|copy| copy.size);
-        let Some(size) = stored_size.or(stated_size) else {
+    fn piece_as_shard(&self, view: &View) -> Result<Option<(Block, Piece)>, redb::Error> {
+        let Some((striping, shard)) = view.shard_in_file(self.hash)? else {
             return Ok(None);
         };
-        let shards = view.listed_shards(hash)?;
-        let Some(&(shard, _)) = shards.iter().find(|(_, file)| *file == self.hash) else {
-            return Ok(None);
-        };
-
         // A record may state a false size, with which a repair would write at the wrong offsets.
-        let block = Block { hash, size };
-        let striping = Striping {
-            block,
-            code: shard.code(),
-        };
         if striping.shard_size() != Some(self.row.size) {
             return Ok(None);
         }
-        Ok(Some((block, Piece::Shard(shard))))
+        Ok(Some((striping.block, Piece::Shard(shard))))
     }
 
     /// Rebuilds the suspect from the stripes of its block, which `read` supplies by their numbers.
