@@ -116,8 +116,8 @@ impl BlockWriter {
     }
 }
 
-/// Runs `work` to its end, even if the caller gives up. Without this, a file could get its final
-/// name, and never its row.
+/// Runs `work` to its end, even if the caller gives up. Without this, for example, a file could get
+/// its final name, and never its row.
 pub(crate) async fn run_to_end<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> io::Result<T> {

@@ -28,6 +28,7 @@ use redb::Error;
 
 use crate::blocks::medium::Excerpt;
 use crate::blocks::tree::{self, BAO_GROUP, TREELESS_MAX, Trailer, Tree, TreeHasher};
+use crate::blocks::writer::run_to_end;
 use crate::disks::Location;
 use crate::disks::file::DiskFile;
 use crate::remote::ObjectName;
@@ -56,6 +57,7 @@ struct StoredPiece {
 }
 
 /// The bytes of a piece, once they are open.
+#[derive(Clone)]
 enum OpenPiece {
     Local(Tolerant),
     Object(Arc<RemoteObject>),
@@ -189,7 +191,7 @@ impl StoredPiece {
     /// damaged.
     async fn encode(
         &self,
-        shared: &Shared,
+        shared: &Arc<Shared>,
         piece: &OpenPiece,
         range: Range<u64>,
     ) -> io::Result<Vec<u8>> {
@@ -239,9 +241,17 @@ impl StoredPiece {
 
     /// Computes the Merkle tree of a whole copy from its bytes, `piece`, or takes it from the
     /// cache. Returns `None` if those bytes do not match the hash.
-    async fn computed_tree(&self, shared: &Shared, piece: &OpenPiece) -> io::Result<Option<Bytes>> {
+    ///
+    /// The work goes on if the caller gives up. Otherwise a block that takes longer to hash than a
+    /// peer waits would never get its tree.
+    async fn computed_tree(
+        &self,
+        shared: &Arc<Shared>,
+        piece: &OpenPiece,
+    ) -> io::Result<Option<Bytes>> {
         let Block { hash, size } = self.file;
-        let compute = async {
+        let piece = piece.clone();
+        let compute = async move {
             let mut hasher = TreeHasher::new(Vec::new());
             for start in (0..size).step_by(TREELESS_MAX) {
                 let bytes = piece
@@ -252,10 +262,13 @@ impl StoredPiece {
             let (actual_hash, tree) = hasher.finish()?;
             Ok((actual_hash == hash).then(|| tree.into()))
         };
-        let ComputedTrees(cache) = &shared.computed_trees;
-        cache
-            .get_or_insert_async(&(hash, self.location.serial), compute)
-            .await
+        let shared = Arc::clone(shared);
+        let key = (hash, self.location.serial);
+        let lookup = run_to_end(async move {
+            let ComputedTrees(cache) = &shared.computed_trees;
+            cache.get_or_insert_async(&key, compute).await
+        });
+        lookup.await?
     }
 }
 
@@ -331,4 +344,46 @@ impl Size for Tolerant {
 /// Returns the number of bytes from an offset to the end of its page.
 pub(super) fn rest_of_page(offset: u64) -> usize {
     PAGE - usize::try_from(offset % PAGE as u64).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+    use crate::fixture::{Fixture, noise};
+
+    #[tokio::test]
+    async fn a_tree_is_computed_although_its_reader_has_given_up() {
+        let fixture = Fixture::new();
+        let shared = &fixture.store.shared;
+        let bytes = Bytes::from(noise(8 * TREELESS_MAX, 1));
+        let stored = StoredPiece {
+            file: Block {
+                hash: ContentHash::of(&bytes),
+                size: bytes.len() as u64,
+            },
+            location: Location::default(),
+            object: None,
+        };
+        let piece = OpenPiece::Local(Tolerant::Memory(bytes));
+        assert!(
+            stored
+                .computed_tree(shared, &piece)
+                .now_or_never()
+                .is_none()
+        );
+
+        let ComputedTrees(cache) = &shared.computed_trees;
+        let key = (stored.file.hash, stored.location.serial);
+        let computed = async {
+            while cache.get(&key).flatten().is_none() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), computed).await.unwrap();
+    }
 }
