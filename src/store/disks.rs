@@ -22,6 +22,7 @@
 //!   disk
 
 mod chores;
+pub(crate) mod crc;
 pub(crate) mod direct;
 pub(crate) mod disk;
 pub(crate) mod file;

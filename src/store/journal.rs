@@ -308,7 +308,7 @@ impl Journal {
         record.extend_from_slice(&length.to_be_bytes());
         record.extend_from_slice(&self.checksum(self.sequence, body));
         record.extend_from_slice(body);
-        record.resize(size, 0);
+        pad(&mut record);
         self.write(&record, self.offset)?;
         self.sync()?;
         self.offset += size;
@@ -316,7 +316,7 @@ impl Journal {
 
         // The mark is not synced, and the next record overwrites it.
         let mut mark = self.mark(self.sequence);
-        mark.resize(PAGE, 0);
+        pad(&mut mark);
         self.write(&mark, self.offset)?;
         Ok(true)
     }
@@ -367,6 +367,13 @@ impl Journal {
 /// Returns the offset of each page in `bytes`.
 fn page_offsets(bytes: &[u8]) -> impl Iterator<Item = usize> {
     (0..bytes.len()).step_by(PAGE)
+}
+
+/// Appends zeros up to the end of a page. Without optimisation, `resize` would write them one by
+/// one.
+fn pad(bytes: &mut Vec<u8>) {
+    let zeros = bytes.len().next_multiple_of(PAGE) - bytes.len();
+    bytes.extend_from_slice(&[0; PAGE][..zeros]);
 }
 
 /// Returns the length of a record whose body has `body` bytes, padded to whole pages.

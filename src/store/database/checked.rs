@@ -26,8 +26,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crc_fast::crc64_nvme;
 use redb::StorageBackend;
+
+use crate::disks::crc;
 
 /// Bytes of a page, the smallest unit that the database reads and writes.
 pub(crate) const PAGE: usize = 4096;
@@ -179,7 +180,7 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
 }
 
 fn checksum(page: &[u8]) -> [u8; SUM] {
-    crc64_nvme(page).to_be_bytes()
+    crc::of(page).to_be_bytes()
 }
 
 /// Returns how many bytes the checksums of the first `length` bytes of the database take.
@@ -211,7 +212,7 @@ fn unaligned() -> io::Error {
 /// the last bit of a page it is the polynomial, and each earlier bit takes it one more step through
 /// the CRC's shift register. Other damage passes for a flipped bit with a probability of 2^-49.
 fn compare(page: &mut [u8], stored: u64) -> Comparison {
-    let syndrome = crc64_nvme(page) ^ stored;
+    let syndrome = crc::of(page) ^ stored;
     if syndrome == 0 {
         return Comparison::Intact;
     }

@@ -252,7 +252,10 @@ mod tests {
                     }),
                 );
                 // This is too long for the journal, so the tables take everything at once.
-                change.contacts = Some(vec!["a".repeat(CAPACITY / 2)]);
+                change.log.push(LogChange::Keep(Message {
+                    body: Body::Base64(vec![0xff; CAPACITY / 2]),
+                    ..message(1000)
+                }));
             }
             self.change(change).await?;
             self.messages += 1;

@@ -18,7 +18,7 @@ impl AlignedBuffer {
     pub(crate) fn with_capacity(capacity: usize) -> Self {
         let mut memory = Vec::<u8>::with_capacity(capacity + PAGE);
         let padding = memory.as_ptr().align_offset(PAGE).min(PAGE);
-        memory.resize(padding, 0);
+        memory.extend_from_slice(&[0; PAGE][..padding]);
         Self { memory, padding }
     }
 

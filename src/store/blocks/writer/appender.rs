@@ -8,14 +8,13 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use crc_fast::{CrcAlgorithm, Digest};
 use gossip_cdn_platform::threads::spawn_blocking;
 use tokio::task::JoinHandle;
 
 use super::{BlockWriter, WriteMode};
 use crate::blocks::tree::TreeHasher;
-use crate::disks::DiskId;
 use crate::disks::disk::Disk;
+use crate::disks::{DiskId, crc};
 use crate::writer::queue::BlockRow;
 use crate::{Observer, Shared};
 
@@ -41,7 +40,7 @@ struct Appended {
 struct Written {
     writer: Arc<BlockWriter>,
     length: u64,
-    checksum: Digest,
+    checksum: u64,
     /// This file's disk, and those that it has left.
     tried: Vec<DiskId>,
 }
@@ -149,7 +148,7 @@ impl Written {
         Ok(Self {
             writer: Arc::new(BlockWriter::create(disk)?),
             length: 0,
-            checksum: Digest::new(CrcAlgorithm::Crc64Nvme),
+            checksum: 0,
             tried: Vec::new(),
         })
     }
@@ -162,7 +161,7 @@ impl Written {
         self.writer
             .write(shared, self.length, buffer, WriteMode::Direct)?;
         self.length += buffer.len() as u64;
-        self.checksum.update(buffer);
+        self.checksum = crc::extend(self.checksum, buffer);
         Ok(())
     }
 
@@ -191,7 +190,7 @@ impl Written {
             };
             copy.append(shared, &buffer.into())?;
         }
-        let is_intact = copy.checksum.finalize() == self.checksum.finalize();
+        let is_intact = copy.checksum == self.checksum;
         Ok(is_intact.then_some(copy))
     }
 }
