@@ -121,9 +121,20 @@ impl Service {
         let has_all_rights =
             is_admin || matches!(principal, Principal::Root | Principal::Everybody);
         if !has_all_rights {
-            self.settings.joining.check(Duty::Clients)?;
+            self.require_current_credentials()?;
         }
         Ok(exposure)
+    }
+
+    /// Fails if this node knows that it may have missed the revocation of a key or a link: it has
+    /// yet to catch up, or its store has failed.
+    fn require_current_credentials(&self) -> Result<(), Error> {
+        self.settings.joining.check(Duty::Clients)?;
+        let missed = self.driver.missed_restrictions();
+        if self.settings.is_locked && missed.is_some_and(|missed| missed.affects_credentials()) {
+            return Err(Unavailable::DiskFull.into());
+        }
+        Ok(())
     }
 
     /// Fails if this node's disk was too full to store a change that may have made the resource

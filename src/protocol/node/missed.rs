@@ -8,6 +8,7 @@
 //! 2. A record is listed until the store has the change, or until a later change has undone it.
 //! 3. If the node cannot know what it has missed, all records count: after a start with a full disk
 //!    until the first reconciliation, when it has missed too much, and while its store has failed.
+//! 4. A node whose store has failed also misses the revocations of keys and links.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -37,12 +38,19 @@ pub struct MissedRestrictions {
     records: Arc<BTreeMap<BlobId, VectorClock>>,
     /// Whether any other record may be affected too.
     is_incomplete: bool,
+    /// Whether keys and links may be affected too. This implies `is_incomplete`.
+    affects_credentials: bool,
 }
 
 impl MissedRestrictions {
     /// Whether the stored record of that blob may grant access that has been taken away.
     pub fn affects(&self, blob: BlobId) -> bool {
         self.is_incomplete || self.records.contains_key(&blob)
+    }
+
+    /// Whether a key or a link may have been revoked without this node's knowledge.
+    pub fn affects_credentials(&self) -> bool {
+        self.affects_credentials
     }
 
     /// Whether no record is affected.
@@ -79,6 +87,7 @@ impl<S: Store> Node<S> {
         MissedRestrictions {
             records: Arc::clone(&self.missed.records),
             is_incomplete,
+            affects_credentials: cannot_learn,
         }
     }
 

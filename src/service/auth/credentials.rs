@@ -29,7 +29,6 @@ use quick_cache::sync::Cache;
 use super::leaks::LeakGuard;
 use super::links::LinkUploads;
 use super::{Denial, Principal, SessionId, Throttle};
-use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
 /// The key id that an open node accepts from S3 clients.
@@ -267,7 +266,7 @@ impl Service {
         &self,
         find: impl Fn(&Ledger) -> Result<&LedgerEntry, Invalid>,
     ) -> Result<Result<LedgerKey, Invalid>, Error> {
-        self.settings.joining.check(Duty::Clients)?;
+        self.require_current_credentials()?;
         let mut pauses = LOOKUP_PAUSES_MS.into_iter();
         loop {
             let access = self.driver.access()?;

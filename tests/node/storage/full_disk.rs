@@ -2,6 +2,7 @@
 
 use gossip_cdn_cluster::{Node, ROOT, eventually};
 
+use crate::access::shared_links::share_blob;
 use crate::commands::cli::{Going, at, command};
 use crate::sites::folder::{Folder, admin, visit};
 use crate::virtual_time;
@@ -93,5 +94,35 @@ fn a_full_node_does_not_serve_a_site_without_its_new_password() {
     let _publishing = Going::start(command(at(&node), &["publish", folder.path(), "site"]));
     eventually("the full node refuses visitors", || {
         visit(&full, "/").status == 503
+    });
+}
+
+#[test]
+fn a_member_whose_store_has_failed_accepts_no_key_or_link_that_may_be_revoked() {
+    let _world = virtual_time();
+    let [node, _other, failing] = three_voters();
+    let key = node.issue(&["read"]);
+    let blob = node.upload("secret.txt", b"secret");
+    let link = share_blob(&node, ROOT, &blob);
+    let statuses = || {
+        let by_key = |path| failing.ask_with(&key, "GET", path, &[], None).status;
+        [
+            by_key(&blob),
+            by_key("/-/whoami"),
+            failing.get(&link).status,
+        ]
+    };
+    eventually("the key and the link work", || statuses() == [200; 3]);
+
+    failing.machine().fail_writes(&failing.data);
+    let (id, _) = key.split_once(':').unwrap();
+    let revocation = node.ask_with(ROOT, "DELETE", &format!("/-/keys/{id}"), &[], None);
+    assert_eq!(revocation.status, 204);
+    eventually("the node refuses both", || statuses() == [503; 3]);
+    assert_eq!(failing.read(&blob).body, b"secret");
+
+    failing.machine().repair_disks();
+    eventually("only the link works again", || {
+        statuses() == [401, 401, 200]
     });
 }

@@ -32,7 +32,6 @@ use crate::blobs::{Arrived, Shape, WriteOptions};
 use crate::buckets::{Bucket, RequiredBucket};
 use crate::media::TypeDetector;
 use crate::quota::{Limit, UploadMeter, limited_key};
-use crate::readiness::joining::Duty;
 use crate::{Error, ErrorKind, Service};
 
 /// How many times a charge is tried if the charges of other nodes keep coming first.
@@ -99,7 +98,7 @@ impl Service {
     ) -> Result<String, Error> {
         // Check the request, and choose the file's name.
         let link_id = self.upload_link_of(author, &object)?;
-        self.settings.joining.check(Duty::Clients)?;
+        self.require_current_credentials()?;
         clean_headers(&mut object)?;
         let incarnation = self
             .bucket_for_link_upload(&object)?
