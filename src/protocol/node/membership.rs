@@ -260,15 +260,27 @@ impl<S: Store> Node<S> {
                 return;
             }
         };
-        out.push(Output::Event(Event::MemberChanged(id, member.state)));
-        self.sync.rumors().spread_member(id, None);
+        self.announce_forgotten(member, Some(call), out);
+    }
+
+    /// Gossips and stores the claim about a member that this node has forgotten, and then replies
+    /// to `call`. The claim is stored even if the member has never answered this node, because
+    /// otherwise a bootstrap node would bring the member back at the next start.
+    pub(super) fn announce_forgotten(
+        &mut self,
+        member: Member,
+        call: Option<ClientCall>,
+        out: &mut Outbox,
+    ) {
+        out.push(Output::Event(Event::MemberChanged(member.id, member.state)));
+        self.sync.rumors().spread_member(member.id, None);
 
         let persist = Persist {
             members: vec![member.clone()],
             ..Persist::default()
         };
         let after = AfterPersist {
-            forgotten: Some((call, member)),
+            forgotten: call.map(|call| (call, member)),
             ..AfterPersist::default()
         };
         self.persist(persist, after, out);

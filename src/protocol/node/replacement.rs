@@ -132,8 +132,7 @@ impl<S: Store> Node<S> {
         if matches!(state, Some(MemberState::Dead | MemberState::Left))
             && let Ok(member) = self.membership.forget(id, now.instant)
         {
-            self.sync.rumors().spread_member(id, None);
-            self.persist_members(vec![member], None, out);
+            self.announce_forgotten(member, None, out);
         }
     }
 

@@ -1,10 +1,11 @@
-//! Backs up closed networks while a client writes, and restores a single node, one node of three,
+//! Backs up networks while a client writes, and restores a single node, one node of three,
 //! and all three.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
-use gossip_cdn_cluster::{Node, ROOT, Start, eventually, noise, root_key_variables};
+use gossip_cdn_cluster::{Node, ROOT, Start, bootstrap, eventually, noise, root_key_variables};
 use gossip_cdn_world::thread;
 use gossip_cdn_world::time::wall_time;
 use tempfile::TempDir;
@@ -192,6 +193,29 @@ fn a_single_node_is_restored_with_its_files_keys_links_and_conditional_writes() 
         [&promises.links[0], &promises.links[1], &by_root].map(|link| node.get(link).status),
         [200, 403, 200]
     );
+}
+
+#[test]
+fn a_restored_node_of_an_open_network_does_not_learn_its_old_id_from_the_bootstrap_node_again() {
+    let _world = virtual_time();
+    let (bootstrap, _folder) = bootstrap();
+    let flags = ["--bootstrap", &bootstrap.url];
+    let mut node = Node::start(&flags);
+    let old_id = node.id().to_owned();
+    node.upload("file.txt", b"bytes");
+    let backup = TempDir::new().unwrap();
+    back_up(&node, backup.path(), &[]).expect(0);
+    lose_and_restore(&mut node, backup.path());
+    node.restart_with(&flags);
+    eventually("it has retired its old id", || {
+        is_forgotten(&node, &old_id) && node.get("/readyz").status == 200
+    });
+
+    thread::sleep(Duration::from_secs(5));
+    node.server.kill();
+    node.restart_with(&flags);
+    thread::sleep(Duration::from_secs(5));
+    assert!(is_forgotten(&node, &old_id));
 }
 
 #[test]
