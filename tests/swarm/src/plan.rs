@@ -80,6 +80,9 @@ impl Plan {
                 rows.push(row);
             }
         }
+        if !rows.iter().any(|row| row.role == Role::Client) {
+            rows.insert(0, &TABLE[0]);
+        }
         Self { seed, shape, rows }
     }
 

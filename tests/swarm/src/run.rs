@@ -23,8 +23,8 @@ const CLIENTS: usize = 5;
 /// The steps go on for at least this long, and until [`MIN_REQUESTS`] have been made.
 const MIN_DURATION: Duration = Duration::from_secs(90);
 const MIN_REQUESTS: u64 = 200;
-/// The steps end after this time, even if there is no client to make enough requests.
-const MAX_DURATION: Duration = Duration::from_secs(400);
+/// A run fails if it has not made enough requests after this time.
+const MAX_DURATION: Duration = Duration::from_secs(900);
 
 /// A feature of this run.
 #[derive(Clone, Copy)]
@@ -128,8 +128,10 @@ fn take_all_steps(swarm: &Arc<Swarm>, chosen: &[Chosen<'_>]) {
             sleep(Duration::from_secs(1));
             let elapsed = swarm.now() - began;
             let requests = swarm.history.lock().coverage.requests();
-            swarm.schedule.lock().is_over =
-                elapsed >= MIN_DURATION && requests >= MIN_REQUESTS || elapsed >= MAX_DURATION;
+            swarm.schedule.lock().is_over = elapsed >= MIN_DURATION && requests >= MIN_REQUESTS;
+            if elapsed >= MAX_DURATION {
+                swarm.fail("the clients", format!("they made only {requests} requests"));
+            }
         }
     });
 }
