@@ -38,6 +38,8 @@ pub(crate) struct Node {
     pub(crate) needs_scrub: Exclusive<bool>,
     /// How far its clock is ahead of the calendar, in milliseconds.
     pub(crate) clock_error: Exclusive<i64>,
+    /// Its id in the network, which is noted when it is destroyed.
+    pub(crate) last_id: Exclusive<String>,
     process: Exclusive<Option<Arc<Process>>>,
 }
 
@@ -211,6 +213,7 @@ impl Actor {
             is_reserved: Exclusive::default(),
             needs_scrub: Exclusive::default(),
             clock_error: Exclusive::default(),
+            last_id: Exclusive::default(),
             process: Exclusive::default(),
         })
     }
@@ -312,6 +315,8 @@ impl Actor {
 
     /// Kills a node, and erases its disks. Its successor must get the same address.
     pub(crate) fn destroy(&self, node: &Node) {
+        let id = self.inspect(node, "/-/status")["id"].take();
+        node.last_id.set(id.as_str().unwrap_or_default().to_owned());
         self.note(format!("{node} is destroyed"));
         node.is_reserved.set(true);
         let now = self.swarm.now();

@@ -38,6 +38,15 @@ pub(super) fn start_successor(actor: &mut Actor, destroyed: &Node) {
     let disks = actor.draw_disks(&successor);
     actor.add_node(&successor, &disks, &[]);
     watch(actor, &successor);
+    // Only in a closed network does a node retire the member whose address it has.
+    if !actor.swarm.shape.is_closed {
+        let line = format!("member forget --yes {}", destroyed.last_id.get());
+        actor.insist(&line, |actor| {
+            let node = actor.node();
+            let ended = actor.command(&node, &line);
+            ended.is_success.then_some(()).ok_or(ended.output)
+        });
+    }
 }
 
 /// Asks a new node a few times whether it is ready.
