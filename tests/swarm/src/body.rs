@@ -11,7 +11,7 @@ use rand::rngs::ChaCha8Rng;
 pub(crate) const PRIVATE_MARKER: &str = "<private content>";
 
 /// The most bytes that a node keeps in its database instead of a file.
-const INLINE: usize = 65_472;
+pub(crate) const INLINE: usize = 65_472;
 /// The most bytes that a block without a Merkle tree has.
 pub(crate) const TREELESS: usize = 1 << 20;
 

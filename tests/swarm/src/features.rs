@@ -59,6 +59,8 @@ pub(crate) const TABLE: &[Row] = &[
     row::<clients::messages::Messages>(Role::Client, "messages"),
     row::<clients::multipart::Multipart>(Role::Client, "multipart"),
     row::<clients::copies::Copies>(Role::Client, "copies"),
+    row::<clients::retries::Retries>(Role::Client, "retries"),
+    row::<clients::many_files::ManyFiles>(Role::Client, "many-files"),
     row::<clients::events::Events>(Role::Client, "events"),
     row::<clients::sites::Sites>(Role::Client, "sites"),
     row::<clients::cache::Cache>(Role::Client, "cache"),

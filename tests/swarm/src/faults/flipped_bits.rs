@@ -45,7 +45,7 @@ impl Feature for FlippedBits {
                 let offset = if hits_trees {
                     (length > TREELESS as u64).then(|| length - 1)
                 } else {
-                    let offset = stripe * STRIPE + actor.random.random_range(0..10_000);
+                    let offset = stripe * STRIPE + actor.random.random_range(0..60_000);
                     (offset < length).then_some(offset)
                 };
                 if let Some(offset) = offset {
