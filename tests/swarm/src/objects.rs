@@ -3,10 +3,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use rand::RngExt as _;
+use rand::rngs::ChaCha8Rng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::actor::Actor;
-use crate::body::Body;
+use crate::body::{Body, INLINE};
 use crate::exclusive::Exclusive;
 use crate::model::{Freshness, Outcome, Register, Span, Write};
 use crate::network::Node;
@@ -201,7 +202,7 @@ impl Actor {
         match self.random.random_range(0..100) {
             0..35 => drop(self.upload(&node, object)),
             35..45 => drop(self.delete(&node, object)),
-            45..65 => self.download_range(&node, object),
+            45..65 => drop(self.download_range(&node, object)),
             _ => drop(self.download(&node, object)),
         }
     }
@@ -276,18 +277,24 @@ impl Actor {
         }
     }
 
-    fn download_range(&mut self, node: &Node, object: &Object) {
+    fn download_range(&mut self, node: &Node, object: &Object) -> Reply {
         // Most ranges begin inside the content that was written last.
         let first = self.random.random_range(0..=object.last_size());
-        let last = first + self.random.random_range(0..200_000);
-        let request = Request::get(object.path()).header("range", format!("bytes={first}-{last}"));
-        let request = self.either_api(request);
+        let length = self
+            .chance(50)
+            .then(|| self.random.random_range(0..200_000));
+        let last = length.map(|length| first + length);
+        let range = format!(
+            "bytes={first}-{}",
+            last.map_or(String::new(), |n| n.to_string())
+        );
+        let request = self.either_api(Request::get(object.path()).header("range", range));
 
         let reply = self.send(node, &request);
         if reply.status() == 206 {
             let size = reply.header("content-range").rsplit('/').next();
             let size: usize = size.unwrap().parse().unwrap_or_default();
-            let range: Range<usize> = first..size.min(last + 1);
+            let range: Range<usize> = first..last.map_or(size, |last| size.min(last + 1));
             self.observe(object, &reply, object.freshness(), |content| {
                 content.is_some_and(|body| body.has(size, range.clone(), reply.body()))
             });
@@ -298,6 +305,7 @@ impl Actor {
         } else {
             self.judge_download(object, &reply, object.freshness());
         }
+        reply
     }
 
     /// Judges the reply to a request for a whole object, and returns the content that it has.
@@ -388,6 +396,18 @@ impl Actor {
                 }
                 Err(format!("{node} says {} {}", reply.status(), reply.text()))
             }));
+        }
+        if object.last_size() > INLINE {
+            // During the faults, a range that always breaks off looks like one that a fault has
+            // hit.
+            let seed = self.random.random();
+            self.insist(object.path(), |actor| {
+                // Each attempt asks for the same range.
+                actor.random = ChaCha8Rng::seed_from_u64(seed);
+                let node = actor.node();
+                let reply = actor.download_range(&node, object);
+                (!reply.is_failure()).then_some(()).ok_or(reply.describe())
+            });
         }
         // An object that is due may expire between two of these reads.
         let may_expire = self.swarm.today.get() > 0 && object.lifetime.get().is_some();
