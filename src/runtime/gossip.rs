@@ -36,7 +36,7 @@ use bodies::{Bodies, Share};
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_platform::stream::Stream as Connection;
-use gossip_cdn_platform::tls;
+use gossip_cdn_platform::{threads, tls};
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
@@ -634,7 +634,7 @@ async fn on_block(
 
     let encoding = encoder.stream(offset..end);
     let (body_sender, body_events) = mpsc::channel(1);
-    drop(context.tasks.spawn(async move {
+    drop(threads::spawn(async move {
         let _permit = permit;
         pump(encoding, body_sender).await;
     }));

@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use gossip_cdn_platform::threads;
 use gossip_cdn_protocol::model::layout::NetworkSettings;
 use gossip_cdn_protocol::{MemberState, NodeId, WallTime};
 use gossip_cdn_schema::health::{FileCounts, Storage};
-use gossip_cdn_server::tasks::Tasks;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -142,16 +142,14 @@ impl Progress {
 pub struct DataHealth {
     /// Finds the files that lack copies.
     pub checker: FileChecker,
-    tasks: Tasks,
     progress: Arc<Mutex<Progress>>,
     finished: Arc<Notify>,
 }
 
 impl DataHealth {
-    pub(crate) fn new(checker: FileChecker, tasks: Tasks) -> Self {
+    pub(crate) fn new(checker: FileChecker) -> Self {
         Self {
             checker,
-            tasks,
             progress: Arc::default(),
             finished: Arc::default(),
         }
@@ -186,7 +184,7 @@ impl DataHealth {
             }
         } else if !progress.suffices(circumstances, must_be_fresh) {
             progress.is_counting = true;
-            drop(self.tasks.spawn(self.clone().run()));
+            drop(threads::spawn(self.clone().run()));
         }
         progress.is_counting
     }

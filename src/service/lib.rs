@@ -154,12 +154,7 @@ impl Service {
         settings: Settings,
         tasks: Tasks,
     ) -> impl Fn() -> Self + Clone + Send {
-        let blobs = Blobs::new(
-            store.clone(),
-            driver.clone(),
-            tasks.clone(),
-            settings.limits,
-        );
+        let blobs = Blobs::new(store.clone(), driver.clone(), tasks, settings.limits);
         let buckets = Buckets::new(store.clone(), blobs.clone());
         let checker = FileChecker {
             store: store.clone(),
@@ -167,7 +162,7 @@ impl Service {
             blocks: blobs.blocks.clone(),
             owner: buckets.owner,
         };
-        let health = DataHealth::new(checker, tasks);
+        let health = DataHealth::new(checker);
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone());
         let auth = Arc::new(AuthState::new(settings.failed_logins));
         let pools = Pools::new(&settings);
