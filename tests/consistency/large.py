@@ -230,6 +230,8 @@ def larger_than_a_node(cluster, _):
     peaks = []
     for size in 256 * MIB, GIB:
         for way, upload in ways.items():
+            # A node refuses an upload for which its peers have announced too little room.
+            wait_until("the room is announced", lambda: all(node["room"] >= 256 * MIB for node in first.placement()["nodes"]))
             upload(size)
             expect_bytes(last.client().s3("GET", "file", streams=True), noise(size), f"the file of {way}")
             checked(last.client().s3("DELETE", "file"))
