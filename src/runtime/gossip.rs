@@ -125,6 +125,10 @@ impl PeerContext {
         let access = self.driver.access().map_err(|_| refusal())?;
         let caller = access.own_caller(key, row.is_secret).ok_or_else(refusal)?;
         identify(request, Client::Node(key), None);
+        // The caller may have been expelled meanwhile.
+        if row.is_secret && self.driver.misses_revocations() {
+            return Err(errors::unable(&"this node's store has failed"));
+        }
 
         let Some(version) = version_in(request.query_string()) else {
             let reason = "the query has no protocol version";

@@ -121,17 +121,15 @@ impl Service {
         let has_all_rights =
             is_admin || matches!(principal, Principal::Root | Principal::Everybody);
         if !has_all_rights {
-            self.require_current_credentials()?;
+            self.settings.joining.check(Duty::Clients)?;
         }
         Ok(exposure)
     }
 
-    /// Fails if this node knows that it may have missed the revocation of a key or a link: it has
-    /// yet to catch up, or its store has failed.
-    fn require_current_credentials(&self) -> Result<(), Error> {
-        self.settings.joining.check(Duty::Clients)?;
-        let missed = self.driver.missed_restrictions();
-        if self.settings.is_locked && missed.is_some_and(|missed| missed.affects_credentials()) {
+    /// Fails if this node's store has failed, so that it hears of no revocation. Every credential
+    /// that can be revoked is checked with this: issued keys, links and sessions.
+    fn require_revocations(&self) -> Result<(), Error> {
+        if self.settings.is_locked && self.driver.misses_revocations() {
             return Err(Unavailable::DiskFull.into());
         }
         Ok(())

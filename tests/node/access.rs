@@ -17,7 +17,7 @@ mod quotas;
 mod rejoining;
 mod relays;
 mod root_key;
-mod sessions;
+pub(crate) mod sessions;
 pub(crate) mod shared_links;
 mod stored_links;
 mod strangers;

@@ -200,6 +200,12 @@ impl Handle {
         (!missed.is_empty()).then(|| missed.clone())
     }
 
+    /// Returns whether a key, a link or a member may have lost its rights without this node's
+    /// knowledge, because its store has failed.
+    pub fn misses_revocations(&self) -> bool {
+        self.published.missed.read().affects_credentials()
+    }
+
     /// Returns a snapshot of the access keys and members, with every change that the core has
     /// replied to. This sends no message. It fails once the driver has ended, because no revocation
     /// would arrive any more.

@@ -20,6 +20,7 @@ use std::time::Duration;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerEntry};
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret, is_chosen_id};
 use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::request::Sender;
@@ -29,6 +30,7 @@ use quick_cache::sync::Cache;
 use super::leaks::LeakGuard;
 use super::links::LinkUploads;
 use super::{Denial, Principal, SessionId, Throttle};
+use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
 /// The key id that an open node accepts from S3 clients.
@@ -266,18 +268,22 @@ impl Service {
         &self,
         find: impl Fn(&Ledger) -> Result<&LedgerEntry, Invalid>,
     ) -> Result<Result<LedgerKey, Invalid>, Error> {
-        self.require_current_credentials()?;
+        self.settings.joining.check(Duty::Clients)?;
         let mut pauses = LOOKUP_PAUSES_MS.into_iter();
         loop {
             let access = self.driver.access()?;
             match find(access.ledger()) {
                 Ok(entry) => {
                     let key = entry.key.clone();
+                    // The metrics are how an operator learns that the store has failed.
+                    if !is_only_for_metrics(&key) {
+                        self.require_revocations()?;
+                    }
                     let validity = access.check_key(&key, self.now());
                     return Ok(Ok(LedgerKey { key, validity }));
                 }
                 // Pause below, and look again.
-                Err(Invalid::Unknown) => {}
+                Err(Invalid::Unknown) => self.require_revocations()?,
                 Err(why) => return Ok(Err(why)),
             }
 
@@ -324,4 +330,11 @@ impl Service {
         }
         self.settings.plain_keys || is_private(from)
     }
+}
+
+/// Returns whether a key may do nothing but read the metrics.
+fn is_only_for_metrics(key: &IssuedKey) -> bool {
+    Right::ALL
+        .into_iter()
+        .all(|right| right == Right::Metrics || !key.scope.allows_anywhere(right))
 }

@@ -95,6 +95,7 @@ impl Service {
         resource: Resource<'_>,
         freshness: &Freshness,
     ) -> Result<Principal, Error> {
+        self.require_revocations()?;
         let verdict = match visit.token.parse() {
             Ok(LinkCredential::Signed(token)) => {
                 self.verify_signed_link(token, resource, freshness).await

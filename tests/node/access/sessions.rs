@@ -16,7 +16,7 @@ fn key_in(answer: &Answer) -> String {
     )
 }
 
-fn begin(node: &Node, key: &str) -> String {
+pub(crate) fn begin(node: &Node, key: &str) -> String {
     key_in(&node.ask(key, "POST", "/-/sessions"))
 }
 

@@ -2,6 +2,7 @@
 
 use gossip_cdn_cluster::{Node, ROOT, eventually};
 
+use crate::access::sessions::begin as begin_session;
 use crate::access::shared_links::share_blob;
 use crate::commands::cli::{Going, at, command};
 use crate::sites::folder::{Folder, admin, visit};
@@ -98,31 +99,36 @@ fn a_full_node_does_not_serve_a_site_without_its_new_password() {
 }
 
 #[test]
-fn a_member_whose_store_has_failed_accepts_no_key_or_link_that_may_be_revoked() {
+fn a_member_whose_store_has_failed_accepts_no_credential_that_may_be_revoked() {
     let _world = virtual_time();
     let [node, _other, failing] = three_voters();
     let key = node.issue(&["read"]);
+    let monitoring = node.issue(&["metrics"]);
     let blob = node.upload("secret.txt", b"secret");
     let link = share_blob(&node, ROOT, &blob);
+    let session = begin_session(&failing, &failing.admin_key());
     let statuses = || {
-        let by_key = |path| failing.ask_with(&key, "GET", path, &[], None).status;
-        [
-            by_key(&blob),
-            by_key("/-/whoami"),
-            failing.get(&link).status,
-        ]
+        let answers = [
+            failing.ask(&key, "GET", &blob),
+            failing.ask(&key, "GET", "/-/whoami"),
+            failing.ask(&session, "GET", &blob),
+            failing.get(&link),
+        ];
+        answers.map(|answer| answer.status)
     };
-    eventually("the key and the link work", || statuses() == [200; 3]);
+    eventually("the credentials work", || statuses() == [200; 4]);
 
     failing.machine().fail_writes(&failing.data);
     let (id, _) = key.split_once(':').unwrap();
-    let revocation = node.ask_with(ROOT, "DELETE", &format!("/-/keys/{id}"), &[], None);
+    let revocation = node.ask(ROOT, "DELETE", &format!("/-/keys/{id}"));
     assert_eq!(revocation.status, 204);
-    eventually("the node refuses both", || statuses() == [503; 3]);
+    eventually("the node refuses them all", || statuses() == [503; 4]);
     assert_eq!(failing.read(&blob).body, b"secret");
+    let metrics = failing.ask(&monitoring, "GET", "/metrics");
+    assert_eq!(metrics.status, 200);
 
     failing.machine().repair_disks();
-    eventually("only the link works again", || {
-        statuses() == [401, 401, 200]
+    eventually("only the revoked key is refused", || {
+        statuses() == [401, 401, 200, 200]
     });
 }

@@ -32,6 +32,7 @@ use crate::blobs::{Arrived, Shape, WriteOptions};
 use crate::buckets::{Bucket, RequiredBucket};
 use crate::media::TypeDetector;
 use crate::quota::{Limit, UploadMeter, limited_key};
+use crate::readiness::joining::Duty;
 use crate::{Error, ErrorKind, Service};
 
 /// How many times a charge is tried if the charges of other nodes keep coming first.
@@ -98,7 +99,7 @@ impl Service {
     ) -> Result<String, Error> {
         // Check the request, and choose the file's name.
         let link_id = self.upload_link_of(author, &object)?;
-        self.require_current_credentials()?;
+        self.settings.joining.check(Duty::Clients)?;
         clean_headers(&mut object)?;
         let incarnation = self
             .bucket_for_link_upload(&object)?
