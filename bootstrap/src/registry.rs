@@ -24,6 +24,8 @@
 //!    registry may belong to an old network whose members have not called yet.
 //! 6. Timeouts use this process's monotonic clock, so a jump of the wall clock does not affect
 //!    them. After a restart, every member's timeout starts again.
+//! 7. A member is not introduced after another has registered with its address, unless it renews.
+//!    Otherwise the registry would bring replaced members back to nodes that have forgotten them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -108,6 +110,8 @@ struct Entry {
     claim: Member,
     /// Whether [`Registry::expire`] has marked the member as dead.
     dead: bool,
+    /// Whether another member has registered with its address since it was last heard.
+    is_displaced: bool,
     /// When the member last registered, or when this process started. Timeouts count from then.
     heard: Instant,
     /// When the member last registered, for display.
@@ -123,6 +127,7 @@ impl Entry {
         Self {
             claim: row.claim,
             dead: row.dead,
+            is_displaced: false,
             heard: now,
             last_seen: WallTime(row.last_seen),
             report: Report::default(),
@@ -213,6 +218,13 @@ impl Registry {
             return JoinOutcome::Unremembered;
         }
 
+        if outcome != JoinOutcome::Renewed {
+            for entry in self.members.values_mut() {
+                entry.is_displaced |= entry.claim.address == join.member.address;
+            }
+            self.unsaved.insert(id);
+        }
+
         let report = report_of(&join, now.wall);
         let mut exchanges = match self.members.remove(&id) {
             Some(old_entry) => old_entry.exchanges,
@@ -222,16 +234,13 @@ impl Registry {
         let entry = Entry {
             claim: join.member,
             dead: false,
+            is_displaced: false,
             heard: now.instant,
             last_seen: now.wall,
             report,
             exchanges,
         };
         self.members.insert(id, entry);
-
-        if outcome != JoinOutcome::Renewed {
-            self.unsaved.insert(id);
-        }
         outcome
     }
 
@@ -302,7 +311,7 @@ impl Registry {
             let candidates = self
                 .members
                 .values()
-                .filter(|entry| entry.claim.id != sender.id)
+                .filter(|entry| entry.claim.id != sender.id && !entry.is_displaced)
                 .filter(|entry| entry.state(now).is_live() == is_live);
             let room = limit.saturating_sub(introduced.len());
             for entry in candidates.sample(&mut self.random, room) {
@@ -515,6 +524,24 @@ mod tests {
 
     fn saved(registry: &mut Registry) -> Vec<(NodeId, Option<SavedMember>)> {
         registry.take_unsaved().members
+    }
+
+    #[test]
+    fn a_member_whose_address_another_has_taken_is_not_introduced_until_it_renews() {
+        let mut registry = registry();
+        let old = member(1);
+        let new = Member {
+            address: old.address.clone(),
+            ..member(2)
+        };
+        registry.join(at(0), claim(&old));
+        registry.join(at(1), claim(&new));
+        let introduced = registry.introduce(at(2).instant, &member(3), JoinOutcome::New);
+        assert_eq!(introduced, [new]);
+
+        registry.join(at(5), claim(&old));
+        let introduced = registry.introduce(at(6).instant, &member(3), JoinOutcome::New);
+        assert_eq!(introduced.len(), 2);
     }
 
     #[test]

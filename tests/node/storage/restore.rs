@@ -206,7 +206,8 @@ fn a_restored_node_of_an_open_network_does_not_learn_its_old_id_from_the_bootstr
     let backup = TempDir::new().unwrap();
     back_up(&node, backup.path(), &[]).expect(0);
     lose_and_restore(&mut node, backup.path());
-    node.restart_with(&flags);
+    // At the old address, the bootstrap node would not introduce the old id at all.
+    let mut node = Node::start_in(&node.data, &flags);
     eventually("it has retired its old id", || {
         is_forgotten(&node, &old_id) && node.get("/readyz").status == 200
     });
