@@ -119,10 +119,12 @@ fn a_member_whose_store_has_failed_accepts_no_credential_that_may_be_revoked() {
     eventually("the credentials work", || statuses() == [200; 4]);
 
     failing.machine().fail_writes(&failing.data);
+    node.upload("next.txt", b"its store fails on this");
+    eventually("the node refuses them all", || statuses() == [503; 4]);
     let (id, _) = key.split_once(':').unwrap();
     let revocation = node.ask(ROOT, "DELETE", &format!("/-/keys/{id}"));
     assert_eq!(revocation.status, 204);
-    eventually("the node refuses them all", || statuses() == [503; 4]);
+    assert_eq!(statuses(), [503; 4]);
     assert_eq!(failing.read(&blob).body, b"secret");
     let metrics = failing.ask(&monitoring, "GET", "/metrics");
     assert_eq!(metrics.status, 200);
