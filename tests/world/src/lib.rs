@@ -34,6 +34,7 @@ mod process;
 pub mod thread;
 pub mod time;
 mod turns;
+mod waiter;
 mod world;
 
 pub use self::machine::Machine;

@@ -17,6 +17,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};
 
 use crate::pipe::{Connection, End, Endpoint};
+use crate::waiter::Waiters;
 
 /// How often a connection that gets no answer is attempted, a second apart. Linux gives up after
 /// about two minutes.
@@ -40,7 +41,10 @@ pub(crate) struct Link {
 }
 
 #[derive(Debug)]
-pub(crate) struct Network(Mutex<State>);
+pub(crate) struct Network {
+    state: Mutex<State>,
+    pub(crate) waiters: Arc<Waiters>,
+}
 
 #[derive(Debug)]
 struct State {
@@ -61,7 +65,7 @@ fn pair(one: MachineId, other: MachineId) -> [MachineId; 2] {
 
 impl Network {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(Mutex::new(State {
+        let state = State {
             received_bytes: Vec::new(),
             links: BTreeMap::new(),
             listeners: BTreeMap::new(),
@@ -69,32 +73,36 @@ impl Network {
             next_listening_port: FIRST_LISTENING_PORT,
             next_outgoing_port: FIRST_OUTGOING_PORT,
             random: ChaCha8Rng::seed_from_u64(!seed),
-        }))
+        };
+        Self {
+            state: Mutex::new(state),
+            waiters: Arc::default(),
+        }
     }
 
     pub(crate) fn add_machine(&self) -> MachineId {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.received_bytes.push(0);
         MachineId(state.received_bytes.len() - 1)
     }
 
     pub(crate) fn count_received(&self, machine: MachineId, bytes: usize) {
-        self.0.lock().received_bytes[machine.0] += bytes;
+        self.state.lock().received_bytes[machine.0] += bytes;
     }
 
     pub(crate) fn received_bytes(&self, machine: MachineId) -> usize {
-        self.0.lock().received_bytes[machine.0]
+        self.state.lock().received_bytes[machine.0]
     }
 
     pub(crate) fn link(&self, one: MachineId, other: MachineId) -> Link {
-        let state = self.0.lock();
+        let state = self.state.lock();
         let link = state.links.get(&pair(one, other));
         link.copied().unwrap_or_default()
     }
 
     /// Begins or ends a cut, and lets all connections see the change.
     pub(crate) fn set_cut(&self, one: MachineId, other: MachineId, is_cut: bool) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let link = state.links.entry(pair(one, other)).or_default();
         link.cut_at = is_cut.then(|| link.cut_at.unwrap_or_else(Instant::now));
         let connections = state.connections.clone();
@@ -106,7 +114,7 @@ impl Network {
     }
 
     pub(crate) fn set_delay(&self, one: MachineId, other: MachineId, delay: Duration) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.links.entry(pair(one, other)).or_default().delay = delay;
     }
 
@@ -116,7 +124,7 @@ impl Network {
         machine: MachineId,
         mut address: SocketAddr,
     ) -> io::Result<Arc<Backlog>> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if address.port() == 0 {
             address.set_port(state.next_listening_port);
             state.next_listening_port += 1;
@@ -142,7 +150,7 @@ impl Network {
         machine: MachineId,
         address: SocketAddr,
     ) -> io::Result<End> {
-        let latency = Duration::from_millis(self.0.lock().random.random_range(1..=2));
+        let latency = Duration::from_millis(self.state.lock().random.random_range(1..=2));
         for _ in 0..ATTEMPTS {
             let link = match self.listener_at(address) {
                 Some(listener) => self.link(machine, listener.machine),
@@ -161,7 +169,7 @@ impl Network {
     }
 
     fn listener_at(&self, address: SocketAddr) -> Option<Arc<Backlog>> {
-        let state = self.0.lock();
+        let state = self.state.lock();
         let mut listeners = state.listeners.iter();
         listeners.find_map(|(own, open)| covers(*own, address).then(|| open.upgrade())?)
     }
@@ -174,7 +182,7 @@ impl Network {
         listener: &Backlog,
         latency: Duration,
     ) -> End {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let port = state.next_outgoing_port;
         state.next_outgoing_port = port.checked_add(1).unwrap_or(FIRST_OUTGOING_PORT);
         let client = Endpoint {

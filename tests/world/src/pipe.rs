@@ -11,16 +11,17 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use gossip_cdn_platform::net::{Pipe, Socket};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::Instant;
 
 use crate::network::{Link, MachineId, Network};
+use crate::waiter::{Waiter, Waiters};
 
 /// The most bytes that have been written and not read, in one direction.
 const WINDOW: usize = 256 << 10;
@@ -43,7 +44,7 @@ pub(crate) struct Connection {
 }
 
 /// The state of one end, with the bytes that it has sent.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Side {
     /// The bytes that the other end has not read, each with the time of its arrival.
     sent: VecDeque<(Instant, Bytes)>,
@@ -65,34 +66,23 @@ struct Side {
     writer: Waiter,
 }
 
-/// A task that waits for a change, or for a time.
-#[derive(Debug, Default)]
-struct Waiter {
-    waker: Option<Waker>,
-    timer: Option<Pin<Box<Sleep>>>,
-}
-
-impl Waiter {
-    /// Registers the current task, to be woken at the first of `times` at the latest.
-    fn wait(&mut self, context: &mut Context<'_>, times: [Option<Instant>; 2]) {
-        self.waker = Some(context.waker().clone());
-        let first = times.into_iter().flatten().min();
-        self.timer = first.map(|time| Box::pin(sleep_until(time)));
-        if let Some(timer) = &mut self.timer
-            && timer.as_mut().poll(context).is_ready()
-        {
-            context.waker().wake_by_ref();
-        }
-    }
-
-    fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
-}
-
 impl Side {
+    fn new(waiters: &Arc<Waiters>) -> Self {
+        Self {
+            sent: VecDeque::new(),
+            sent_bytes: 0,
+            full_since: None,
+            ends_at: None,
+            is_closed: false,
+            has_timed_out: false,
+            reset_at: None,
+            user_timeout: None,
+            keepalive: None,
+            reader: waiters.add(),
+            writer: waiters.add(),
+        }
+    }
+
     /// Returns when this end gives up on the other, if nothing changes.
     fn deadline(&self, link: Link) -> Option<Instant> {
         let lost_since = link.cut_at.and_then(|cut_at| {
@@ -156,11 +146,12 @@ impl Connection {
         endpoints: [Endpoint; 2],
         latency: Duration,
     ) -> Arc<Self> {
+        let sides = [Side::new(&network.waiters), Side::new(&network.waiters)];
         Arc::new(Self {
             network,
             endpoints,
             latency,
-            sides: Mutex::default(),
+            sides: Mutex::new(sides),
         })
     }
 

@@ -12,7 +12,7 @@ use gossip_cdn_platform::net::Listener;
 use gossip_cdn_platform::process::Output;
 use gossip_cdn_platform::{clock, host};
 
-use crate::net::TcpStream;
+use crate::net::{TcpListener, TcpStream};
 use crate::time::Instant;
 use crate::{Launch, Machine, Process, Program, Signal, World, thread};
 
@@ -107,6 +107,34 @@ fn threads_take_turns_in_the_order_of_their_timers() {
     });
     assert_eq!(*order.lock().unwrap(), [1, 2, 3]);
     assert_eq!(began.elapsed().as_secs(), 3 * 3600);
+}
+
+#[test]
+fn readers_wake_in_the_same_order_however_their_peers_are_closed() {
+    let mut orders = Vec::new();
+    for is_reversed in [false, true] {
+        let _world = enter(0);
+        let listener = TcpListener::bind(ADDRESS).unwrap();
+        let order = std::sync::Mutex::new(Vec::new());
+        thread::scope(|scope| {
+            let mut peers = Vec::new();
+            for number in 0..8 {
+                let mut stream = TcpStream::connect(ADDRESS).unwrap();
+                peers.push(listener.accept().unwrap());
+                let order = &order;
+                scope.spawn(move || {
+                    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+                    order.lock().unwrap().push(number);
+                });
+            }
+            thread::sleep(Duration::from_secs(1));
+            if is_reversed {
+                peers.reverse();
+            }
+        });
+        orders.push(order.into_inner().unwrap());
+    }
+    assert_eq!(orders[0], orders[1]);
 }
 
 #[test]

@@ -68,6 +68,7 @@ impl World {
             .unwrap();
         let start = runtime.block_on(async { Instant::now() });
         let network = Arc::new(Network::new(seed));
+        let waiters = Arc::clone(&network.waiters);
         let (jobs, mut submitted) = mpsc::unbounded_channel::<Job>();
         let shared = Arc::new(Shared {
             runtime: runtime.handle().clone(),
@@ -84,6 +85,7 @@ impl World {
             let _log = log::start(start);
             let mut tasks = LocalSet::new();
             tasks.unhandled_panic(UnhandledPanic::ShutdownRuntime);
+            tasks.spawn_local(waiters.keep_waking());
             tasks.spawn_local(async move {
                 while let Some(job) = submitted.recv().await {
                     job();
