@@ -28,6 +28,7 @@ impl Feature for Multipart {
 
         let home = actor.node();
         let day = actor.swarm.today.get();
+        let began = actor.swarm.now();
         let path = object.path();
         let reply = actor.send(&home, &Request::post(&format!("{path}?uploads")).s3());
         let text = reply.text();
@@ -60,7 +61,11 @@ impl Feature for Multipart {
         let reply = actor.store(&node, &object, body, Request::post(&target).s3().body(xml));
         // An upload ends with its bucket, and after a week.
         let must_last = bucket.takes_rules() && actor.swarm.today.get() < day + 7;
-        if must_last && matches!(reply.status(), 400 | 404) {
+        // A node asks for a part again if its copies have failed a read.
+        let now = actor.swarm.now();
+        let is_excused = reply.text().contains("<Code>InvalidPart</Code>")
+            && actor.swarm.timeline.lock().had_read_errors(began, now);
+        if must_last && !is_excused && matches!(reply.status(), 400 | 404) {
             actor.fail(path, "an acknowledged part or its upload is gone");
         }
     }

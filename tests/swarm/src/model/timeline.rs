@@ -92,6 +92,12 @@ impl Timeline {
         })
     }
 
+    /// Returns whether any node's disk failed reads between those times, or shortly before.
+    pub(crate) fn had_read_errors(&self, from: Time, until: Time) -> bool {
+        let mut periods = self.periods.iter();
+        periods.any(|period| period.outage == Outage::Unreadable && period.overlaps(from, until))
+    }
+
     /// Returns whether `node` must have heard of `news` by the time `by`. If `spares_full_disk`, a
     /// full disk at `node` is an excuse.
     pub(super) fn has_heard(
