@@ -2,6 +2,10 @@
 //!
 //! The model allows "not found" only once that day has passed, whichever feature reads the object.
 
+use std::time::Duration;
+
+use gossip_cdn_world::thread::sleep;
+
 use crate::actor::Actor;
 use crate::features::Feature;
 use crate::objects::{Bucket, TEMPORARY};
@@ -35,6 +39,9 @@ impl Feature for Lifecycle {
 
     /// Checks that everything does expire in the end.
     fn check(&self, actor: &mut Actor) {
+        // If a wrong clock has dated an object, its day begins when a node first examines it. That
+        // may be only now, because the time has just been confirmed.
+        sleep(Duration::from_secs(3));
         actor.pass_days(3);
         for bucket in actor.buckets(Bucket::takes_rules) {
             for object in bucket.folder(TEMPORARY) {
