@@ -111,11 +111,9 @@ impl Machine {
         self.faults.lock().failing.push(fault);
     }
 
-    /// Ends all faults of its disks, and gives them their usual space.
+    /// Lets its disks read and write again. Their space stays as it is.
     pub fn repair_disks(&self) {
-        let mut faults = self.faults.lock();
-        faults.failing.clear();
-        faults.space = USUAL_SPACE;
+        self.faults.lock().failing.clear();
     }
 
     pub(crate) fn clock_offset(&self) -> i64 {
