@@ -133,9 +133,20 @@ impl Actor {
         subject: &str,
         attempt: impl FnMut(&mut Self) -> Result<T, String>,
     ) -> Option<T> {
-        let result = self.retry(PATIENCE, attempt);
+        self.insist_longer(Duration::ZERO, subject, attempt)
+    }
+
+    /// Tries like [`Self::insist`], with `extra` time.
+    pub(crate) fn insist_longer<T>(
+        &mut self,
+        extra: Duration,
+        subject: &str,
+        attempt: impl FnMut(&mut Self) -> Result<T, String>,
+    ) -> Option<T> {
+        let limit = PATIENCE + extra;
+        let result = self.retry(limit, attempt);
         if let Err(error) = &result {
-            self.fail(subject, format!("after {PATIENCE:?}, {error}"));
+            self.fail(subject, format!("after {limit:?}, {error}"));
         }
         result.ok()
     }

@@ -16,6 +16,8 @@ use crate::swarm::Swarm;
 
 /// How long a thread waits for the faults to end and for the repairs, before it gives up its plan.
 const PATIENCE: Duration = Duration::from_secs(45);
+/// How long a node leaves a suspect piece to the ordinary repair, before it rebuilds it.
+const REPAIR_AFTER_SCRUB: Duration = Duration::from_secs(32);
 
 /// Which steps may begin.
 #[derive(Debug, Default)]
@@ -148,6 +150,18 @@ impl Actor {
         }
         let may_lose = health["storage"]["may_lose_nodes"].as_u64().unwrap_or(0);
         Ok(usize::try_from(may_lose).unwrap())
+    }
+
+    /// Waits until the network is whole after the last fault, and fails the run if it never is.
+    pub(crate) fn insist_on_health(&mut self) {
+        // A node is scrubbed only when those before it are whole, so their repairs add up.
+        let mut extra = Duration::ZERO;
+        for node in self.swarm.nodes.get() {
+            if node.needs_scrub.get() {
+                extra += REPAIR_AFTER_SCRUB;
+            }
+        }
+        self.insist_longer(extra, "the network", |actor| actor.assess(Clients::Paused));
     }
 
     /// Lets a node find the damage that no read has found.

@@ -186,7 +186,7 @@ fn check(actor: &mut Actor, chosen: &[Chosen<'_>]) {
     }
 
     actor.feature = "final-checks";
-    actor.insist("the network", |actor| actor.assess(Clients::Paused));
+    actor.insist_on_health();
     for node in actor.swarm.nodes.get() {
         actor.demand_command(&node, "doctor");
     }
