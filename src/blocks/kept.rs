@@ -9,8 +9,9 @@ use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Payload, Sha256Digest, Store as _};
-use gossip_cdn_store::{Generation, Stored};
+use gossip_cdn_store::Generation;
 
+use crate::local::LocalBlock;
 use crate::parts::Parts;
 use crate::{Blocks, Error, Target};
 
@@ -28,7 +29,7 @@ pub struct Kept {
 /// What protects the blocks of a [`Kept`] from garbage collection.
 enum Guard {
     /// The file is one block, which is pinned at this node.
-    Here(Stored),
+    Here(LocalBlock),
     /// Each block has a part. The parts are removed when this value is dropped.
     Parts(Arc<Parts>),
     /// These existing records name the blocks.
@@ -36,13 +37,13 @@ enum Guard {
 }
 
 impl Kept {
-    /// Describes a file of one block, which `stored` guards at this node.
-    pub(crate) fn here(extent: Extent, stored: Stored) -> Self {
+    /// Describes a file of one block, which is at this node.
+    pub(crate) fn here(extent: Extent, block: LocalBlock) -> Self {
         Self {
             extent,
             sha256: None,
             most_copies: usize::MAX,
-            guard: Guard::Here(stored),
+            guard: Guard::Here(block),
         }
     }
 
@@ -94,10 +95,18 @@ impl Kept {
     /// the blocks. The write must happen in that generation, because a reopened store may have lost
     /// the block.
     pub fn generation(&self) -> Option<Generation> {
-        if let Guard::Here(stored) = &self.guard {
-            Some(stored.generation)
+        if let Guard::Here(block) = &self.guard {
+            Some(block.generation())
         } else {
             None
+        }
+    }
+
+    /// Notes that the write of these bytes has succeeded. Otherwise placement checks, when this is
+    /// dropped, whether the upload has left a surplus copy.
+    pub fn on_written(&mut self) {
+        if let Guard::Here(block) = &mut self.guard {
+            block.on_written();
         }
     }
 
@@ -123,8 +132,8 @@ impl Blocks {
     ) -> BoxFuture<'a, Result<Kept, Error>> {
         Box::pin(async move {
             if let Some(segment) = extent.only_segment() {
-                let stored = self.pin_or_fetch(segment.block).await?;
-                return Ok(Kept::here(extent.clone(), stored));
+                let block = self.pin_or_fetch(segment.block).await?;
+                return Ok(Kept::here(extent.clone(), block));
             }
             self.keep_in_parts(extent, target).await
         })
@@ -137,8 +146,8 @@ impl Blocks {
     pub async fn keep_in_parts(&self, extent: &Extent, target: Target) -> Result<Kept, Error> {
         let mut parts = self.part_writer(target)?;
         for segment in extent.segments() {
-            let stored = self.pin_or_fetch(segment.block).await?;
-            parts.add(segment, stored).await?;
+            let block = self.pin_or_fetch(segment.block).await?;
+            parts.add(segment, block).await?;
         }
         let mut kept = parts.finish().await?;
         kept.extent = extent.clone();
@@ -146,11 +155,11 @@ impl Blocks {
     }
 
     /// Pins a block at this node. Fetches it from another node first if it is not here.
-    async fn pin_or_fetch(&self, block: Block) -> Result<Stored, Error> {
+    async fn pin_or_fetch(&self, block: Block) -> Result<LocalBlock, Error> {
         // This keeps a fetched block from being deleted before `reuse` has pinned it.
         let _guard = self.store.guard_for_reader(block.hash);
         if let Some(stored) = self.store.reuse(block).await? {
-            return Ok(stored);
+            return Ok(LocalBlock::existing(stored));
         }
 
         self.await_room(block.size).await?;
@@ -160,6 +169,7 @@ impl Blocks {
         // The first wait queues the request, and the second is for the block.
         let arrival = self.driver.want(Missing::new(block, key)).await;
         arrival.await?;
-        self.store.reuse(block).await?.ok_or(Error::NoHolder)
+        let stored = self.store.reuse(block).await?.ok_or(Error::NoHolder)?;
+        Ok(LocalBlock::existing(stored))
     }
 }

@@ -15,6 +15,7 @@
 //! | `compression` | the format of compressed blocks |
 //! | `parts` | writes blocks as parts, and removes those afterwards |
 //! | `kept` | protects the blocks of a new file until its record is written |
+//! | `local` | a block at this node that waits for its record |
 //! | `room` | waits for room that other nodes or the remote tier are about to make |
 //! | `copies` | counts the copies of files |
 //! | `read` | opens and streams files |
@@ -23,6 +24,7 @@
 mod compression;
 mod copies;
 mod kept;
+mod local;
 mod parts;
 mod read;
 mod receiver;

@@ -23,9 +23,10 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::wire::Ack;
 use gossip_cdn_protocol::{BlobId, Payload};
-use gossip_cdn_store::{Generation, Stored};
+use gossip_cdn_store::Generation;
 use tokio::sync::oneshot;
 
+use crate::local::LocalBlock;
 use crate::{Blocks, Copies, Error, Kept, Target};
 
 /// Most parts of one upload that are on their way to a second node.
@@ -154,7 +155,7 @@ impl Blocks {
     async fn write_part(
         &self,
         mut write: Write,
-        stored: Stored,
+        mut block: LocalBlock,
         wanted_copies: Option<Copies>,
     ) -> Result<usize, Error> {
         if let Some(copies) = wanted_copies {
@@ -163,11 +164,12 @@ impl Blocks {
         }
         let written = self
             .driver
-            .write(write, Some(stored.generation))
+            .write(write, Some(block.generation()))
             .await
             .map_err(Error::Write)?;
         // From here on, the part's record protects the block.
-        drop(stored);
+        block.on_written();
+        drop(block);
 
         // With `wanted_copies`, the write itself has already waited for them.
         if written.copies > 1 || wanted_copies.is_some() {
@@ -191,7 +193,7 @@ impl PartWriter {
     }
 
     /// Starts to write the next block as a part. Waits first if [`IN_FLIGHT`] parts are under way.
-    pub(crate) async fn add(&mut self, segment: Segment, stored: Stored) -> Result<(), Error> {
+    pub(crate) async fn add(&mut self, segment: Segment, block: LocalBlock) -> Result<(), Error> {
         if self.count() >= MAX_BLOCKS {
             return Err(Error::TooManyBlocks);
         }
@@ -206,7 +208,7 @@ impl PartWriter {
             ..copies
         });
         let parts = Arc::clone(&self.parts);
-        let writing = async move { parts.blocks.write_part(write, stored, wanted_copies).await };
+        let writing = async move { parts.blocks.write_part(write, block, wanted_copies).await };
         self.in_flight
             .push_back(self.parts.blocks.tasks.spawn(writing));
         self.written.push(segment);

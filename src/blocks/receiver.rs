@@ -113,7 +113,7 @@ impl<'a> Receiver<'a> {
     async fn begin_next_block(&mut self) -> Result<(), Error> {
         let next = self.current.successor();
         let full_block = std::mem::replace(&mut self.current, next);
-        let (segment, stored) = full_block.finish().await?;
+        let (segment, block) = full_block.finish().await?;
 
         let parts = match &mut self.parts {
             Some(parts) => parts,
@@ -122,7 +122,7 @@ impl<'a> Receiver<'a> {
                 self.parts.insert(Box::new(parts))
             }
         };
-        parts.add(segment, stored).await
+        parts.add(segment, block).await
     }
 
     /// Ends the upload, and waits until its parts have their copies.
@@ -132,11 +132,11 @@ impl<'a> Receiver<'a> {
 
     /// Finishes the last block, and returns the whole file. A file of one block needs no parts.
     async fn finish_unboxed(self) -> Result<Kept, Error> {
-        let (segment, stored) = self.current.finish().await?;
+        let (segment, block) = self.current.finish().await?;
         let mut kept = match self.parts {
-            None => Kept::here(Extent::join([segment])?, stored),
+            None => Kept::here(Extent::join([segment])?, block),
             Some(mut parts) => {
-                Box::pin(parts.add(segment, stored)).await?;
+                Box::pin(parts.add(segment, block)).await?;
                 Box::pin(parts.finish()).await?
             }
         };

@@ -299,6 +299,9 @@ pub enum Command {
     Replicate(Ack),
     /// Fetch this block now, because a reader waits for it.
     Want(Missing),
+    /// Check in a repair round whether this node has to keep this block, which an upload has stored
+    /// without writing a record.
+    Reconsider(ContentHash),
     /// List the nodes that hold the winner's block durably.
     Holders(BlobId),
     /// Count the kept copies of at most [`crate::wire::MAX_COUNTED`] blocks.
@@ -405,6 +408,8 @@ pub enum Reply {
     /// To [`Command::MakeVisible`]: whether all those members have confirmed in time that they
     /// serve the record.
     Visible(bool),
+    /// To [`Command::Reconsider`], at once.
+    Reconsidering,
     /// To [`Command::Replicate`]: on how many nodes the version is known to be durable; `None` if a
     /// live node would keep it, but none has confirmed a copy in time.
     Replicated(Option<usize>),

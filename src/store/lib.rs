@@ -628,6 +628,11 @@ impl Store {
         *self.shared.traffic.lock()
     }
 
+    /// Waits until all changes that are queued now are committed.
+    pub async fn await_commit(&self) -> Result<(), StoreError> {
+        self.shared.queue.ask(Request::Evict).await
+    }
+
     /// Guards a block for a write that refers to it without bringing its bytes. If the block is
     /// here when this returns, it stays. Waits while garbage collection is deleting the block.
     pub async fn guard(&self, hash: ContentHash) -> BlockGuard {

@@ -9,10 +9,11 @@ use std::mem::{replace, take};
 use bytes::Bytes;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::blocks::Segment;
-use gossip_cdn_store::{Observer, Stored, Upload};
+use gossip_cdn_store::{Observer, Upload};
 
 use super::MayCompress;
 use crate::compression::{self, FRAME, SeekTable};
+use crate::local::LocalBlock;
 use crate::room::RoomWait;
 use crate::{Blocks, Error};
 
@@ -138,7 +139,7 @@ impl<'a> BlockWriter<'a> {
 
     /// Writes the last frame and, if the block is compressed, its seek table. Returns the segment
     /// that describes the block, and the stored block.
-    pub(super) async fn finish(mut self) -> Result<(Segment, Stored), Error> {
+    pub(super) async fn finish(mut self) -> Result<(Segment, LocalBlock), Error> {
         if !self.pending.is_empty() {
             self.end_frame().await?;
         }
@@ -159,7 +160,7 @@ impl<'a> BlockWriter<'a> {
             block: stored.block(),
             plain: decompressed.unwrap_or(stored.block()),
         };
-        Ok((segment, stored))
+        Ok((segment, LocalBlock::uploaded(self.blocks, stored)))
     }
 }
 

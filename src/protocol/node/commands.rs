@@ -48,6 +48,10 @@ impl<S: Store> Node<S> {
                 })?;
             }
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
+            Command::Reconsider(hash) => {
+                self.placement.reconsider(hash, now.instant);
+                out.push(Output::Reply(call, Reply::Reconsidering));
+            }
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
             Command::Count(..) if self.leaving => out.push(Output::Reply(call, Reply::Count(None))),
             Command::Count(blocks, counting) => self.with_placement(now, out, |placement, cx| {
@@ -411,6 +415,7 @@ fn reply_when_stopped(command: &Command, reason: StopReason<'_>) -> Reply {
         Command::MakeVisible(_) => Reply::Visible(false),
         Command::Replicate(..) => Reply::Replicated(None),
         Command::Want(_) => Reply::Want(Err(NoHolder)),
+        Command::Reconsider(_) => Reply::Reconsidering,
         Command::Holders(_) => Reply::Holders(None),
         Command::Count(..) => Reply::Count(None),
         Command::Layout(_) => Reply::Layout(Err(LayoutError::Stopped)),

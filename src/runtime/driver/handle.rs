@@ -348,6 +348,11 @@ impl Handle {
         }
     }
 
+    /// Asks for a repair round of a block that an upload has stored without writing a record.
+    pub async fn reconsider(&self, hash: ContentHash) -> Result<(), Stopped> {
+        self.command(Command::Reconsider(hash)).await.map(drop)
+    }
+
     /// Returns the nodes that durably hold the bytes of the winning version of `blob`, or `None` if
     /// it has no bytes.
     pub async fn holders(&self, blob: BlobId) -> Result<Option<Holders>, Stopped> {

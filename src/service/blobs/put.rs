@@ -287,8 +287,10 @@ impl Blobs {
             self.write(&author, reserved.write.clone(), reserved.kept.generation())
         });
         let results = join_all(writes).await;
-        for written in results.iter().flatten() {
-            self.on_published(written).await;
+        for (result, reserved) in results.iter().zip(&mut reserved_writes) {
+            if let Ok(written) = result {
+                self.on_published(written, &mut reserved.kept).await;
+            }
         }
 
         // Release the bytes and their reserved space before waiting for other nodes.
@@ -435,8 +437,9 @@ impl Blobs {
     }
 
     /// Does the bookkeeping for an upload whose version has been written: counts it, and remembers
-    /// its blocks if they have only one copy. The caller must still hold its [`Kept`] bytes.
-    pub(crate) async fn on_published(&self, written: &Written) {
+    /// its blocks if they have only one copy. `kept` are its bytes.
+    pub(crate) async fn on_published(&self, written: &Written, kept: &mut Kept) {
+        kept.on_written();
         let Some(payload) = &written.payload else {
             return;
         };

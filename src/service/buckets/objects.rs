@@ -103,7 +103,7 @@ impl Buckets {
             .write(&author, bucket, required, &reserved.write, generation)
             .await?;
         let written = self.locate_imported(written)?;
-        self.blobs.on_published(&written).await;
+        self.blobs.on_published(&written, &mut reserved.kept).await;
 
         // Release the bytes and their reserved space before waiting for other nodes.
         let max_copies = reserved.kept.most_copies;

@@ -2,8 +2,10 @@
 //! changes of the code.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use gossip_cdn_cluster::{Network, Node, alive, eventually, noise};
+use gossip_cdn_world::thread::sleep;
 
 use super::backup::{back_up, restore};
 use super::compression::text;
@@ -172,6 +174,21 @@ fn a_block_has_whole_copies_for_as_long_as_a_release_names_it() {
     eventually("the repair has ended", || network.total("open") == 0);
     network.nodes[0].delete("/app/-/files/video");
     await_pieces(&network.nodes, 3, 0);
+}
+
+#[test]
+fn a_refused_upload_of_existing_bytes_leaves_no_whole_copy() {
+    let _world = virtual_time();
+    let (network, bytes) = coded_network();
+    let wrong_digest = format!("sha-256=:{}=:", "A".repeat(43));
+    for node in &network.nodes {
+        eventually("the repair has ended", || network.total("open") == 0);
+        node.put_with("/app/other", &[("repr-digest", &wrong_digest)], &bytes)
+            .problem(400);
+        // The status counts the block only after its commit.
+        sleep(Duration::from_secs(1));
+        await_pieces(&network.nodes, 3, 0);
+    }
 }
 
 #[test]

@@ -199,6 +199,7 @@ impl World {
                 Reply::Forget(result) => format!("forgotten: {}", result.is_ok()),
                 Reply::Ledger(result) => format!("ledger {result:?}"),
                 Reply::Visible(everywhere) => format!("visible: {everywhere}"),
+                Reply::Reconsidering => "reconsidering".to_owned(),
                 Reply::Replicated(copies) => format!("replicated: {}", copies.is_some()),
                 Reply::Barrier(result) => format!("barrier {result:?}"),
                 Reply::Recover(result) => format!(
