@@ -19,6 +19,7 @@ use std::ops::Range;
 use futures_util::TryStreamExt as _;
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, VersionId, WallTime};
 use gossip_cdn_store::ReadView;
@@ -32,6 +33,18 @@ use crate::{Error, Service};
 /// have no room.
 const MAX_RESTARTS: usize = 16;
 
+/// Which version a client has asked for. A read that must start again looks for it once more.
+#[derive(Clone, Copy)]
+enum Requested {
+    /// The winner of the blob.
+    Winner,
+    /// This version of the blob.
+    Version(VersionId),
+    /// This version of an object. An overwrite moves it to another record, and an edit of its tags
+    /// or locks makes it a new version of its record.
+    ObjectVersion(ObjectVersionId),
+}
+
 /// A version that has a payload. Drop or open it soon, because it holds a read transaction of the
 /// store.
 pub struct Found {
@@ -43,8 +56,7 @@ pub struct Found {
     pub payload: Payload,
     /// All live versions of the blob.
     pub record: Record,
-    /// The version that the client asked for; `None` for the winner.
-    requested: Option<VersionId>,
+    requested: Requested,
     /// The store as of the commit that had this record, so that a concurrent overwrite cannot
     /// remove the bytes.
     view: Cell<Option<ReadView>>,
@@ -103,7 +115,7 @@ impl Service {
             version: version.id(),
             payload,
             record,
-            requested,
+            requested: requested.map_or(Requested::Winner, Requested::Version),
             view: Cell::new(Some(view)),
             prefetch: None,
         })
@@ -114,6 +126,46 @@ impl Service {
         match self.find(blob, None) {
             Err(Error::UnknownBlob | Error::Deleted(_)) => Ok(None),
             found => found.map(Some),
+        }
+    }
+
+    /// Finds the version `id` of a key. Returns `None` if it is a delete marker.
+    pub fn find_version(
+        &self,
+        bucket: &str,
+        key: &str,
+        id: ObjectVersionId,
+    ) -> Result<Option<Found>, Error> {
+        loop {
+            let (blob, version) = self
+                .buckets
+                .version(bucket, key, id)?
+                .ok_or(Error::UnknownVersion)?;
+            if version.content.is_marker() {
+                return Ok(None);
+            }
+            match self.find(blob, Some(version.id())) {
+                Ok(mut found) => {
+                    found.requested = Requested::ObjectVersion(id);
+                    return Ok(Some(found));
+                }
+                // The record has changed between the two reads, so look the version up again.
+                Err(Error::UnknownVersion) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Finds what the client asked for when it got `found`, as the store has it now.
+    fn find_again(&self, found: &Found) -> Result<Found, Error> {
+        match found.requested {
+            Requested::Winner => self.find(found.blob, None),
+            Requested::Version(version) => self.find(found.blob, Some(version)),
+            Requested::ObjectVersion(id) => {
+                let object = found.payload.object().ok_or(Error::UnknownVersion)?;
+                self.find_version(&object.bucket, &object.key, id)?
+                    .ok_or(Error::UnknownVersion)
+            }
         }
     }
 
@@ -241,8 +293,10 @@ impl Service {
     /// for it, because a holder may learn of an overwrite before this node.
     async fn successor(&self, found: &Found) -> Result<Option<Found>, Error> {
         let is_replaced = |record: &Record| match found.requested {
-            Some(requested) => record.version(requested).is_none(),
-            None => record
+            Requested::Version(_) | Requested::ObjectVersion(_) => {
+                record.version(found.version).is_none()
+            }
+            Requested::Winner => record
                 .winner()
                 .is_none_or(|winner| winner.id() != found.version),
         };
@@ -250,8 +304,8 @@ impl Service {
             .await_incoming_record(found.blob, is_replaced)
             .await?;
 
-        let current = self.find(found.blob, found.requested)?;
-        if current.version == found.version {
+        let current = self.find_again(found)?;
+        if current.blob == found.blob && current.version == found.version {
             return Ok(None);
         }
         Ok(Some(current))

@@ -21,7 +21,6 @@ use super::{Bucket, Buckets, RequiredBucket};
 use crate::auth::{Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
-use crate::read::Found;
 use crate::{Error, Service};
 
 /// How many versions one step of a revert looks at.
@@ -196,30 +195,6 @@ impl Buckets {
 }
 
 impl Service {
-    /// Finds the version `id` of a key, in order to read it. Returns `None` if it is a delete
-    /// marker.
-    pub fn find_version(
-        &self,
-        bucket: &str,
-        key: &str,
-        id: ObjectVersionId,
-    ) -> Result<Option<Found>, Error> {
-        loop {
-            let (blob, version) = self
-                .buckets
-                .version(bucket, key, id)?
-                .ok_or(Error::UnknownVersion)?;
-            if version.content.is_marker() {
-                return Ok(None);
-            }
-            match self.find(blob, Some(version.id())) {
-                // The record has changed between the two reads, so look the version up again.
-                Err(Error::UnknownVersion) => {}
-                result => return result.map(Some),
-            }
-        }
-    }
-
     /// Returns the network's time, or `None` if it is unknown. First passes a barrier, so it fails
     /// without a majority of the voters, and the store is up to date afterwards.
     pub async fn agreed_time(&self) -> Result<Option<WallTime>, Error> {

@@ -1,7 +1,10 @@
 //! Tests files of which no copy, or too few shards, are intact: their good parts are kept, served
 //! and combined.
 
+use std::time::Duration;
+
 use gossip_cdn_cluster::{Network, Node, eventually, noise};
+use gossip_cdn_world::thread;
 
 use super::damage::{all_hold, block_file, block_in, damage, flip};
 use super::shards::{await_pieces, coded_network_with, empty_caches};
@@ -165,4 +168,31 @@ fn the_command_line_names_the_damage_and_repairs_it_with_an_unchanged_file() {
     );
     cli::run(cli::at(&node), &put).expect(0);
     assert!(node.get("/app/file").body == bytes && is_intact(&node));
+}
+
+#[test]
+fn a_damaged_version_is_not_called_unknown_if_its_key_is_overwritten_during_the_read() {
+    let _world = virtual_time();
+    // With this header, an open node answers as S3.
+    let s3 = [("x-amz-content-sha256", "UNSIGNED-PAYLOAD")];
+    let node = Node::alone();
+    let versioning = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    assert_eq!(node.put_with("/app", &s3, b"").status, 200);
+    assert_eq!(
+        node.put_with("/app?versioning", &s3, versioning).status,
+        200
+    );
+    let first = node.put_with("/app/file", &s3, &noise(100_000, 1));
+    let version = format!("/app/file?versionId={}", first.header("x-amz-version-id"));
+    flip(&block_file(&node), 0);
+    scrub(&node);
+
+    // A read that finds no bytes waits a moment for a newer version of its record.
+    let answer = thread::scope(|scope| {
+        let reading = scope.spawn(|| node.get_with(&version, &s3));
+        thread::sleep(Duration::from_millis(100));
+        assert_eq!(node.put_with("/app/file", &s3, b"second").status, 200);
+        reading.join().unwrap()
+    });
+    assert_eq!(answer.status, 503, "{}", answer.text());
 }
