@@ -4,8 +4,8 @@
 //! and the files in the data folder move there. The database says on which disk each file is: its
 //! [`Location`].
 //!
-//! 1. A new file goes to the disk that is least full, as a share of its size. If that disk fails or
-//!    runs out of room meanwhile, another one is tried.
+//! 1. New files go to all disks. Each file draws its disk by lot, weighted by the disks' free space
+//!    and their queues. If that disk fails or runs out of room meanwhile, another one is tried.
 //! 2. The files of a disk that is offline are [suspects](crate::suspects). When it returns, they
 //!    count again.
 //! 3. Neither the store's writer nor a thread that serves HTTP ever waits for a further disk.
@@ -51,6 +51,10 @@ pub use self::marker::{Owner, owner_of_disks};
 pub use self::setup::{DiskError, DiskSetting};
 use crate::blocks::damage::Evidence;
 use crate::{Shared, Store};
+
+/// The step between two lots: 2^64 divided by the golden ratio. Its multiples scatter like random
+/// numbers, but without streaks, so that even a few files go to all disks (Knuth, TAOCP 3, 6.4).
+const LOT_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The random number that names a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -145,6 +149,8 @@ pub(crate) struct Disks {
     /// needed.
     has_all_records: AtomicBool,
     serial: AtomicU64,
+    /// The lot that picks the disk of the next file, as a fraction of 2^64.
+    next_lot: AtomicU64,
 }
 
 impl Disks {
@@ -158,6 +164,7 @@ impl Disks {
             changing: Mutex::default(),
             has_all_records: AtomicBool::new(false),
             serial: AtomicU64::new(first_serial),
+            next_lot: AtomicU64::new(0),
         }
     }
 
@@ -232,25 +239,33 @@ impl Shared {
         writable
     }
 
-    /// Picks the disk for a new file of `bytes` bytes: the least full one that has room, and is not
-    /// in `tried`. Without further disks, the only candidate is the data folder.
+    /// Picks the disk for a new file of `bytes` bytes by lot, among those that have room and are
+    /// not in `tried`. Without further disks, the only candidate is the data folder.
     fn choose_disk(&self, bytes: u64, tried: &[DiskId]) -> Option<Arc<Disk>> {
         if !self.disks.has_further() {
             return tried.is_empty().then(|| Arc::clone(&self.folder.disk));
         }
 
-        let mut candidates = self.writable_disks();
-        candidates.retain(|(disk, usage, room)| {
+        let mut responsive = Vec::new();
+        let mut slow = Vec::new();
+        for (disk, usage, room) in self.writable_disks() {
             // Cache can be evicted to make room.
-            let fits = room + usage.cached_bytes >= bytes;
-            fits && !tried.contains(&disk.id)
-        });
-        let (disk, ..) = candidates.into_iter().min_by_key(|(disk, usage, room)| {
-            let used = usage.bytes + disk.unlisted();
-            // A slow disk may be about to hang, so it comes after all others.
-            (disk.is_slow(), fullness(used, *room))
-        })?;
-        Some(disk)
+            let free = room + usage.cached_bytes;
+            if free < bytes || tried.contains(&disk.id) {
+                continue;
+            }
+            let size = room + usage.bytes + disk.unlisted();
+            let weight = weight(size, free, disk.backlog());
+            if disk.is_slow() {
+                slow.push((disk, weight));
+            } else {
+                responsive.push((disk, weight));
+            }
+        }
+
+        let lot = self.disks.next_lot.fetch_add(LOT_STEP, Ordering::Relaxed);
+        // A slow disk may be about to hang, so it comes after all others.
+        draw(responsive, lot).or_else(|| draw(slow, lot))
     }
 
     /// Returns the error for a file that no disk takes. If no disk works, the cause is not a lack
@@ -293,13 +308,42 @@ impl Shared {
     }
 }
 
-/// Returns the share of a disk that is used, as a fixed-point number with 32 fractional bits.
-fn fullness(used: u64, room: u64) -> u128 {
-    let capacity = u128::from(used) + u128::from(room);
-    (u128::from(used) << 32) / capacity.max(1)
+/// Returns a disk's weight in the choice for a new file, which is at least 1. The disk has `size`
+/// bytes, of which `free` are available, and `backlog` reads and writes are queued for it.
+///
+/// Free space counts only up to a quarter of the size. Otherwise a new disk beside well filled ones
+/// would get nearly all files, and the node would write at the speed of one disk.
+fn weight(size: u64, free: u64, backlog: usize) -> u64 {
+    let counted_space = free.min(size / 4);
+    (counted_space / (1 + backlog as u64)).max(1)
+}
+
+/// Returns the candidate on which `lot` falls, if the range of `u64` is divided among the
+/// `candidates` in proportion to their weights. Returns `None` if there are none.
+fn draw<T>(candidates: Vec<(T, u64)>, lot: u64) -> Option<T> {
+    let total = candidates
+        .iter()
+        .map(|(_, weight)| *weight)
+        .fold(0, u64::saturating_add);
+    let point = (u128::from(lot) * u128::from(total)) >> u64::BITS;
+
+    let mut end = 0;
+    for (candidate, weight) in candidates {
+        end += u128::from(weight);
+        if point < end {
+            return Some(candidate);
+        }
+    }
+    None
 }
 
 impl Store {
+    /// Returns over how many disks the node spreads its block files, in whatever state they are.
+    /// The data folder counts only if there is no further disk.
+    pub fn disk_count(&self) -> u64 {
+        self.shared.disks.further.read().len().max(1) as u64
+    }
+
     /// Describes the further disks (those besides the data folder), in the order of their paths.
     /// The data folder's `blocks` is listed too if moving its files to them has failed, and so are
     /// configured paths that the node has not accepted as disks.

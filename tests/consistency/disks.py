@@ -115,7 +115,8 @@ def play(nodes, disks):
         load.await_more(150)
         shares = [disk["used"] / (disk["used"] + disk["free"]) for disk in disks_of(node).values()]
         print(f"{now():7.1f} the disks are filled to " + ", ".join(f"{share:.1%}" for share in shares))
-        expect(max(shares) - min(shares) < 0.03, "the disks are not filled evenly")
+        # Each file draws its disk by lot, and one large file is more than 1% of the smallest disk.
+        expect(max(shares) - min(shares) < 0.1, "the disks are not filled evenly")
         disks[0].unmount()
         await_state(node, disks[0], "offline")
         with disks[1].frozen():

@@ -224,6 +224,13 @@ impl Disk {
             .any(|threads| threads.has_overdue_jobs(1, SLOW))
     }
 
+    /// Returns how many reads and writes of a further disk are waiting or running.
+    pub(super) fn backlog(&self) -> usize {
+        self.queues
+            .as_ref()
+            .map_or(0, |queues| queues.bytes.backlog())
+    }
+
     pub(super) fn next_number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }

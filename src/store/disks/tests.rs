@@ -19,6 +19,9 @@ use crate::{Next, Options};
 const MIB: u64 = 1 << 20;
 /// The size of a block that has a tree.
 const LARGE: usize = (1 << 20) + 5;
+/// The lots that fall on the first disk and on the last one, whatever their weights are.
+const FIRST_DISK: u64 = 0;
+const LAST_DISK: u64 = u64::MAX;
 
 /// A store, and the folders of its disks.
 struct Machine {
@@ -150,9 +153,18 @@ impl Machine {
         bytes
     }
 
+    /// Makes the next file draw that lot, among the disks in the order of their paths.
+    fn rig(&self, lot: u64) {
+        let disks = &self.store().shared.disks;
+        disks.further.write().sort_by_key(|disk| disk.path.clone());
+        disks.next_lot.store(lot, Ordering::Relaxed);
+    }
+
+    /// Stores files on the last disk and on the first one in turn.
     async fn put_many(&self, count: u8, size: usize) -> Vec<Vec<u8>> {
         let mut all = Vec::new();
-        for seed in 0..count {
+        for (seed, lot) in (0..count).zip([LAST_DISK, FIRST_DISK].into_iter().cycle()) {
+            self.rig(lot);
             all.push(self.put(seed, size).await);
         }
         all
@@ -188,11 +200,17 @@ impl Machine {
 #[tokio::test]
 async fn disks_of_unequal_size_fill_evenly_and_no_further_than_their_limits() {
     let machine = Machine::new(&[1, 2, 4]);
-    let all = machine.put_many(35, 100_000).await;
-    assert_eq!(machine.listed(), [5, 10, 20]);
+    let mut all = Vec::new();
+    for seed in 0..35 {
+        all.push(machine.put(seed, 100_000).await);
+    }
+    let listed = machine.listed();
+    for (files, share) in listed.iter().zip([5, 10, 20]) {
+        assert!(files.abs_diff(share) <= 3, "{listed:?}");
+    }
     assert!(machine.fixture.files("blocks").is_empty());
     assert!(
-        machine.store().room_for(2_000_000).unwrap()
+        machine.store().room_for(1_800_000).unwrap()
             && !machine.store().room_for(3_000_000).unwrap()
     );
     let mut upload = machine.store().upload();
@@ -208,10 +226,44 @@ async fn disks_of_unequal_size_fill_evenly_and_no_further_than_their_limits() {
     let machine = machine.restarted(&[]).await;
     assert_eq!(
         machine.listed(),
-        [5, 10, 20],
+        listed,
         "the data folder remembers the disks"
     );
     assert!(all.iter().all(|bytes| machine.has(bytes)));
+}
+
+#[tokio::test]
+async fn a_new_fourth_disk_gets_at_most_half_of_the_new_files() {
+    let machine = Machine::new(&[16, 16, 16]);
+    for seed in 0..24 {
+        machine.put(seed, LARGE).await;
+    }
+    machine.add(3, 16 * MIB).unwrap();
+    for seed in 24..224 {
+        machine.put(seed, 100_000).await;
+    }
+    let listed = machine.listed();
+    assert!((30..=100).contains(&listed[3]), "{listed:?}");
+}
+
+#[test]
+fn a_disk_gets_fewer_files_if_it_is_nearly_full_or_busy() {
+    let files_of_last = |weights: [u64; 4]| {
+        let lots = (0..200).map(|number| LOT_STEP.wrapping_mul(number));
+        lots.filter(|lot| draw(Vec::from_iter((0..4).zip(weights)), *lot) == Some(3))
+            .count()
+    };
+    let empty = weight(1000, 1000, 0);
+    let nearly_full = weight(1000, 100, 0);
+    let busy = weight(1000, 1000, 8);
+    for (others, last, files) in [
+        (empty, empty, 47..=53),
+        (nearly_full, empty, 85..=100),
+        (empty, nearly_full, 20..=27),
+        (empty, busy, 4..=10),
+    ] {
+        assert!(files.contains(&files_of_last([others, others, others, last])));
+    }
 }
 
 #[tokio::test]
@@ -227,6 +279,7 @@ async fn the_files_of_an_unmounted_disk_are_missing_until_it_returns_and_nothing
             .exists()
     });
     machine.unmount(0);
+    machine.rig(FIRST_DISK);
     let later = machine.put(9, LARGE).await;
     eventually("its files are missing", || {
         machine.store().usage().damaged == 2
@@ -519,6 +572,7 @@ async fn an_empty_data_folder_deletes_no_file_of_its_disks_until_it_has_taken_th
     machine.store().on_all_records();
     let twice = machine.put(7, LARGE).await;
     machine.add(1, 64 * MIB).unwrap();
+    machine.rig(LAST_DISK);
     drop(machine.fixture.upload(&twice).await);
     let record = machine.store().blob(blob(7)).unwrap().unwrap();
     machine
@@ -548,6 +602,7 @@ async fn cache_makes_way_on_the_disk_that_is_short_of_room() {
     let machine = Machine::new(&[4]);
     let all = machine.put_many(3, LARGE).await;
     machine.add(1, 64 * MIB).unwrap();
+    machine.rig(LAST_DISK);
     let spared = machine.put(9, LARGE).await;
     let hand_off = |bytes: &Vec<u8>| {
         let names = machine
@@ -736,6 +791,7 @@ async fn a_disk_that_cannot_be_written_serves_its_files_and_can_be_emptied() {
         .unwrap();
     disk.faults.plan(|plan| plan.failing = Some((0, u64::MAX)));
     for seed in [4, 5] {
+        machine.rig(FIRST_DISK);
         all.push(machine.put(seed, LARGE).await);
     }
     eventually("it is read-only", || {
