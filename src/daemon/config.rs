@@ -161,10 +161,16 @@ pub struct NodeConfig {
     pub disks: Vec<gossip_cdn_store::DiskSetting>,
     /// The object store behind the disk.
     pub remote_tier: Option<RemoteTierConfig>,
-    /// How the node takes part in placement.
-    pub placement: PlacementConfig,
-    /// How often the scrub runs, and how fast.
-    pub scrub: Pace,
+    /// The copies of a network that this node founds.
+    pub copies: CopyCount,
+    /// The zone of this node.
+    pub zone: Option<String>,
+    /// The repair rate of the whole node in bytes per second, if the operator has set one.
+    pub repair_rate: Option<u64>,
+    /// The time from the start of one scrub to that of the next, unless automatic scrubs are off.
+    pub scrub_interval: Option<Duration>,
+    /// The scrub's rate for the whole node in bytes per second, if the operator has set one.
+    pub scrub_rate: Option<u64>,
     /// How much of the log is kept, and for how long tombstones are.
     pub retention: Retention,
     /// Memory for the database's pages, in bytes.
@@ -260,9 +266,12 @@ impl NodeConfig {
             space: args.space.map(|size| size.0),
             disks: disks::read(&args.disk, remote_tier.is_some())?,
             remote_tier,
-            placement: placement(&args, rates.repair),
+            copies: args.copies.unwrap_or(CopyCount::USUAL),
+            zone: args.zone.clone(),
+            repair_rate: rates.repair,
             retention: retention(&args),
-            scrub: scrub_pace(&args, rates.scrub),
+            scrub_interval: scrub_interval(&args),
+            scrub_rate: rates.scrub,
             cache_bytes,
             workers: limits::workers(&args)?,
             data: args.data,
@@ -323,6 +332,23 @@ impl NodeConfig {
         let name = self.acme.as_ref()?.names.first()?;
         Some(format!("https://{name}"))
     }
+
+    /// Returns how the node takes part in placement, if it has so many `disks`.
+    pub(crate) fn placement(&self, disks: u64) -> PlacementConfig {
+        PlacementConfig {
+            copies: Some(self.copies),
+            zone: self.zone.clone(),
+            repair_rate: self.repair_rate.unwrap_or(rates::REPAIR_FOR_DISK * disks),
+        }
+    }
+
+    /// Returns how often and how fast the scrub runs, if the node has so many `disks`.
+    pub(crate) fn scrub_pace(&self, disks: u64) -> Pace {
+        Pace {
+            interval: self.scrub_interval,
+            rate: self.scrub_rate.unwrap_or(rates::SCRUB_FOR_DISK * disks),
+        }
+    }
 }
 
 /// Validates the value of `--name`. Without one, returns the machine's host name, or `unnamed` if
@@ -359,15 +385,6 @@ fn trusted_proxies(values: &[String]) -> Result<TrustedProxies, ConfigError> {
     Ok(TrustedProxies(ranges))
 }
 
-/// Returns the settings of replica placement, from `--copies` and `--zone`.
-fn placement(args: &NodeArgs, repair_rate: u64) -> PlacementConfig {
-    PlacementConfig {
-        copies: Some(args.copies.unwrap_or(CopyCount::USUAL)),
-        zone: args.zone.clone(),
-        repair_rate,
-    }
-}
-
 /// Returns the default retention of the log, with the time of `--keep-tombstones` if that is set.
 fn retention(args: &NodeArgs) -> Retention {
     match args.keep_tombstones {
@@ -379,14 +396,13 @@ fn retention(args: &NodeArgs) -> Retention {
     }
 }
 
-/// Returns how often and how fast the scrub runs. An interval of zero turns automatic scrubs off.
-fn scrub_pace(args: &NodeArgs, rate: u64) -> Pace {
-    let interval = match args.scrub_interval {
+/// Returns how often the scrub runs. An interval of zero turns automatic scrubs off.
+fn scrub_interval(args: &NodeArgs) -> Option<Duration> {
+    match args.scrub_interval {
         Some(span) if span.0.is_zero() => None,
         Some(span) => Some(span.0),
         None => Some(SCRUB_INTERVAL),
-    };
-    Pace { interval, rate }
+    }
 }
 
 /// Removes white space around a base URL and slashes at its end, so that URLs can be compared.
@@ -552,6 +568,24 @@ mod tests {
     }
 
     #[test]
+    fn default_rates_count_for_each_disk_and_given_ones_for_the_node() {
+        let rates = |flags, disks| {
+            let config = resolve(flags).unwrap();
+            [
+                config.placement(disks).repair_rate,
+                config.scrub_pace(disks).rate,
+            ]
+        };
+        assert_eq!(rates("", 1), [64 << 20, 16 << 20]);
+        assert_eq!(rates("", 12), [768 << 20, 192 << 20]);
+        assert_eq!(
+            rates("--rate repair=5MiB,scrub=1MiB", 12),
+            [5 << 20, 1 << 20]
+        );
+        assert_eq!(rates("--rate repair=0", 12), [0, 192 << 20]);
+    }
+
+    #[test]
     fn every_key_of_the_file_is_a_flag() {
         let toml = "listen = \"127.0.0.1:1\"\ndata = \"d\"\nbootstrap = [\"http://b:1/\"]\n\
                     no_bootstrap = false\nadvertise = \"http://a:1\"\n\
@@ -567,7 +601,7 @@ mod tests {
         assert_eq!(config.bootstrap, ["http://b:1"]);
         assert_eq!(config.reserve, Reserve::Bytes(0));
         assert_eq!(
-            config.scrub,
+            config.scrub_pace(1),
             Pace {
                 interval: Some(Duration::from_secs(7 * 24 * 3600)),
                 rate: 1 << 20

@@ -1,7 +1,7 @@
 //! The client side of the peer API. It handles outgoing traffic to other nodes: protocol messages,
 //! block transfers, and heartbeats on the local network ([`lan`]).
 //!
-//! 1. Block transfers have their own thread, so that bulk data never delays the response to a
+//! 1. Block transfers have their own threads, so that bulk data never delays the response to a
 //!    probe of the failure detector.
 //! 2. Every wait has a timeout: for the connection, for the response, and for each chunk of a body.
 //! 3. Nothing from a peer is trusted: bodies are limited in size, the core validates JSON, and

@@ -24,7 +24,7 @@ impl NodeConfig {
                 ObjectError::Bucket
             )));
         }
-        if let Some(zone) = &self.placement.zone
+        if let Some(zone) = &self.zone
             && (zone.is_empty() || zone.len() > MAX_ZONE)
         {
             return Err(ConfigError(format!(

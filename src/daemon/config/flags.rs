@@ -432,11 +432,12 @@ pub struct NodeArgs {
         help_heading = "Limits"
     )]
     pub(super) client_idle: Option<u64>,
-    /// A rate in bytes per second, such as repair=20MiB; may be given several times. `repair`
-    /// limits the copies that this node takes over (64MiB), `scrub` the reads of a scrub (16MiB),
-    /// and `relay` what it relays for one member (64MiB). `min-upload` is the rate below which a
-    /// client counts as idle (240). `dns` counts the responses to one network over UDP (200). 0
-    /// means no limit, except for `scrub`
+    /// A rate in bytes per second for the whole node, such as repair=20MiB; may be given several
+    /// times. `repair` limits the copies that this node takes over (by default 64MiB for each of
+    /// its disks), `scrub` the reads of a scrub (16MiB for each disk), and `relay` what it relays
+    /// for one member (64MiB). `min-upload` is the rate below which a client counts as idle (240).
+    /// `dns` counts the responses to one network over UDP (200). 0 means no limit, except for
+    /// `scrub`
     #[arg(
         long,
         value_name = "KIND=RATE",

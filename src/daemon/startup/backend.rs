@@ -1,5 +1,5 @@
 //! Starts what runs behind a node's HTTP server: the store's writer, the protocol core, and the
-//! thread of the background jobs.
+//! threads of the transfers and of the background jobs.
 
 use std::path::Path;
 
@@ -58,7 +58,7 @@ impl Backend {
             .map_err(StartError::Import)?;
 
         let (driver, inbox) = driver::channel(store.clone());
-        let (transfers, transfer_worker) = Transfers::new(
+        let (transfers, transfer_workers) = Transfers::new(
             store.clone(),
             config.cluster.clone(),
             driver.routes().clone(),
@@ -68,15 +68,16 @@ impl Backend {
 
         let jobs = Jobs::new(jobs_thread.clone());
         remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
-        jobs.spawn("transfers", move || transfer_worker.run());
+        let mut event_loops = vec![jobs_thread, driver_thread.clone()];
+        for worker in transfer_workers {
+            let thread = EventLoop::start("transfers")?;
+            jobs.on_thread(thread.clone())
+                .spawn("transfers", move || worker.run());
+            event_loops.push(thread);
+        }
         let scrub = spawn_store_jobs(&jobs, &store, &driver, config)?;
 
-        let core = core_config(
-            config,
-            store.identity(),
-            advertised_url,
-            &state_file.state(),
-        );
+        let core = core_config(config, &store, advertised_url, &state_file.state());
         let driver_store = store.clone();
         let join_state = state_file.clone();
         let build = move || build_driver(core, join_state, driver_store, transfers, lan, inbox);
@@ -93,7 +94,7 @@ impl Backend {
             health,
             jobs,
             scrub,
-            event_loops: vec![jobs_thread, driver_thread],
+            event_loops,
             older_network: watch::Sender::new(None),
         })
     }
@@ -106,8 +107,9 @@ fn spawn_store_jobs(
     driver: &Handle,
     config: &NodeConfig,
 ) -> Result<Scrub, StartError> {
+    let pace = config.scrub_pace(store.disk_count());
     let (scrubber, scrub) =
-        Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
+        Scrubber::new(store.clone(), wall, pace).map_err(StartError::Unreadable)?;
     jobs.spawn("scrub", move || scrubber.run());
 
     let trimmer = Trimmer::new(store.clone());
@@ -137,10 +139,11 @@ fn spawn_store_jobs(
 /// Returns the configuration of the protocol core.
 fn core_config(
     config: &NodeConfig,
-    identity: Identity,
+    store: &Store,
     advertised_url: &str,
     state: &JoinState,
 ) -> node::Config {
+    let identity = store.identity();
     let node_credentials = identity.node_credentials.as_ref();
     let is_locked = node_credentials.is_some();
     // A node founds the replicated log by itself if it has created its network alone, or was the
@@ -156,7 +159,7 @@ fn core_config(
         cluster: config.cluster.clone(),
         address: advertised_url.to_owned(),
         heartbeats: config.lan.is_some(),
-        placement: config.placement.clone(),
+        placement: config.placement(store.disk_count()),
         found: config.found || is_alone,
         standalone: config.named_bootstraps().is_empty(),
         voters: config.voters,

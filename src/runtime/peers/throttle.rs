@@ -3,7 +3,7 @@
 //!
 //! The limiter is a leaky bucket. A download requests one chunk of a file at a time. Before each
 //! request, it waits until the bucket is empty and then adds the chunk's size to the bucket. So a
-//! burst is at most one chunk, and no connection is held while a download waits.
+//! burst is at most one chunk for each thread, and no connection is held while a download waits.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -18,7 +18,8 @@ const TOLERANCE: Duration = Duration::from_millis(10);
 /// Bytes a second; `None` for full speed.
 pub(super) type Rate = Option<NonZeroU64>;
 
-/// The bucket of a node: the time at which it is empty.
+/// The bucket of a node: the time at which it is empty. Clones share it.
+#[derive(Debug, Clone)]
 pub(super) struct LeakyBucket(watch::Sender<Instant>);
 
 impl LeakyBucket {

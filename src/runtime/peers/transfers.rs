@@ -13,6 +13,9 @@
 //! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A
 //! background repair pauses between its chunks to stay within its rate limit ([`Throttle`]). The
 //! core lifts this limit when, for example, a client needs the block.
+//!
+//! Transfers run on several threads, each with a [`TransferWorker`] that has its own connections.
+//! The workers share one rate limit.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -28,7 +31,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
-use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_platform::threads::{processors, spawn_blocking};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::calls::{Target, TransferId};
 use gossip_cdn_protocol::io::{Fetch, FetchError, ShardFetch};
@@ -100,39 +103,62 @@ enum Cargo {
     Shard(ShardFetch),
 }
 
-/// Passes the driver's fetches to the [`TransferWorker`].
+/// Passes the driver's fetches to the [`TransferWorker`]s.
 #[derive(Debug)]
 pub struct Transfers {
     /// The rates of the transfers under way.
     rates: BTreeMap<TransferId, watch::Sender<Rate>>,
-    orders: mpsc::Sender<TransferOrder>,
+    /// One for each worker; at least one.
+    queues: Vec<WorkerQueue>,
 }
 
-/// Carries out the transfers, on a thread of its own.
+/// The way to one worker. Each unfinished order holds a clone.
+type WorkerQueue = Arc<mpsc::Sender<TransferOrder>>;
+
+/// Carries out a share of the transfers, on a thread of its own.
 #[derive(Debug)]
 pub struct TransferWorker {
     orders: mpsc::Receiver<TransferOrder>,
     store: Store,
     cluster: String,
     routes: Routes,
+    bucket: LeakyBucket,
 }
 
 impl Transfers {
-    /// Makes the handle and its worker, for a node of that cluster.
-    pub fn new(store: Store, cluster: String, routes: Routes) -> (Self, TransferWorker) {
-        let (sender, receiver) =
-            mpsc::channel(gossip_cdn_protocol::placement::transfer::MAX_RUNNING);
+    /// Makes the handle for a node of that cluster, and a worker for each processor. A host without
+    /// threads gets one worker.
+    pub fn new(store: Store, cluster: String, routes: Routes) -> (Self, Vec<TransferWorker>) {
+        Self::with_workers(processors().unwrap_or(1), &store, &cluster, &routes)
+    }
+
+    /// Makes the handle and `count` workers, which must be at least one.
+    fn with_workers(
+        count: usize,
+        store: &Store,
+        cluster: &str,
+        routes: &Routes,
+    ) -> (Self, Vec<TransferWorker>) {
+        let bucket = LeakyBucket::new();
+        let mut queues = Vec::new();
+        let mut workers = Vec::new();
+        for _ in 0..count {
+            let (sender, receiver) =
+                mpsc::channel(gossip_cdn_protocol::placement::transfer::MAX_RUNNING);
+            queues.push(Arc::new(sender));
+            workers.push(TransferWorker {
+                orders: receiver,
+                store: store.clone(),
+                cluster: cluster.to_owned(),
+                routes: routes.clone(),
+                bucket: bucket.clone(),
+            });
+        }
         let transfers = Self {
             rates: BTreeMap::new(),
-            orders: sender,
+            queues,
         };
-        let worker = TransferWorker {
-            orders: receiver,
-            store,
-            cluster,
-            routes,
-        };
-        (transfers, worker)
+        (transfers, workers)
     }
 
     /// Fetches blocks. Resolves when each of them is durable here or has failed.
@@ -158,10 +184,20 @@ impl Transfers {
         )
     }
 
-    /// Sends an order to the worker, and waits for its results. Returns `failed` if the worker is
+    /// Returns the queue of the worker with the fewest unfinished orders. Among equals it is the
+    /// first, so that a quiet node uses few connections. A worker that has crashed comes last.
+    fn shortest_queue(&self) -> WorkerQueue {
+        let shortest = self
+            .queues
+            .iter()
+            .min_by_key(|queue| (queue.is_closed(), Arc::strong_count(queue)));
+        Arc::clone(shortest.expect("there is at least one worker"))
+    }
+
+    /// Sends an order to a worker, and waits for its results. Returns `failed` if the worker is
     /// gone.
     fn order(&self, failed: Results, cargo: Cargo) -> impl Future<Output = Results> + use<> {
-        let orders = self.orders.clone();
+        let orders = self.shortest_queue();
         async move {
             let (sender, receiver) = oneshot::channel();
             if orders.send((cargo, sender)).await.is_err() {
@@ -195,7 +231,6 @@ impl TransferWorker {
     async fn run_unboxed(mut self) {
         let clients = Clients::new(&own_key(&self.store), self.routes.clone(), MAX_CONNECTIONS);
         let mut last_warning = None;
-        let bucket = LeakyBucket::new();
         let mut running: FuturesUnordered<LocalBoxFuture<'static, ()>> = FuturesUnordered::new();
         loop {
             let order = tokio::select! {
@@ -217,7 +252,7 @@ impl TransferWorker {
                         head: head(&self.store, &self.cluster),
                         holder: fetch.from.clone(),
                     };
-                    let throttle = bucket.throttle(rate);
+                    let throttle = self.bucket.throttle(rate);
                     running.push(Box::pin(carry(
                         route,
                         self.store.clone(),
@@ -657,9 +692,43 @@ pub fn frame_head(bytes: Option<&Bytes>) -> [u8; FRAME_HEAD] {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::NodeId;
+    use futures_util::FutureExt as _;
+    use gossip_cdn_protocol::model::layout::code::Code;
+    use gossip_cdn_protocol::{Block, NodeId};
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_order_goes_to_the_worker_that_has_the_fewest() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = gossip_cdn_store::Options::small("test", [7; 32]);
+        let (store, _writer) = Store::open(dir.path(), options).unwrap();
+        let (transfers, workers) = Transfers::with_workers(3, &store, "test", &Routes::default());
+        let order = || {
+            let code = "2+1".parse::<Code>().unwrap();
+            let mut results = Box::pin(transfers.fetch_shard(ShardFetch {
+                transfer: TransferId(1),
+                block: Block {
+                    hash: ContentHash::of(b"a block"),
+                    size: 1 << 20,
+                },
+                shard: code.shards().next().unwrap(),
+                holders: Vec::new(),
+            }));
+            assert!(results.as_mut().now_or_never().is_none());
+            results
+        };
+        let received = || Vec::from_iter(workers.iter().map(|worker| worker.orders.len()));
+
+        let mut unfinished = vec![order(), order(), order()];
+        assert_eq!(received(), [1, 1, 1]);
+        drop(unfinished.remove(1));
+        unfinished.push(order());
+        assert_eq!(received(), [1, 2, 1]);
+        unfinished.clear();
+        unfinished.push(order());
+        assert_eq!(received(), [2, 2, 1]);
+    }
 
     #[test]
     fn frames_read_back_and_a_short_one_is_left_out() {

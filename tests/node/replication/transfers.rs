@@ -123,6 +123,44 @@ fn most(missing: u64) -> u64 {
     missing + missing / 20 + (4 << 20)
 }
 
+/// Returns for how long each thread of a real node's transfers has run.
+#[cfg(target_os = "linux")]
+fn times_of_transfer_threads(node: &Node) -> Vec<Duration> {
+    let mut times = Vec::new();
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.server.pid())).unwrap();
+    for thread in threads.flatten() {
+        // Other threads may end meanwhile.
+        let read = |name| std::fs::read_to_string(thread.path().join(name)).unwrap_or_default();
+        if read("comm").trim() == "transfers" {
+            let nanos = read("schedstat")
+                .split(' ')
+                .next()
+                .unwrap()
+                .parse()
+                .unwrap();
+            times.push(Duration::from_nanos(nanos));
+        }
+    }
+    times
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_blocks_of_a_large_file_arrive_on_several_threads() {
+    let holder = Node::alone();
+    holder.upload("large.bin", &bytes());
+    let newcomer = Node::alone();
+    newcomer.introduce(&holder);
+    eventually("the newcomer has the file", || holds(&newcomer));
+
+    let times = times_of_transfer_threads(&newcomer);
+    let processors = gossip_cdn_platform::threads::processors().unwrap();
+    assert_eq!(times.len(), processors);
+    // No processor receives and verifies a block of 16 MiB in less time.
+    let busy = times.iter().filter(|time| time.as_millis() >= 5);
+    assert!(busy.count() >= processors.min(2), "{times:?}");
+}
+
 #[test]
 fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
     let _world = virtual_time();
