@@ -26,6 +26,8 @@ pub struct FileCopies {
     /// The stored bytes of those blocks that do not have the code of the settings yet, or still
     /// have old pieces.
     pub converting_bytes: u64,
+    /// How many of those bytes cannot be converted, because too few nodes have room.
+    pub stalled_bytes: u64,
 }
 
 /// The copies of several files.
@@ -111,12 +113,16 @@ impl Blocks {
             suspect: None,
             is_short: false,
             converting_bytes: 0,
+            stalled_bytes: 0,
         };
         for (block, redundancy) in blocks {
             file.copies = file.copies.min(redundancy.copies);
             file.is_short |= redundancy.copies < redundancy.wanted;
             if redundancy.is_converting && redundancy.copies > 0 {
                 file.converting_bytes += block.size;
+                if redundancy.is_stalled {
+                    file.stalled_bytes += block.size;
+                }
             }
 
             let is_readable =

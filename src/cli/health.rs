@@ -10,14 +10,14 @@ pub(crate) mod time;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_cdn_schema::health::{AtRiskPage, HealthResponse};
+use gossip_cdn_schema::health::{AtRiskPage, HealthResponse, Storage};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::client::{Client, with_query};
 use super::error::CommandError;
 use super::screen::blobs::rows;
-use super::screen::{Screen, printable};
+use super::screen::{Screen, bytes, printable};
 
 /// How long to wait for a count before saying so, or before accepting a partial count that has
 /// already found unreadable files.
@@ -29,6 +29,35 @@ const MAX_WAIT: Duration = Duration::from_mins(10);
 pub(crate) const REPLACE_LOST: &str = "upload the files again, restore a backup as an additional \
                                        node, replace them with older versions by `gossip-cdn data \
                                        salvage`, or delete them with `gossip-cdn rm ID`";
+
+/// What to do about a conversion that lacks room.
+pub(crate) const MAKE_ROOM: &str = "delete some files, give the full nodes more space, or add a \
+                                    node; the conversion then goes on by itself";
+
+/// Says how much data cannot be converted for lack of room. Returns `None` if there is none.
+pub(crate) fn describe_stall(storage: Storage) -> Option<String> {
+    if storage.stalled_bytes == 0 {
+        return None;
+    }
+    Some(format!(
+        "{} cannot be converted, because too few nodes have room for the new shards or copies",
+        bytes(storage.stalled_bytes)
+    ))
+}
+
+/// Returns how the network stores its files, or `None` if the node cannot tell within
+/// [`BRIEF_WAIT`].
+pub(crate) async fn storage_if_quick(client: &Client) -> Option<Storage> {
+    let deadline = Instant::now() + BRIEF_WAIT;
+    while Instant::now() < deadline {
+        // The node waits a moment for its count before it answers.
+        let health: HealthResponse = client.json("/-/health").await.ok()?;
+        if !health.counting {
+            return health.storage;
+        }
+    }
+    None
+}
 
 /// Which files to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

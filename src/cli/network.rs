@@ -135,13 +135,19 @@ fn is_in_brief_status(name: &str) -> bool {
 async fn data_status(client: &Client) -> Value {
     let placement: Value = client.json("/-/placement").await.unwrap_or_default();
     let health: Value = client.json("/-/health").await.unwrap_or_default();
-    json!({
+    let mut data = json!({
         "code": placement.get("code").map(|code| code.as_str().unwrap_or("off")),
         "usable_space": placement["usable_space"],
         "stored_bytes": health["storage"]["bytes"],
         "converting_bytes": health["storage"]["converting_bytes"],
         "may_lose_nodes": health["storage"]["may_lose_nodes"],
-    })
+    });
+
+    let storage = serde_json::from_value(health["storage"].clone()).ok();
+    if let Some(stall) = storage.and_then(health::describe_stall) {
+        data["conversion_error"] = stall.into();
+    }
+    data
 }
 
 /// Runs `member ready`: succeeds if the node is ready to serve. Sends no key.

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
+use super::health::{MAKE_ROOM, describe_stall, storage_if_quick};
 use super::screen::{Screen, Verbatim, bytes, printable};
 use super::{Connection, Outcome};
 
@@ -105,10 +106,13 @@ pub(crate) async fn settings(screen: &Screen, arguments: SettingsArgs) -> Outcom
     )?;
 
     if changes.iter().any(|(name, _)| *name == "code") {
-        screen.note(
-            "The nodes now convert the files. `gossip-cdn status` shows what is left as \
-             data.converting_bytes.",
-        );
+        match storage_if_quick(&client).await.and_then(describe_stall) {
+            Some(stall) => screen.note(&format!("The code is set, but {stall}: {MAKE_ROOM}.")),
+            None => screen.note(
+                "The nodes now convert the files, as far as they have room. `gossip-cdn status` \
+                 shows what is left as data.converting_bytes.",
+            ),
+        }
     }
     Ok(Tally::default())
 }

@@ -263,6 +263,8 @@ pub struct Redundancy {
     pub is_cached: bool,
     /// Whether the block still has pieces of another kind than the code in the settings asks for.
     pub is_converting: bool,
+    /// Whether that conversion cannot go on, because too few nodes have room for the new pieces.
+    pub is_stalled: bool,
     /// Why a node has a piece of the block that does not count; the gravest cause if there are
     /// several.
     pub suspect: Option<SuspectCause>,

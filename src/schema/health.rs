@@ -58,6 +58,9 @@ pub struct Storage {
     /// The part of it that does not have the erasure code of the settings yet, or still has pieces
     /// of another.
     pub converting_bytes: u64,
+    /// The part of `converting_bytes` that cannot be converted, because too few nodes have room for
+    /// the new shards or copies.
+    pub stalled_bytes: u64,
 }
 
 /// A page of the blobs and objects that lack copies.

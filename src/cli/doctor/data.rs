@@ -7,7 +7,7 @@ use gossip_cdn_schema::placement::PlacementResponse;
 
 use super::Finding;
 use crate::error::CommandError;
-use crate::health::REPLACE_LOST;
+use crate::health::{MAKE_ROOM, REPLACE_LOST, describe_stall};
 use crate::screen::bytes;
 
 const CHECK: &str = "data";
@@ -59,13 +59,16 @@ fn check_file_counts(health: HealthResponse) -> Finding {
     }
 }
 
-/// Checks that the nodes can hold the network's erasure code. If the network has none, may suggest
-/// one.
+/// Checks that the nodes can hold the network's erasure code, and have room to convert to it. If
+/// the network has none, may suggest one.
 pub(super) fn check_code(placement: &PlacementResponse, stored: Storage) -> Option<Finding> {
     if let Some(why) = &placement.code_error {
         let detail = "the nodes can no longer hold their erasure code, so new files get whole \
                       copies, and lost shards may stay lost";
         return Some(Finding::fault("code", detail, why));
+    }
+    if let Some(stall) = describe_stall(stored) {
+        return Some(Finding::warning("code", stall, MAKE_ROOM));
     }
     let Some(code) = &placement.code else {
         return suggest_code(placement, stored);

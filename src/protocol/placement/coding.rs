@@ -152,10 +152,9 @@ impl Placement {
         let me = cx.me();
         let ranking = Ranking::new(block.hash, &self.candidates);
         let can_keep_shard = |candidate: &Candidate, code: Code| {
-            let has_room = candidate.offer.fits(code.shard_size(block.size));
             // A silent node keeps its place until it has been away for too long.
             let is_silent = candidate.id != me && count.is_silent(candidate.id);
-            has_room || is_silent || holdings.shards_at(candidate.id, code).next().is_some()
+            is_silent || has_place_for_shard(candidate, block, code, holdings)
         };
 
         // The block can get all its shards only if there are enough replicas, and all are live.
@@ -191,6 +190,27 @@ impl Placement {
         } else {
             RepairAction::Nothing
         }
+    }
+
+    /// Returns whether a lack of room keeps a block from getting the shards of `code`, or its whole
+    /// copies if that is `None`.
+    pub(super) fn lacks_room(&self, block: Block, code: Option<Code>, holdings: &Holdings) -> bool {
+        let ranking = Ranking::new(block.hash, &self.candidates);
+        if let Some(code) = code {
+            let (_, are_enough) = ranking.shard_replicas(code, |_| true);
+            let (_, have_enough_room) = ranking.shard_replicas(code, |node| {
+                has_place_for_shard(node, block, code, holdings)
+            });
+            return are_enough && !have_enough_room;
+        }
+
+        let Some(copies) = self.settings().copies.number() else {
+            return false;
+        };
+        let with_room = ranking.replicas(copies, |node| {
+            node.offer.fits(block.size) || holdings.has(node.id, Piece::Whole)
+        });
+        with_room.len() < ranking.replicas(copies, |_| true).len()
     }
 
     /// Returns whether all these nodes are live.
@@ -272,6 +292,12 @@ impl Placement {
             code: Some(code),
         })
     }
+}
+
+/// Returns whether a node has a shard of `block` with that `code`, or room for one.
+fn has_place_for_shard(node: &Candidate, block: Block, code: Code, holdings: &Holdings) -> bool {
+    let has_room = node.offer.fits(code.shard_size(block.size));
+    has_room || holdings.shards_at(node.id, code).next().is_some()
 }
 
 /// Decides what this node does about a coded block when it lacks no shard and all replicas are

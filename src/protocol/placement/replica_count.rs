@@ -244,6 +244,7 @@ impl Placement {
             wanted: wanted_copies.min(nodes),
             is_cached,
             is_converting: has_piece_of_other_code,
+            is_stalled: has_piece_of_other_code && self.lacks_room(block.block(), code, &holdings),
             suspect: own_suspects.chain(other_suspects).max(),
         })
     }

@@ -72,6 +72,8 @@ pub struct CheckedFile {
     pub safety: Safety,
     /// See [`FileCopies::converting_bytes`].
     pub converting_bytes: u64,
+    /// See [`FileCopies::stalled_bytes`].
+    pub stalled_bytes: u64,
 }
 
 impl CheckedFile {
@@ -84,6 +86,7 @@ impl CheckedFile {
             copies: 0,
             safety: Safety::Unavailable,
             converting_bytes: 0,
+            stalled_bytes: 0,
         }
     }
 
@@ -101,6 +104,7 @@ impl CheckedFile {
         storage.converting_bytes = storage
             .converting_bytes
             .saturating_add(self.converting_bytes);
+        storage.stalled_bytes = storage.stalled_bytes.saturating_add(self.stalled_bytes);
         for block in self.payload.blocks() {
             storage.bytes = storage.bytes.saturating_add(block.size);
             if block.size >= MIN_CODABLE_SIZE && allows_coding(self.blob, [&self.payload]) {
@@ -265,6 +269,7 @@ impl FileChecker {
             let age = Duration::from_millis(now.0.abs_diff(written.0));
             file.copies = count.copies;
             file.converting_bytes = count.converting_bytes;
+            file.stalled_bytes = count.stalled_bytes;
             file.safety = safety_of(count, counts.is_complete, age);
         }
         Ok(())

@@ -136,6 +136,77 @@ fn files_are_converted_from_copies_to_one_code_to_another_and_back() {
     assert!(paths.map(|path| network.nodes[3].get(&path).body) == bodies);
 }
 
+/// Restarts all nodes, each with the space that `space_of` returns for it. No node runs with its
+/// new space while another still runs with its old one.
+fn resize(network: &mut Network, space_of: impl Fn(&Node) -> u64) {
+    let spaces = Vec::from_iter(network.nodes.iter().map(space_of));
+    for node in &mut network.nodes {
+        node.server.terminate();
+    }
+    for (node, space) in network.nodes.iter_mut().zip(&spaces) {
+        let space = space.to_string();
+        node.restart_with(&["--bootstrap", &network.bootstrap.url, "--space", &space]);
+    }
+
+    let knows_new_offers = |node: &Node| {
+        let offers = node.placement("nodes");
+        let offers = offers.as_array().unwrap();
+        let known: u64 = offers
+            .iter()
+            .filter_map(|offer| offer["space"].as_u64())
+            .sum();
+        known == spaces.iter().sum::<u64>()
+    };
+    eventually("the nodes are ready, and know the new offers", || {
+        network.nodes.iter().all(|node| {
+            node.get("/readyz").status == 200
+                && alive(node) == spaces.len()
+                && knows_new_offers(node)
+        })
+    });
+}
+
+#[test]
+fn a_conversion_on_full_nodes_says_why_it_waits_and_ends_once_there_is_room() {
+    const WHY: &str = "cannot be converted, because too few nodes have room";
+    let _world = virtual_time();
+    let mut network = Network::placed(2, &[SPACE; 3]);
+    let bodies = [1, 3, 5, 7, 9, 11].map(|seed| noise(600_000, seed));
+    let paths = bodies
+        .each_ref()
+        .map(|body| network.nodes[0].upload("file", body));
+    await_pieces(&network.nodes, 0, 12);
+    eventually("the repair has ended", || network.total("open") == 0);
+    let kept_bytes = |node: &Node| node.placement("kept_bytes").as_u64().unwrap();
+    resize(&mut network, |node| kept_bytes(node) + 100_000);
+
+    let ask = |node: &Node, command: &[&str]| cli::run(cli::at(node), command);
+    let first = &network.nodes[0];
+    let said = ask(first, &["data", "settings", "code=2+1"]).expect(0).said;
+    assert!(
+        said.contains(WHY) && !said.contains("now convert"),
+        "{said}"
+    );
+    sleep(Duration::from_secs(70));
+    assert_eq!(network.total("shards"), 0);
+    for node in &network.nodes {
+        for command in ["doctor", "status"] {
+            let printed = ask(node, &[command]);
+            assert!(printed.text().contains(WHY), "{}", printed.text());
+        }
+    }
+
+    resize(&mut network, |node| kept_bytes(node) + (2 << 20));
+    await_pieces(&network.nodes, 18, 0);
+    let first = &network.nodes[0];
+    eventually("nothing waits for room", || {
+        ["doctor", "status"]
+            .iter()
+            .all(|command| !ask(first, &[command]).text().contains(WHY))
+    });
+    assert!(paths.map(|path| first.get(&path).body) == bodies);
+}
+
 #[test]
 fn a_code_that_the_nodes_cannot_hold_is_refused() {
     let _world = virtual_time();
