@@ -307,7 +307,7 @@ mod tests {
         let size = encoder.size();
         let chunks: Vec<Bytes> = encoder.stream(0..size).try_collect().await.unwrap();
         let sent = chunks.concat();
-        assert!(tree::decode(hash, size, &(0..size), &sent).unwrap() == bytes);
+        assert!(tree::decode(hash, size, &(0..size), sent).unwrap() == bytes);
     }
 
     #[tokio::test]

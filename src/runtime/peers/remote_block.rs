@@ -1,6 +1,7 @@
 //! Reads ranges of a block from other nodes, without storing them.
 //!
-//! 1. Each range is verified before any of its bytes are returned.
+//! 1. Each range is verified before any of its bytes are returned. That happens on the blocking
+//!    pool, and the bytes stay in the buffers in which they were verified.
 //! 2. A read that has begun outlasts the restart of a holder or a relay, because its client can no
 //!    longer be told to try again.
 //! 3. If a holder has only shards, the block is read from those of all holders.
@@ -8,6 +9,7 @@
 //!    pieces are combined.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::rc::Rc;
@@ -16,6 +18,7 @@ use std::time::Duration;
 use awc::http::{Method, StatusCode};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::wire::{BlockRequest, Envelope, MAX_BODY};
 use gossip_cdn_protocol::{Block, Member};
@@ -72,10 +75,13 @@ impl RemoteBlock {
         peers: Peers,
         head: Envelope<()>,
         store: Store,
-        holders: Vec<Member>,
+        mut holders: Vec<Member>,
         block: Block,
         read_ahead: ReadAheadBudget,
     ) -> Self {
+        // Ask each holder only once. This node's own pieces are read from its store.
+        let mut seen = BTreeSet::from([head.sender]);
+        holders.retain(|holder| seen.insert(holder.id));
         let shards = ShardReader::new(
             Rc::clone(&peers.nodes),
             head.clone(),
@@ -99,22 +105,25 @@ impl RemoteBlock {
         Combiner::new(Rc::clone(&self.shards))
     }
 
-    /// Reads a range of at most a mebibyte from the first holder that sends it.
+    /// Reads a range of at most a mebibyte into one buffer.
     pub fn read(&self, range: Range<u64>) -> LocalBoxFuture<'_, io::Result<Bytes>> {
-        Box::pin(self.read_unboxed(range))
+        Box::pin(async move { Ok(self.read_parts(range).await?.concat().into()) })
+    }
+
+    /// Reads a range of at most a mebibyte, and returns it in consecutive parts.
+    pub(super) fn read_parts(
+        &self,
+        range: Range<u64>,
+    ) -> LocalBoxFuture<'_, io::Result<Vec<Bytes>>> {
+        Box::pin(self.read_parts_unboxed(range))
     }
 
     /// Reads and verifies `range`. Asks the holders again for as long as that may help.
-    async fn read_unboxed(&self, range: Range<u64>) -> io::Result<Bytes> {
-        // Only whole groups of 16 KiB can be verified.
-        let groups = groups(&range, self.block.size);
-        let start = usize::try_from(range.start - groups.start).map_err(io::Error::other)?;
-        let end = usize::try_from(range.end - groups.start).map_err(io::Error::other)?;
-
+    async fn read_parts_unboxed(&self, range: Range<u64>) -> io::Result<Vec<Bytes>> {
         let began = Instant::now();
         loop {
-            let retry_period = match self.try_read(&groups).await {
-                Ok(bytes) => return Ok(bytes.slice(start..end)),
+            let retry_period = match self.try_read(&range).await {
+                Ok(parts) => return Ok(parts),
                 Err(retry_period) => retry_period,
             };
             if began.elapsed() >= retry_period {
@@ -126,37 +135,35 @@ impl RemoteBlock {
         }
     }
 
-    /// Makes one attempt to read `groups`. The error says for how long it is worth trying again.
+    /// Makes one attempt to read `range`. The error says for how long it is worth trying again.
     ///
     /// A read that has already returned bytes tries harder, because its client can no longer be
     /// told to retry.
-    async fn try_read(&self, groups: &Range<u64>) -> Result<Bytes, Duration> {
-        let result = self.ask_each_holder(groups).await;
+    async fn try_read(&self, range: &Range<u64>) -> Result<Vec<Bytes>, Duration> {
+        let result = self.ask_each_holder(range).await;
         let has_begun = self.last_holder.get().is_some();
         match result {
-            Ok(bytes) => Ok(bytes),
+            Ok(parts) => Ok(parts),
             Err(RoundError::Busy) if has_begun => Err(RETRY_ONCE_BEGUN),
             Err(RoundError::Busy) => Err(RETRY_WHILE_BUSY),
             Err(RoundError::Unavailable) if has_begun => {
                 // The last resort is to combine the damaged pieces.
                 let combiner = self.combiner();
-                let combined = Box::pin(combiner.read(groups.clone())).await;
-                combined.map_err(|_| RETRY_ONCE_BEGUN)
+                let combined = Box::pin(combiner.read(range.clone())).await;
+                Ok(vec![combined.map_err(|_| RETRY_ONCE_BEGUN)?])
             }
             Err(RoundError::Unavailable) => Err(Duration::ZERO),
         }
     }
 
-    /// Asks one holder after the other for `groups`, beginning with the one that sent the last
+    /// Asks one holder after the other for `range`, beginning with the one that sent the last
     /// range. If the block is stored as shards, tries once to read it from those.
-    ///
-    /// `groups` is a byte range of the block, aligned to the groups of 16 KiB that can be verified.
-    async fn ask_each_holder(&self, groups: &Range<u64>) -> Result<Bytes, RoundError> {
+    async fn ask_each_holder(&self, range: &Range<u64>) -> Result<Vec<Bytes>, RoundError> {
         let mut has_tried_shards = false;
         if self.shards.is_located() {
             has_tried_shards = true;
-            if let Some(bytes) = Box::pin(self.read_shards(groups)).await {
-                return Ok(bytes);
+            if let Some(parts) = Box::pin(self.read_shards(range)).await {
+                return Ok(parts);
             }
         }
 
@@ -165,12 +172,12 @@ impl RemoteBlock {
         let first = self.last_holder.get().unwrap_or(0);
         for index in (first..self.holders.len()).chain(0..first) {
             let holder = &self.holders[index];
-            let bytes = match self.request(holder, groups).await {
-                Ok(HolderAnswer::Encoded(encoded)) => self.verify(holder, groups, &encoded),
+            let parts = match self.request(holder, range).await {
+                Ok(HolderAnswer::Encoded(encoded)) => self.verify(holder, range, encoded).await,
                 Ok(HolderAnswer::OnlyShards) if has_tried_shards => None,
                 Ok(HolderAnswer::OnlyShards) => {
                     has_tried_shards = true;
-                    Box::pin(self.read_shards(groups)).await
+                    Box::pin(self.read_shards(range)).await
                 }
                 Err(error) => {
                     tracing::debug!(
@@ -183,59 +190,68 @@ impl RemoteBlock {
                     None
                 }
             };
-            if let Some(bytes) = bytes {
+            if let Some(parts) = parts {
                 self.last_holder.set(Some(index));
-                return Ok(bytes);
+                return Ok(parts);
             }
         }
         Err(round_error)
     }
 
-    /// Verifies the `encoded` bytes of `groups` against the hash of the block, and returns them
-    /// without their Merkle proof. Logs a warning and returns `None` if they are corrupt.
-    fn verify(&self, holder: &Member, groups: &Range<u64>, encoded: &[u8]) -> Option<Bytes> {
-        match decode(self.block.hash, self.block.size, groups, encoded) {
-            Ok(bytes) => Some(bytes.into()),
+    /// Verifies the `encoded` groups that `range` touches against the hash of the block, and
+    /// returns the bytes of `range`. Logs a warning and returns `None` if they are corrupt.
+    async fn verify(
+        &self,
+        holder: &Member,
+        range: &Range<u64>,
+        encoded: Bytes,
+    ) -> Option<Vec<Bytes>> {
+        let Block { hash, size } = self.block;
+        let groups = groups(range, size);
+        let start = usize::try_from(range.start - groups.start).ok()?;
+        let end = usize::try_from(range.end - groups.start).ok()?;
+
+        let decoding = spawn_blocking(move || decode(hash, size, &groups, encoded.into()));
+        match decoding.await.ok()? {
+            Ok(bytes) => Some(vec![Bytes::from(bytes).slice(start..end)]),
             Err(error) => {
-                tracing::warn!(
-                    holder = %holder.id,
-                    hash = %self.block.hash,
-                    "a node sent corrupt data: {error}"
-                );
+                tracing::warn!(holder = %holder.id, %hash, "a node sent corrupt data: {error}");
                 None
             }
         }
     }
 
-    /// Reads and verifies `groups` from the shards of all holders. Returns `None` if too few intact
-    /// shards can be reached.
-    async fn read_shards(&self, groups: &Range<u64>) -> Option<Bytes> {
-        if groups.is_empty() {
-            return Some(Bytes::new());
+    /// Reads and verifies `range` from the shards of all holders, and returns a part for each
+    /// stripe. Returns `None` if too few intact shards can be reached.
+    async fn read_shards(&self, range: &Range<u64>) -> Option<Vec<Bytes>> {
+        if range.is_empty() {
+            return Some(Vec::new());
         }
-        // Shards can only be read in whole stripes.
-        let stripes = Stripe::covering(groups);
-        let stripes_start = Stripe::start_of(stripes.start);
-        let start = usize::try_from(groups.start - stripes_start).ok()?;
-        let end = usize::try_from(groups.end - stripes_start).ok()?;
-
         let block = self.block;
-        let verify =
-            move |stripe: Stripe| stripe.verified(block).map_err(|_| ReceiveError::WrongBytes);
-        let verified_stripes = self.shards.read(stripes, verify).await.ok()?;
-        Some(Bytes::from(verified_stripes.concat()).slice(start..end))
+        // This node's own shard has to outlast an overwrite as long as those of the other holders.
+        self.shards.store.on_peer_request(block.hash);
+
+        let wanted = range.clone();
+        let verify = move |stripe: Stripe| {
+            stripe
+                .into_verified(block, &wanted)
+                .map_err(|_| ReceiveError::WrongBytes)
+        };
+        self.shards.read(Stripe::covering(range), verify).await.ok()
     }
 
-    /// Requests a `range` of the block from one `holder`.
+    /// Requests the groups of 16 KiB that `range` touches from one `holder`. Only whole groups can
+    /// be verified.
     async fn request(
         &self,
         holder: &Member,
         range: &Range<u64>,
     ) -> Result<HolderAnswer, CallError> {
+        let groups = groups(range, self.block.size);
         let message = self.head.saying(BlockRequest {
             hash: self.block.hash,
-            offset: range.start,
-            end: range.end,
+            offset: groups.start,
+            end: groups.end,
         });
         let request = self
             .peers

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use gossip_cdn_store::Stripe;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -50,9 +51,11 @@ impl Default for ReadAheadBudget {
 /// A reader of a block at other nodes. Use it on a thread with a local task set.
 pub struct RemoteReader {
     block: RemoteBlock,
-    /// The offset and the bytes of the chunk that was read at the opening, until it is returned.
-    first: Option<(u64, Bytes)>,
-    /// The chunks after the last one that was returned, in order.
+    /// The parts of one chunk that have arrived, and are not returned yet.
+    parts: VecDeque<Bytes>,
+    /// Where the first of those parts begins in the block.
+    offset: u64,
+    /// The chunks after that one, in order.
     ahead: VecDeque<Chunk>,
     /// How many bytes may be in flight.
     window: u64,
@@ -71,7 +74,7 @@ struct Chunk {
 
 /// The result of the request for a chunk.
 struct Fetched {
-    bytes: io::Result<Bytes>,
+    parts: io::Result<Vec<Bytes>>,
     /// How long the request took.
     duration: Duration,
 }
@@ -81,7 +84,7 @@ impl Clone for RemoteReader {
     fn clone(&self) -> Self {
         Self {
             block: self.block.clone(),
-            first: self.first.clone(),
+            parts: self.parts.clone(),
             ahead: VecDeque::new(),
             ..*self
         }
@@ -96,10 +99,10 @@ impl RemoteReader {
         let end = if fits_in_one_chunk {
             range.end
         } else {
-            range.start + FIRST_CHUNK
+            end_of_chunk(range.start, FIRST_CHUNK)
         };
         let began = Instant::now();
-        let first = block.read(range.start..end).await?;
+        let parts = block.read_parts(range.start..end).await?;
 
         // The window is how many bytes are requested ahead of the client.
         let window = if began.elapsed() < SLOW {
@@ -109,7 +112,8 @@ impl RemoteReader {
         };
         Ok(Self {
             block,
-            first: Some((range.start, first)),
+            parts: parts.into(),
+            offset: range.start,
             ahead: VecDeque::new(),
             window,
             max_window: MAX_WINDOW,
@@ -125,20 +129,22 @@ impl RemoteReader {
         async { task.await? }
     }
 
-    /// Returns the next chunk of `rest`, the range that is still to be read, which must not be
-    /// empty. In the next call, `rest` must begin where this chunk ends.
+    /// Returns the next bytes of `rest`, the range that is still to be read, which must not be
+    /// empty. In the next call, `rest` must begin where these bytes end.
     pub async fn next(&mut self, rest: Range<u64>) -> io::Result<Bytes> {
-        if let Some(bytes) = self.take_first_chunk(&rest) {
-            return Ok(bytes);
-        }
         loop {
+            if let Some(bytes) = self.take_part(&rest) {
+                return Ok(bytes);
+            }
             self.request_more(&rest);
             let chunk = self.ahead.pop_front().ok_or(io::ErrorKind::UnexpectedEof)?;
             // Closing this channel tells the chunk's task to hand over its bytes.
             drop(chunk.ready_signal);
             if let Some(fetched) = chunk.task.await? {
                 self.adjust_window(fetched.duration);
-                return fetched.bytes;
+                self.parts = fetched.parts?.into();
+                self.offset = rest.start;
+                continue;
             }
 
             // The chunk was dropped because the client is slow. Start again with less read-ahead.
@@ -148,13 +154,16 @@ impl RemoteReader {
         }
     }
 
-    /// Takes the chunk that was read at the opening. Returns it only if `rest` begins with it.
-    fn take_first_chunk(&mut self, rest: &Range<u64>) -> Option<Bytes> {
-        let (offset, bytes) = self.first.take()?;
-        let end = offset + bytes.len() as u64;
-        if bytes.is_empty() || offset != rest.start || end > rest.end {
+    /// Takes the next part that has arrived, if `rest` begins with it. Otherwise drops all parts,
+    /// because the reader was opened for another range.
+    fn take_part(&mut self, rest: &Range<u64>) -> Option<Bytes> {
+        let bytes = self.parts.pop_front()?;
+        let end = self.offset + bytes.len() as u64;
+        if bytes.is_empty() || self.offset != rest.start || end > rest.end {
+            self.parts.clear();
             return None;
         }
+        self.offset = end;
         Some(bytes)
     }
 
@@ -174,7 +183,7 @@ impl RemoteReader {
         let chunk_size = self.window.min(CHUNK);
         let mut start = self.ahead.back().map_or(rest.start, |last| last.end);
         loop {
-            let end = rest.end.min(start + chunk_size);
+            let end = rest.end.min(end_of_chunk(start, chunk_size));
             let is_all_requested = start == end;
             if is_all_requested || end - rest.start > self.window {
                 return;
@@ -208,19 +217,31 @@ impl Chunk {
         let task = spawn(async move {
             let _permit = permit;
             let began = Instant::now();
-            let bytes = block.read(range).await;
+            let parts = block.read_parts(range).await;
             let duration = began.elapsed();
 
             // The reader closes the channel when its client is ready for this chunk. If that takes
             // too long, the bytes are dropped to free their memory.
             let is_in_time = timeout(CLIENT_TIMEOUT, client_is_ready).await.is_ok();
-            is_in_time.then_some(Fetched { bytes, duration })
+            is_in_time.then_some(Fetched { parts, duration })
         });
         Self {
             end,
             ready_signal,
             task,
         }
+    }
+}
+
+/// Returns where a chunk of at most `size` bytes ends. If it can, it ends with a stripe, because a
+/// stripe that two chunks share is fetched twice.
+fn end_of_chunk(start: u64, size: u64) -> u64 {
+    let end = start + size;
+    let end_of_stripe = Stripe::start_of(Stripe::covering(&(end..end)).start);
+    if end_of_stripe > start {
+        end_of_stripe
+    } else {
+        end
     }
 }
 

@@ -1,6 +1,7 @@
 //! Encodes blocks for peers: the bytes of a range together with their Merkle proof (Bao encoding).
 //!
-//! 1. Every group is verified before it is encoded.
+//! 1. Every group is verified before it is encoded: by its checksum if the store knows that and the
+//!    block has a tree, and otherwise by its hash.
 //! 2. A long range is encoded in steps, each of which is one job on the blocking pool. So a slow
 //!    peer holds no thread.
 
@@ -182,6 +183,7 @@ impl Encoder {
                         bytes: bytes.clone(),
                     }),
                     tree: None,
+                    checksums: None,
                 };
                 spawn_blocking(move || encode(&block))
                     .await

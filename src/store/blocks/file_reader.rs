@@ -203,6 +203,8 @@ impl FileReader {
             size: self.size,
             data,
             tree: self.has_tree().then_some(tree),
+            // A CRC finds rot, but whoever can write to a remote tier could forge one.
+            checksums: (!self.is_from_remote()).then(|| Arc::clone(&self.checksums)),
         }
     }
 
@@ -238,11 +240,12 @@ impl FileReader {
     /// Reads a range, and verifies it: by the remembered checksums if they are known and match, and
     /// otherwise by the block's hash.
     fn read_range(&self, block: &Readable, wanted: Range<u64>) -> Result<Bytes, ReadError> {
-        // A CRC finds rot, but whoever can write to a remote tier could forge one.
         let groups = tree::groups(&wanted, self.size);
-        if !self.is_from_remote() && self.checksums.knows(self.hash, groups.start) {
+        if let Some(checksums) = &block.checksums
+            && checksums.knows(self.hash, groups.start)
+        {
             let bytes = self.load(block, &groups)?;
-            if self.checksums.confirm(self.hash, groups.start, &bytes) {
+            if checksums.confirm(self.hash, groups.start, &bytes) {
                 return Ok(excerpt(&bytes, &groups, &wanted));
             }
         }

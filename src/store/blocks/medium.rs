@@ -11,6 +11,7 @@ use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use rustix::io::Errno;
 
+use super::checksums::Checksums;
 use super::damage::Evidence;
 use super::tree::{self, Tree};
 use crate::disks::Location;
@@ -32,6 +33,8 @@ pub(super) struct Readable {
     pub(super) data: Box<dyn ReadAt + Send>,
     /// The nodes of its Merkle tree. `None` if the block is too short to have one.
     pub(super) tree: Option<Box<dyn ReadAt + Send>>,
+    /// The checksums that may stand in for the hashes of its groups.
+    pub(super) checksums: Option<Arc<Checksums>>,
 }
 
 /// Some consecutive bytes of a block, in memory.
@@ -124,11 +127,15 @@ impl Readable {
         })
     }
 
-    /// Appends the Bao encoding of `range` to `output`. Fails at the first group that does not
-    /// match the hash, without appending it. Blocks the thread.
+    /// Appends the Bao encoding of `range` to `output`. Fails at the first group that matches
+    /// neither a known checksum nor the hash, without appending it. Blocks the thread.
     pub(super) fn encode(&self, range: &Range<u64>, output: &mut Vec<u8>) -> io::Result<()> {
         if let Some(tree) = self.tree() {
-            return Ok(tree.encode(&*self.data, range, output)?);
+            let is_intact = |offset: u64, group: &[u8]| {
+                let checksums = self.checksums.as_ref();
+                checksums.is_some_and(|checksums| checksums.confirm(self.hash, offset, group))
+            };
+            return tree.append_encoding(&*self.data, range, is_intact, output);
         }
         let mut bytes = vec![0; usize::try_from(self.size).map_err(io::Error::other)?];
         self.data.read_exact_at(0, &mut bytes)?;

@@ -15,9 +15,9 @@
 use std::io::{self, Write};
 use std::ops::Range;
 
+use bao_tree::io::EncodeError;
 use bao_tree::io::outboard::{PostOrderMemOutboard, PostOrderOutboard};
-use bao_tree::io::sync::{DecodeResponseIter, ReadAt, encode_ranges_validated};
-use bao_tree::io::{BaoContentItem, EncodeError};
+use bao_tree::io::sync::{ReadAt, encode_ranges_validated};
 use bao_tree::iter::BaoChunk;
 use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges, TreeNode};
 use blake3::hazmat::{
@@ -226,6 +226,16 @@ impl Verifier {
         };
         expected == Some(actual)
     }
+
+    /// Fails with [`io::ErrorKind::InvalidData`] unless the verifier [accepts](Self::accepts)
+    /// `bytes`.
+    fn check(&mut self, item: &BaoChunk, bytes: &[u8]) -> io::Result<()> {
+        if self.accepts(item, bytes) {
+            return Ok(());
+        }
+        let why = "the bytes do not match the hash of the block";
+        Err(io::Error::new(io::ErrorKind::InvalidData, why))
+    }
 }
 
 /// Returns whether `nodes` are the tree of the block with that hash and size.
@@ -254,6 +264,17 @@ pub(crate) fn are_nodes_right(hash: ContentHash, size: u64, nodes: &[u8]) -> boo
 pub(crate) fn chunks(range: &Range<u64>) -> ChunkRanges {
     const CHUNK: u64 = 1024;
     ChunkRanges::from(ChunkNum(range.start / CHUNK)..ChunkNum(range.end.div_ceil(CHUNK)))
+}
+
+/// Lists the nodes and the groups in the Bao encoding of whole `groups` of a block of `size` bytes.
+fn items(size: u64, groups: &Range<u64>) -> Vec<BaoChunk> {
+    if groups.is_empty() {
+        return Vec::new();
+    }
+    let chunks = chunks(groups);
+    let shape = BaoTree::new(size, BAO_GROUP);
+    let items = shape.ranges_pre_order_chunks_iter_ref(&chunks, 0);
+    items.map(|item| item.without_ranges()).collect()
 }
 
 /// Returns the bytes of a block that lie below a node of its tree.
@@ -299,6 +320,49 @@ impl Tree<'_> {
             data: self.outboard,
         };
         encode_ranges_validated(data, outboard, &chunks(range), sink)
+    }
+
+    /// Appends the Bao encoding of whole `groups` to `output`. Fails at the first node or group
+    /// that cannot be read or does not match the hash, without appending it.
+    ///
+    /// A group is not hashed if `is_intact`, which gets its offset and its bytes, vouches for it.
+    pub(crate) fn append_encoding(
+        self,
+        data: &dyn ReadAt,
+        groups: &Range<u64>,
+        is_intact: impl Fn(u64, &[u8]) -> bool,
+        output: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let shape = BaoTree::new(self.size, BAO_GROUP);
+        let mut verifier = Verifier::new(self.hash);
+        let mut read_item = |item: &BaoChunk, bytes: &mut [u8]| -> io::Result<()> {
+            match *item {
+                BaoChunk::Parent { node, .. } => {
+                    let index = shape.post_order_offset(node);
+                    let index = index.ok_or(io::ErrorKind::InvalidInput)?;
+                    let offset = index.value() * TREE_NODE as u64;
+                    self.outboard.read_exact_at(offset, bytes)?;
+                }
+                BaoChunk::Leaf { start_chunk, .. } => {
+                    data.read_exact_at(start_chunk.to_bytes(), bytes)?;
+                    if is_intact(start_chunk.to_bytes(), bytes) {
+                        verifier.expected.pop();
+                        return Ok(());
+                    }
+                }
+            }
+            verifier.check(item, bytes)
+        };
+
+        for item in items(self.size, groups) {
+            let start = output.len();
+            output.resize(start + item.size(), 0);
+            if let Err(error) = read_item(&item, &mut output[start..]) {
+                output.truncate(start);
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Verifies `groups`, the bytes of whole groups that begin at the offset `start` of the block.
@@ -350,25 +414,34 @@ pub fn groups(range: &Range<u64>, size: u64) -> Range<u64> {
     start..end
 }
 
-/// Decodes the bytes of some [`groups`] of a block from their Bao encoding. Fails if they do not
-/// match the block's hash.
+/// Decodes the bytes of some [`groups`] of a block from their Bao encoding, within its own buffer.
+/// Fails if they do not match the block's hash. Bytes after the encoding are ignored.
 pub fn decode(
     hash: ContentHash,
     size: u64,
     groups: &Range<u64>,
-    encoded: &[u8],
+    mut encoded: Vec<u8>,
 ) -> io::Result<Vec<u8>> {
-    let tree = BaoTree::new(size, BAO_GROUP);
-    let mut bytes = Vec::new();
-    for item in DecodeResponseIter::new(hash.0.into(), tree, encoded, &chunks(groups)) {
-        if let BaoContentItem::Leaf(leaf) = item.map_err(io::Error::other)? {
-            bytes.extend_from_slice(&leaf.data);
+    let mut verifier = Verifier::new(hash);
+    let mut position = 0;
+    let mut decoded_length = 0;
+    for item in items(size, groups) {
+        let place = position..position + item.size();
+        position = place.end;
+        let bytes = encoded
+            .get(place.clone())
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
+        verifier.check(&item, bytes)?;
+        if matches!(item, BaoChunk::Leaf { .. }) {
+            encoded.copy_within(place, decoded_length);
+            decoded_length += item.size();
         }
     }
-    if bytes.len() as u64 != groups.end - groups.start {
+    if groups.start + decoded_length as u64 != groups.end {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    Ok(bytes)
+    encoded.truncate(decoded_length);
+    Ok(encoded)
 }
 
 #[cfg(test)]
@@ -414,12 +487,43 @@ mod tests {
             encode_whole(hash, &bytes, &range, &mut encoded).unwrap();
             let part = usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap();
             assert!(
-                decode(hash, size, &range, &encoded).unwrap() == bytes[part],
+                decode(hash, size, &range, encoded.clone()).unwrap() == bytes[part],
                 "{range:?}"
             );
-            assert!(decode(hash, size, &range, &encoded[..encoded.len() - 1]).is_err());
+            assert!(decode(hash, size, &range, encoded[..encoded.len() - 1].to_vec()).is_err());
             *encoded.last_mut().unwrap() ^= 1;
-            assert!(decode(hash, size, &range, &encoded).is_err());
+            assert!(decode(hash, size, &range, encoded).is_err());
+        }
+    }
+
+    #[test]
+    fn a_group_is_hashed_for_its_encoding_unless_it_is_vouched_for() {
+        let bytes = crate::fixture::noise(11 * GROUP + 100, 1);
+        let outboard = PostOrderMemOutboard::create(&bytes, BAO_GROUP);
+        let tree = Tree {
+            hash: ContentHash::of(&bytes),
+            size: bytes.len() as u64,
+            outboard: &outboard.data,
+        };
+        let mut spoilt = bytes.clone();
+        spoilt[9 * GROUP] ^= 1;
+        let group = GROUP as u64;
+        for range in [0..tree.size, 3 * group..10 * group, 9 * group..tree.size] {
+            let mut expected = Vec::new();
+            tree.encode(&bytes, &range, &mut expected).unwrap();
+            for is_vouched_for in [false, true] {
+                let vouch = |_: u64, _: &[u8]| is_vouched_for;
+                let mut encoded = Vec::new();
+                tree.append_encoding(&bytes, &range, vouch, &mut encoded)
+                    .unwrap();
+                assert!(encoded == expected, "{range:?}");
+
+                let mut encoded = Vec::new();
+                let result = tree.append_encoding(&spoilt, &range, vouch, &mut encoded);
+                assert_eq!(result.is_ok(), is_vouched_for);
+                assert_eq!(expected.starts_with(&encoded), !is_vouched_for);
+                assert!(decode(tree.hash, tree.size, &range, encoded).is_err());
+            }
         }
     }
 

@@ -195,7 +195,7 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
             .await
             .unwrap()
     );
-    assert!(decode(scene.hash, range.end, &range, &encoded).unwrap() == scene.bytes[16_384..]);
+    assert!(decode(scene.hash, range.end, &range, encoded).unwrap() == scene.bytes[16_384..]);
     scene
         .offloader
         .recall(scene.name(), range.end)

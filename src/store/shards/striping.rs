@@ -77,7 +77,21 @@ impl Stripe {
 
     /// Decodes the bytes of the stripe. Fails unless they match the hash of `block`.
     pub fn verified(&self, block: Block) -> io::Result<Vec<u8>> {
-        tree::decode(block.hash, block.size, &self.range, &self.encoded)
+        tree::decode(block.hash, block.size, &self.range, self.encoded.clone())
+    }
+
+    /// Decodes the stripe within its own buffer, and returns those of its bytes that lie in the
+    /// range `wanted` of `block`. Fails unless the whole stripe matches the hash of `block`.
+    pub fn into_verified(self, block: Block, wanted: &Range<u64>) -> io::Result<Bytes> {
+        let bytes = tree::decode(block.hash, block.size, &self.range, self.encoded)?;
+        let index_of = |offset: u64| {
+            let index = offset.saturating_sub(self.range.start);
+            usize::try_from(index)
+                .unwrap_or(usize::MAX)
+                .min(bytes.len())
+        };
+        let part = index_of(wanted.start)..index_of(wanted.end);
+        Ok(Bytes::from(bytes).slice(part))
     }
 }
 

@@ -52,7 +52,7 @@ impl Stripe {
     ) -> Option<Bytes> {
         let groups = tree::groups(range, block.size);
         let encoded = combine_groups(block, &groups, reads)?;
-        let bytes = tree::decode(block.hash, block.size, &groups, &encoded).ok()?;
+        let bytes = tree::decode(block.hash, block.size, &groups, encoded).ok()?;
 
         let start = usize::try_from(range.start - groups.start).ok()?;
         let end = usize::try_from(range.end - groups.start).ok()?;
