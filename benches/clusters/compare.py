@@ -173,9 +173,11 @@ def first_reads(turn):
         yield "50 ms: first reads of 100KiB, a second", len(load) / reader.run(Load.get, load)
         if turn.is_ours:
             misses = lambda: cluster.nodes[4].metric("downloads_missed_total")
+            # The second pass fills the cache.
+            reader.run(Load.get, load)
             before = misses()
             reader.run(Load.get, load)
-            yield "50 ms: misses of the second pass", misses() - before
+            yield "50 ms: misses of the third pass", misses() - before
 
 
 @scenario(Nodes, Garage, Minio)
@@ -337,6 +339,7 @@ def coded(turn):
         cluster.await_object("random/0")
         yield "the first read, MB/s", total / reader.run(Load.get_unique, sizes) / 1e6
         yield "the second read, MB/s", total / reader.run(Load.get_unique, sizes) / 1e6
+        yield "the third read, MB/s", total / reader.run(Load.get_unique, sizes) / 1e6
         cluster.empty_caches()
         for server in 4, 5:
             cluster.kill(server)

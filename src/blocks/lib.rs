@@ -47,7 +47,7 @@ use parking_lot::Mutex;
 
 pub use self::copies::{CopiesOfFiles, FileCopies};
 pub use self::kept::Kept;
-pub use self::read::{ALWAYS_FETCHED, File, Opened, Reader};
+pub use self::read::{File, Opened, Reader, SMALL_BLOCK};
 pub use self::receiver::Receiver;
 
 /// The blocks of a node. Clones share everything.

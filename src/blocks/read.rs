@@ -3,10 +3,11 @@
 //! The sources are tried in this order.
 //!
 //! 1. This node's disk, or its remote tier (an external object store behind the disk).
-//! 2. A peer, through this node's cache. The block must fit in the cache, clients must have asked
-//!    for a good share of it (`demand`), and its first byte must arrive within [`CACHE_TIMEOUT`].
+//! 2. A peer, through this node's cache. The block must fit in the cache, and its first byte must
+//!    arrive within [`CACHE_TIMEOUT`]. It must have been read before (`demand`), unless this node
+//!    should keep it anyway.
 //! 3. A node that should have a replica. The bytes are passed on: they go to the client without
-//!    being stored here.
+//!    being stored here. After [`HOLDER_TIMEOUT`], source 4 is tried at the same time.
 //! 4. Any member that has a copy, with a longer timeout. The block is stored on this node.
 //! 5. Any member that has a copy, as in 3. This is tried only if this node has no space or its
 //!    remote tier is failing.
@@ -20,7 +21,7 @@
 //! | `stream` | the chunks of one block |
 //! | `plain` | the decompressed chunks of one block |
 //! | `sequence` | the blocks of a file, one after the other |
-//! | `demand` | when ranges of a block justify fetching all of it |
+//! | `demand` | when the reads of a block justify fetching it into the cache |
 
 mod demand;
 mod open;
@@ -43,10 +44,10 @@ use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{Block, Member, NodeId};
 use gossip_cdn_runtime::peers::{self, Peers, RemoteBlock, RemoteReader};
 use gossip_cdn_store::{BlockReader, ReadView};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-pub use self::demand::ALWAYS_FETCHED;
 pub(crate) use self::demand::ReadDemand;
+pub use self::demand::SMALL_BLOCK;
 use self::sequence::{ReadStart, Sequence};
 use self::stream::Source;
 use crate::{Blocks, Error};
@@ -54,6 +55,9 @@ use crate::{Blocks, Error};
 /// How long a reader waits for the cache before its bytes are passed on from a replica. The fetch
 /// may wait behind others, or be far from the range. A guess: a round trip between continents.
 const CACHE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a reader waits for bytes to pass on before it also has the core fetch the block, which
+/// may know a better holder. A guess: the three round trips of a coded block between continents.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many members are asked for a block, besides its likely holders.
 const MAX_ASKED: usize = 32;
 
@@ -230,20 +234,21 @@ impl Reader {
         let missing = Missing::new(segment.block, file.key);
         let offset = plain::first_needed(segment, range).start;
 
-        // If the block is missing and not every node keeps everything, first try to fetch it into
-        // the cache, and then to stream it from a replica. If both fail, go on below.
+        // If the block is missing and not every node keeps everything, fetch it into the cache if
+        // that is worthwhile, or else stream it from a replica. If both fail, go on below.
         if local_copy.is_none()
             && let Some(replicas) = driver
                 .likely_holders(missing.hash, missing.size, file.writer)
                 .await?
         {
-            if self.is_to_be_cached(segment, range) {
+            if self.is_to_be_cached(segment, range).await? {
                 let caching = self.open_stored(missing.clone(), None, offset);
                 if let Ok(Ok(opened)) = timeout(CACHE_TIMEOUT, caching).await {
                     return Ok(opened);
                 }
             }
-            if let Ok(opened) = self.open_remote(segment, replicas, range).await {
+            let passing_on = Box::pin(self.pass_on(&missing, segment, replicas, range));
+            if let Some(opened) = passing_on.await {
                 return Ok(opened);
             }
         }
@@ -262,13 +267,90 @@ impl Reader {
     }
 
     /// Counts a read of `range` in a block that is not here, and returns whether the whole block
-    /// should be fetched into the cache.
-    pub fn is_to_be_cached(&self, segment: Segment, range: &Range<u64>) -> bool {
+    /// should be fetched into this node.
+    pub async fn is_to_be_cached(
+        &self,
+        segment: Segment,
+        range: &Range<u64>,
+    ) -> Result<bool, Error> {
         let Blocks { store, demand, .. } = self.blocks();
-        if !store.may_cache(segment.block.size) {
-            return false;
+        let block = segment.block;
+        if !store.may_cache(block.size) {
+            return Ok(false);
         }
-        store.is_arriving(segment.block.hash) || demand.justifies_fetch(segment, range)
+        if store.is_arriving(block.hash) || demand.on_read(segment, range) {
+            return Ok(true);
+        }
+        // A replica needs the block anyway, so its reader only hurries the repair.
+        Ok(demand::is_substantial(segment, range) && self.should_keep(block).await?)
+    }
+
+    /// Returns whether a block that is not here should be fetched before the read of `range`
+    /// reaches it. Does not count that read.
+    async fn is_to_be_fetched_ahead(
+        &self,
+        segment: Segment,
+        range: &Range<u64>,
+    ) -> Result<bool, Error> {
+        let demand = &self.blocks().demand;
+        Ok(demand.would_fetch(segment, range) || self.should_keep(segment.block).await?)
+    }
+
+    /// Returns whether this node should keep a whole copy of `block`.
+    async fn should_keep(&self, block: Block) -> Result<bool, Error> {
+        let answer = self
+            .blocks()
+            .driver
+            .look(move |node, _| node.should_keep_whole(block));
+        Ok(answer.await??)
+    }
+
+    /// Lets the reads of `block` in the next seconds fetch it into the cache, even if they are its
+    /// first.
+    pub fn cache_at_first_read(&self, block: Block) {
+        self.blocks().demand.on_wanted(block.hash);
+    }
+
+    /// Starts to fetch a block into the cache, and does not wait for it. Readers join that
+    /// transfer.
+    pub async fn start_fetch(&self, missing: Missing) {
+        self.cache_at_first_read(missing.block());
+        let transfer = self.blocks().driver.want(missing).await;
+        drop(transfer);
+    }
+
+    /// Opens a block whose bytes are passed on from `replicas`. If those are slow to begin, also
+    /// fetches the block, and returns the source that is ready first. Returns `None` if the
+    /// replicas fail.
+    async fn pass_on(
+        &self,
+        missing: &Missing,
+        segment: Segment,
+        replicas: Vec<Member>,
+        range: &Range<u64>,
+    ) -> Option<Opened> {
+        let stored_range = plain::first_needed(segment, range);
+        let opening = RemoteReader::open(self.remote(segment.block, replicas), &stored_range);
+        let fetching = async {
+            sleep(HOLDER_TIMEOUT).await;
+            if !demand::is_substantial(segment, range)
+                || !self.blocks().store.may_cache(missing.size)
+            {
+                return None;
+            }
+            self.open_stored(missing.clone(), None, stored_range.start)
+                .await
+                .ok()
+        };
+        tokio::select! {
+            biased;
+            reader = opening => {
+                let reader = Box::new(reader.ok()?);
+                let wanted = Box::new(self.wanted(missing.clone()));
+                Some(Opened::miss(Source::Remote(reader, Some(wanted))))
+            }
+            Some(opened) = fetching => Some(opened),
+        }
     }
 
     /// Opens a block that is streamed from one of `holders`, without being stored here. Reads the
@@ -333,7 +415,7 @@ impl Reader {
 impl Opened {
     /// Wraps a file of one plain block that is streamed from other nodes.
     pub fn elsewhere(reader: RemoteReader) -> Self {
-        Self::miss(Source::Remote(Box::new(reader)))
+        Self::miss(Source::Remote(Box::new(reader), None))
     }
 
     /// Wraps one block that was at this node before the request.
@@ -377,7 +459,7 @@ impl Opened {
 
     /// Returns whether the first block is stored at this node, or is being stored.
     pub fn is_kept(&self) -> bool {
-        !matches!(self.source, Source::Remote(_) | Source::Combined(_))
+        !matches!(self.source, Source::Remote(..) | Source::Combined(_))
     }
 
     /// Returns the node that sends the first block, if that block is being fetched into this node.

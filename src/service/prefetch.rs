@@ -7,7 +7,8 @@
 //!    records.
 //! 3. A prefetch has at most 1 MiB: a small block for the cache, or a short range that the read
 //!    would pass on. A file of several blocks has none, and neither has a range of a compressed
-//!    block.
+//!    block. So a small compressed block goes to the cache even at its first read.
+//! 4. A prefetch counts as the read of its block, so that only the first of a crowd passes it on.
 
 use std::io;
 use std::ops::Range;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use gossip_cdn_blocks::ALWAYS_FETCHED;
+use gossip_cdn_blocks::SMALL_BLOCK;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Store as _};
@@ -99,18 +100,25 @@ impl Service {
             return Ok(None);
         }
 
-        // A small block is fetched into the cache. The transfer continues without a waiter.
-        if block.size <= ALWAYS_FETCHED && self.store.may_cache(block.size) {
+        let range = range_of(block.size).unwrap_or(0..block.size);
+        let is_small = block.size <= SMALL_BLOCK;
+        let is_to_be_cached = if segment.is_compressed() {
+            is_small && self.store.may_cache(block.size)
+        } else if range.end - range.start <= SMALL_BLOCK {
+            self.reader.is_to_be_cached(segment, &range).await?
+        } else {
+            return Ok(None);
+        };
+        if is_to_be_cached && is_small {
             let missing = Missing::new(block, self.store.key(blob));
-            drop(self.driver.want(missing).await);
+            self.reader.start_fetch(missing).await;
             return Ok(Some(Prefetch { block, range: None }));
         }
-
-        // Otherwise only a short range is requested from a holder, without storing it.
-        let range = range_of(block.size).unwrap_or(0..block.size);
-        if segment.is_compressed() || range.end - range.start > ALWAYS_FETCHED {
+        if is_to_be_cached || segment.is_compressed() {
             return Ok(None);
         }
+
+        // The range is requested from a holder, without storing it.
         let holders = self
             .driver
             .likely_holders(block.hash, block.size, winner.writer)

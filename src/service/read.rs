@@ -20,7 +20,6 @@ use futures_util::TryStreamExt as _;
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
-use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, VersionId, WallTime};
 use gossip_cdn_store::ReadView;
 
@@ -319,15 +318,9 @@ impl Service {
         range: &Range<u64>,
         prefetch: Prefetch,
     ) -> Result<Opened, Error> {
-        let block = prefetch.block;
         let Some(reader) = prefetch.reader_of(range).await else {
             return self.open(found, range).await.map(Opened::into_miss);
         };
-        if self.reader.is_to_be_cached(block.into(), range) {
-            // This starts the transfer into the cache, and does not wait for it.
-            let missing = Missing::new(block, self.store.key(found.blob));
-            drop(self.driver.want(missing).await);
-        }
         Ok(Opened::elsewhere(reader))
     }
 

@@ -36,6 +36,14 @@ pub(super) struct WantedBlock {
 }
 
 impl Reader {
+    /// Returns what is needed to fetch a block.
+    pub(super) fn wanted(&self, missing: Missing) -> WantedBlock {
+        WantedBlock {
+            reader: self.clone(),
+            missing,
+        }
+    }
+
     /// Opens a block through this node's store, to be read from `offset` on. The block is fetched
     /// from another node if `local_copy` is `None` or damaged.
     pub(super) async fn open_stored(
@@ -44,10 +52,7 @@ impl Reader {
         local_copy: Option<BlockReader>,
         offset: u64,
     ) -> Result<Opened, Error> {
-        let wanted = WantedBlock {
-            reader: self.clone(),
-            missing,
-        };
+        let wanted = self.wanted(missing);
         match local_copy {
             // A complete block in memory needs no check.
             Some(BlockReader::Inline(bytes)) if bytes.len() as u64 == wanted.missing.size => {

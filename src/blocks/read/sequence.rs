@@ -3,7 +3,8 @@
 //! 1. A read outlasts an overwrite. It guards the blocks that it has yet to read, and tells the
 //!    other nodes of those that are not here. They keep these for as long as the read makes
 //!    progress.
-//! 2. The next blocks are fetched into the cache meanwhile, each from its own holders.
+//! 2. Those of the next blocks that are to be stored here are fetched meanwhile, each from its own
+//!    holders.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -23,7 +24,7 @@ use tokio::time::Instant;
 
 use super::stream::Source;
 use super::{File, Reader, plain};
-use crate::{Blocks, Error};
+use crate::Error;
 
 /// How many blocks are fetched ahead of the one that is being read.
 const READ_AHEAD: usize = 2;
@@ -222,18 +223,23 @@ impl Progress {
         Ok(opened.source)
     }
 
-    /// Starts to fetch those of the next blocks that will be read in full, if the cache has room
-    /// for them.
+    /// Starts to fetch those of the next blocks that will be read in full and then stored, if the
+    /// cache has room for them.
     async fn fetch_ahead(&self) -> Result<(), Error> {
-        let Blocks { store, driver, .. } = self.reader.blocks();
+        let reader = &self.reader;
+        let store = &reader.blocks().store;
         for step in self.steps.iter().skip(1).take(READ_AHEAD) {
             let block = step.segment.block;
             let is_read_in_full = step.range == (0..step.segment.plain.size);
             let cache_needed = block.size * (1 + READ_AHEAD as u64);
-            if is_read_in_full && store.may_cache(cache_needed) && !store.holds(block.hash)? {
-                // The transfer runs even though nothing waits for it.
-                let transfer = driver.want(Missing::new(block, self.file.key)).await;
-                drop(transfer);
+            if is_read_in_full
+                && store.may_cache(cache_needed)
+                && !store.holds(block.hash)?
+                && reader
+                    .is_to_be_fetched_ahead(step.segment, &step.range)
+                    .await?
+            {
+                reader.start_fetch(Missing::new(block, self.file.key)).await;
             }
         }
         Ok(())

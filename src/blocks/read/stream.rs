@@ -66,8 +66,9 @@ pub(super) enum Source {
     File(FileReader, Box<WantedBlock>),
     /// The block is arriving from another node.
     Arriving(Arriving, Box<WantedBlock>),
-    /// The block is at other nodes, and is not stored here.
-    Remote(Box<RemoteReader>),
+    /// The block is at other nodes, and is not stored here. If they fail, and the block may be
+    /// fetched, the core searches for further holders.
+    Remote(Box<RemoteReader>, Option<Box<WantedBlock>>),
     /// No copy is intact, so the block is put together from the undamaged bytes of all pieces.
     Combined(Combiner),
 }
@@ -79,7 +80,7 @@ impl Source {
         match self {
             Self::File(file, _) if file.is_from_remote() => None,
             Self::File(_, wanted) | Self::Arriving(_, wanted) => Some(wanted.chunk_budget()),
-            Self::Memory(_) | Self::Remote(_) | Self::Combined(_) => None,
+            Self::Memory(_) | Self::Remote(..) | Self::Combined(_) => None,
         }
     }
 }
@@ -170,7 +171,19 @@ impl ChunkReader {
                 let start = usize::try_from(self.offset).map_err(io::Error::other)?;
                 Ok(Some(bytes.slice(start..start + length)))
             }
-            Source::Remote(remote) => Ok(Some(remote.next(rest).await?)),
+            Source::Remote(remote, wanted) => {
+                let error = match remote.next(rest).await {
+                    Ok(bytes) => return Ok(Some(bytes)),
+                    Err(error) => error,
+                };
+                let Some(wanted) = wanted.take() else {
+                    return Err(error);
+                };
+                self.source = Box::pin(wanted.fetch(self.offset))
+                    .await
+                    .map_err(|_| error)?;
+                Ok(None)
+            }
             Source::Combined(combiner) => Ok(Some(combiner.next(rest).await?)),
             Source::File(file, _) => {
                 let file = file.clone();
@@ -231,7 +244,7 @@ impl ChunkReader {
             // Only a stored copy can be repaired, so let the transfer finish. The next read then
             // finds the damage again.
             Source::Arriving(_, wanted) => (wanted, wanted.await_transfer().await),
-            Source::Memory(_) | Source::Remote(_) | Source::Combined(_) => {
+            Source::Memory(_) | Source::Remote(..) | Source::Combined(_) => {
                 return Err(beyond_repair());
             }
         };

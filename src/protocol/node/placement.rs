@@ -58,6 +58,12 @@ impl<S: Store> Node<S> {
         self.placement.likely_holders(&self.membership, hash, size)
     }
 
+    /// Returns whether this node should keep a whole copy of a block, and not a shard or nothing.
+    pub fn should_keep_whole(&self, block: Block) -> Result<bool, StoreError> {
+        self.placement
+            .assigns_whole_copy(&self.records, self.id(), block)
+    }
+
     /// Whether this node keeps every block.
     pub fn keeps_everything(&self) -> bool {
         self.placement.copies().is_none()

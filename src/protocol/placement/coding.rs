@@ -90,6 +90,16 @@ impl Placement {
         Ok(Some(code))
     }
 
+    /// Returns whether the node `me` should keep a whole copy of a block.
+    pub(crate) fn assigns_whole_copy(
+        &self,
+        records: &Records<impl Store>,
+        me: NodeId,
+        block: Block,
+    ) -> Result<bool, StoreError> {
+        Ok(self.is_replica(me, block.hash, block.size) && self.code_of(records, block)?.is_none())
+    }
+
     /// Returns the nodes that may have to keep a piece of a coded block. A node may appear twice.
     pub(super) fn possible_coded_replicas(
         &self,

@@ -351,6 +351,10 @@ impl Service {
             )));
         }
         found.release();
+        // The parsed form spares a second read, but the site needs these bytes after a restart.
+        for block in found.payload.blocks() {
+            self.reader.cache_at_first_read(block);
+        }
         self.read_bytes(found, 0..size).await
     }
 }

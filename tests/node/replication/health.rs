@@ -135,7 +135,6 @@ fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_after
 fn a_file_in_the_cache_of_another_node_is_at_risk_and_not_lost() {
     let _world = virtual_time();
     let mut network = Network::placed(1, &[SPACE; 3]);
-    // The node of an upload keeps in its cache what it has handed off.
     for n in 0..40 {
         assert_eq!(
             network.nodes[1]
@@ -147,6 +146,13 @@ fn a_file_in_the_cache_of_another_node_is_at_risk_and_not_lost() {
     eventually("some blocks are only kept by the last node", || {
         network.nodes[2].placement("kept") != 0 && network.total("kept") == 40
     });
+    // A node caches what is read there again.
+    for n in 0..40 {
+        eventually("the second node has the file", || {
+            let answer = network.nodes[1].get(&format!("/app/{n}"));
+            answer.status == 200 && answer.header("cache-status").ends_with("hit")
+        });
+    }
     let gone = network.nodes.remove(2).id().to_owned();
     let node = &network.nodes[0];
     eventually("it is dead", || is_dead(node, &gone));

@@ -140,7 +140,7 @@ fn a_small_node_serves_everything_within_its_space_and_caches_what_is_read() {
 }
 
 #[test]
-fn ranges_of_a_block_are_passed_on_until_an_eighth_of_it_was_asked_for() {
+fn ranges_of_a_block_are_passed_on_until_they_exceed_its_size() {
     let _world = virtual_time();
     let network = Network::placed(1, &[1 << 50, 256 * MIB]);
     let large = noise(24 << 20, 1);
@@ -169,11 +169,42 @@ fn ranges_of_a_block_are_passed_on_until_an_eighth_of_it_was_asked_for() {
             .windows(10)
             .any(|window| *window == large[*at..at + 10])
     }));
+    read(2_000_000..16_500_000);
     assert_eq!(reader.status()["transfers"]["block_bytes_received"], 0);
     read(7_000_000..7_500_000);
     eventually("the first block is cached", || {
         reader.placement("cached_bytes") == 16 * MIB
     });
+}
+
+fn received(node: &Node) -> u64 {
+    node.status()["transfers"]["block_bytes_received"]
+        .as_u64()
+        .unwrap()
+}
+
+#[test]
+fn a_file_is_passed_on_at_its_first_read_and_cached_at_its_second() {
+    let _world = virtual_time();
+    let network = Network::placed(1, &[1 << 50, 256 * MIB]);
+    let reader = &network.nodes[1];
+    for (size, seed) in [(1000, 1), (200_000, 3), (20 << 20, 5)] {
+        let bytes = noise(size, seed);
+        let path = network.nodes[0].upload("file", &bytes);
+        network.converge();
+        let before = reader.placement("cached_bytes").as_u64().unwrap();
+        let received_before = received(reader);
+        let first = reader.get(&path);
+        assert!(first.body == bytes);
+        assert_eq!(first.header("cache-status"), "gossip-cdn; fwd=uri-miss");
+        assert_eq!(received(reader), received_before);
+
+        assert!(reader.get(&path).body == bytes);
+        eventually("it is cached", || {
+            reader.placement("cached_bytes") == before + size as u64
+        });
+        assert_eq!(reader.get(&path).header("cache-status"), "gossip-cdn; hit");
+    }
 }
 
 #[test]

@@ -2,9 +2,11 @@
 //! changes of the code.
 
 use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Network, Node, alive, eventually, noise};
+use gossip_cdn_world::net::TcpStream;
 use gossip_cdn_world::thread::sleep;
 
 use super::backup::{back_up, restore};
@@ -260,6 +262,63 @@ fn a_refused_upload_of_existing_bytes_leaves_no_whole_copy() {
         sleep(Duration::from_secs(1));
         await_pieces(&network.nodes, 3, 0);
     }
+}
+
+fn received(node: &Node) -> usize {
+    let bytes = node.status()["transfers"]["block_bytes_received"].as_u64();
+    usize::try_from(bytes.unwrap()).unwrap()
+}
+
+#[test]
+fn a_first_read_stores_nothing_and_takes_the_own_shard_from_the_disk() {
+    let _world = virtual_time();
+    let (mut network, bytes) = coded_network();
+    empty_caches(&mut network, &bytes);
+    for node in &network.nodes {
+        let before = received(node);
+        assert!(node.get("/app/file").body == bytes);
+        let moved = received(node) - before;
+        assert!(moved <= bytes.len() * 55 / 100, "{moved} bytes");
+        sleep(Duration::from_secs(1));
+        assert_eq!(block_names(node).count(), 1);
+    }
+}
+
+#[test]
+fn a_crowd_of_first_readers_moves_a_block_twice() {
+    let _world = virtual_time();
+    let (mut network, bytes) = coded_network();
+    empty_caches(&mut network, &bytes);
+    let node = &network.nodes[1];
+    let before = received(node);
+    gossip_cdn_world::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| assert!(node.get("/app/file").body == bytes));
+        }
+    });
+    // The node's own shard is half of the block.
+    let moved = received(node) - before;
+    assert!(moved <= bytes.len() * 110 / 100, "{moved} bytes");
+    eventually("it is cached", || {
+        node.placement("cached_bytes") == bytes.len()
+    });
+}
+
+#[test]
+fn a_download_from_shards_outlasts_an_overwrite() {
+    let _world = virtual_time();
+    // The file is larger than the buffers between a node and its client.
+    let (mut network, bytes) = coded_network_with(16 << 20);
+    empty_caches(&mut network, &bytes);
+    let mut stream = TcpStream::connect(network.nodes[1].server.authority()).unwrap();
+    let request = b"GET /app/file HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    stream.write_all(request).unwrap();
+    let mut answer = Vec::new();
+    (&stream).take(1000).read_to_end(&mut answer).unwrap();
+    assert!(network.nodes[0].put("/app/file", b"new").status < 300);
+    sleep(Duration::from_secs(10));
+    stream.read_to_end(&mut answer).unwrap();
+    assert!(answer.ends_with(&bytes));
 }
 
 #[test]
