@@ -14,7 +14,7 @@ use gossip_cdn_model::NodeId;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_platform::admin_key;
 use gossip_cdn_platform::http::{ConnectError, Connector, connect};
-use gossip_cdn_platform::stream::Stream;
+use gossip_cdn_platform::stream::{BufferedSocket, Stream};
 use gossip_cdn_platform::tls::{self, OwnKey};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
@@ -58,7 +58,7 @@ pub fn private() -> Connector {
         let ours = socket.local_addr().map_err(ConnectError::Io)?.ip();
         let theirs = socket.peer_addr().map_err(ConnectError::Io)?.ip();
         if is_near(ours, theirs) {
-            Ok(Stream::Plain(socket))
+            Ok(Stream::Plain(socket.into()))
         } else {
             Err(ConnectError::from(Unsafe::Plain))
         }
@@ -91,7 +91,7 @@ pub fn verified(expected: ExpectedFingerprint, seed: [u8; 32]) -> Connector {
         // The handshake needs a server name, but only the fingerprint is checked.
         let server_name = ServerName::from(socket.peer_addr().map_err(ConnectError::Io)?.ip());
         let secured = tls_connector
-            .connect(server_name, socket)
+            .connect(server_name, BufferedSocket::from(socket))
             .await
             .map_err(Unsafe::Unproven)?;
         let stream = Stream::Tls(Box::new(secured.into()));

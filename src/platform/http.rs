@@ -51,7 +51,9 @@ impl Connector {
         Self(Rc::new(move |url| {
             let open = Rc::clone(&open);
             Box::pin(async move {
-                let stream = open(&url).await?;
+                let mut stream = open(&url).await?;
+                // A client receives only what it has asked for.
+                stream.set_read_ahead(usize::MAX);
                 Ok(Connection::new(url, stream))
             })
         }))
@@ -60,7 +62,7 @@ impl Connector {
 
 impl Default for Connector {
     fn default() -> Self {
-        Self::new(async |url| Ok(Stream::Plain(connect(url).await?)))
+        Self::new(async |url| Ok(Stream::Plain(connect(url).await?.into())))
     }
 }
 

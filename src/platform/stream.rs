@@ -1,4 +1,7 @@
-//! A connection type that wraps either a plain socket or a TLS stream.
+//! A connection type that wraps either a plain socket or a TLS stream, and moves large bodies
+//! with few system calls.
+
+mod buffered;
 
 use std::io;
 use std::pin::Pin;
@@ -9,34 +12,71 @@ use rustls::CommonState;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
+pub use self::buffered::BufferedSocket;
 use crate::net::Socket;
+
+/// The plain bytes of a full TLS record.
+const RECORD: usize = 16 << 10;
+/// The least and the most bytes of a write that are encrypted at once, and then go to the socket in
+/// one call. They wait in memory if the other end is slow.
+const MIN_ENCRYPTED: usize = 64 << 10;
+const MAX_ENCRYPTED: usize = 256 << 10;
 
 /// A connection, of a server or a client.
 #[derive(Debug)]
 pub enum Stream {
     /// An unencrypted connection.
-    Plain(Socket),
+    Plain(BufferedSocket),
     /// An encrypted connection.
-    Tls(Box<TlsStream<Socket>>),
+    Tls(Box<TlsStream<BufferedSocket>>),
 }
 
 impl Stream {
     /// Returns the underlying socket.
     pub fn socket(&self) -> &Socket {
+        &self.buffered().socket
+    }
+
+    fn buffered(&self) -> &BufferedSocket {
         match self {
             Self::Plain(socket) => socket,
             Self::Tls(tls) => tls.get_ref().0,
         }
     }
 
-    /// Drops the TLS session without closing it, and returns the socket.
+    /// Drops the TLS session without closing it, and returns the socket. Bytes that were read ahead
+    /// are lost, so this is for streams that were never allowed to read ahead.
     pub fn into_socket(self) -> Socket {
-        match self {
+        let buffered = match self {
             Self::Plain(socket) => socket,
             Self::Tls(tls) => match *tls {
                 TlsStream::Client(tls) => tls.into_inner().0,
                 TlsStream::Server(tls) => tls.into_inner().0,
             },
+        };
+        buffered.socket
+    }
+
+    /// Lets each read from the socket take up to so many `bytes`, but at most 256 KiB, even if the
+    /// reader asks for fewer. The rest waits in memory.
+    pub fn set_read_ahead(&mut self, bytes: usize) {
+        match self {
+            Self::Plain(socket) => socket.set_limit(bytes),
+            Self::Tls(tls) => tls.get_mut().0.set_limit(bytes),
+        }
+    }
+
+    /// Sizes the buffer of encrypted bytes for a write of that `length`. So only a writer that
+    /// holds a large chunk anyway gets a large buffer.
+    fn prepare_write(&mut self, length: usize) {
+        let Self::Tls(tls) = self else {
+            return;
+        };
+        // Without the extra record, the head before a chunk would cause a second, tiny write.
+        let limit = Some(length.clamp(MIN_ENCRYPTED, MAX_ENCRYPTED) + RECORD);
+        match &mut **tls {
+            TlsStream::Client(tls) => tls.get_mut().1.set_buffer_limit(limit),
+            TlsStream::Server(tls) => tls.get_mut().1.set_buffer_limit(limit),
         }
     }
 
@@ -76,18 +116,20 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.prepare_write(bytes.len());
         self.inner().poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.prepare_write(slices.iter().map(|slice| slice.len()).sum());
         self.inner().poll_write_vectored(context, slices)
     }
 
@@ -109,6 +151,9 @@ impl AsyncWrite for Stream {
 
 impl ActixStream for Stream {
     fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<Ready>> {
+        if self.buffered().has_unread_bytes() {
+            return Poll::Ready(Ok(Ready::READABLE));
+        }
         match self.socket() {
             Socket::Tcp(tcp) => ActixStream::poll_read_ready(tcp, context),
             Socket::Pipe(pipe) => pipe

@@ -41,7 +41,7 @@ use actix_service::{
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::AppConfig;
 use gossip_cdn_platform::net::{Listener, Socket};
-use gossip_cdn_platform::stream::Stream;
+use gossip_cdn_platform::stream::{BufferedSocket, Stream};
 use gossip_cdn_platform::threads;
 use rustls::ServerConfig;
 use rustls::server::{Acceptor, ClientHello};
@@ -74,9 +74,6 @@ pub const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// take 1, 2, 4 and 8 seconds. The limit on waiting connections bounds what slow handshakes can
 /// occupy.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The most encrypted bytes that wait for a client. With rustls's own 64 KiB, a head and a body of
-/// 64 KiB take two writes, the second for a few hundred bytes. This is one record more.
-const TLS_BUFFER: usize = 80 << 10;
 /// The first byte of a TLS connection (RFC 8446 section 5.1). No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -355,7 +352,7 @@ where
         {
             return handshake(socket, |hello| choose_tls(hello, peer)).await;
         }
-        Ok(Stream::Plain(socket))
+        Ok(Stream::Plain(socket.into()))
     }
 }
 
@@ -366,12 +363,11 @@ async fn handshake(
     choose_config: impl FnOnce(&ClientHello<'_>) -> Option<Arc<ServerConfig>>,
 ) -> io::Result<Stream> {
     let steps = async {
+        let socket = BufferedSocket::from(socket);
         let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         let config =
             choose_config(&start.client_hello()).ok_or(io::ErrorKind::ConnectionRefused)?;
-        start
-            .into_stream_with(config, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)))
-            .await
+        start.into_stream(config).await
     };
     let tls = timeout(HANDSHAKE_TIMEOUT, steps).await??;
     Ok(Stream::Tls(Box::new(tls.into())))
@@ -435,7 +431,10 @@ impl AsyncRead for Accepted {
         match version {
             Version::Http1(pipeline) => {
                 let read = pipeline.poll_read(context, buffer, |context, buffer| {
-                    connection.read_ahead.poll_read(stream, context, buffer)
+                    let announced = pipeline.announced_bytes();
+                    connection
+                        .read_ahead
+                        .poll_read(stream, announced, context, buffer)
                 });
                 // The pipeline withholds the rest of a request line that is too long. actix-web
                 // would wait for it forever, so the 414 is sent from here.
@@ -453,6 +452,7 @@ impl AsyncRead for Accepted {
                 ready!(read)?;
             }
             Version::Http2(frames) => {
+                stream.set_read_ahead(connection.read_ahead.for_http2());
                 ready!(Pin::new(stream).poll_read(context, buffer))?;
                 if !frames.on_read(&buffer.filled()[start..]) {
                     return Poll::Ready(Err(io::Error::other(

@@ -12,7 +12,7 @@ use awc::http::Uri;
 use futures_util::future::select_ok;
 use gossip_cdn_platform::http::{self, ConnectError, Connector};
 use gossip_cdn_platform::net::Socket;
-use gossip_cdn_platform::stream::Stream;
+use gossip_cdn_platform::stream::{BufferedSocket, Stream};
 use gossip_cdn_platform::tls::{self, OwnKey};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
@@ -200,7 +200,9 @@ async fn handshake(
 ) -> io::Result<Stream> {
     // TLS needs a server name, but it is not checked: the key identifies the peer.
     let server_name = ServerName::try_from("node").map_err(io::Error::other)?;
-    let session = tls.connect(server_name, socket).await?;
+    let session = tls
+        .connect(server_name, BufferedSocket::from(socket))
+        .await?;
     let stream = Stream::Tls(Box::new(session.into()));
 
     if let Some(expected) = expected

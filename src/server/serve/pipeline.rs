@@ -136,6 +136,15 @@ impl Pipeline {
         self.has_ended.get() || is_too_far_ahead
     }
 
+    /// Returns how many of the next bytes are known to belong to the body of the current request.
+    pub(super) fn announced_bytes(&self) -> usize {
+        if let Position::Body(left) | Position::Chunk(left) = self.position.get() {
+            usize::try_from(left).unwrap_or(usize::MAX)
+        } else {
+            0
+        }
+    }
+
     /// Returns whether the current request line is too long to be passed on. If so, all earlier
     /// responses have been written.
     pub(super) fn is_in_overlong_line(&self) -> bool {

@@ -9,6 +9,8 @@
 //!    bytes at a time. The rest waits in the socket, so TCP slows the client down.
 //! 2. If its own body is open, it continues when the handler has taken those bytes and waits for
 //!    more. Otherwise it continues at once, after actix-web has parsed them.
+//! 3. Only the bytes of a body are taken from the socket before actix-web asks for them. So a
+//!    connection between two requests holds none.
 
 use std::cell::Cell;
 use std::io;
@@ -49,16 +51,20 @@ impl ReadAhead {
         })
     }
 
-    /// Reads as much from the connection's stream as it may now.
+    /// Reads as much from the connection's stream as it may now. The next `announced` bytes
+    /// belong to a body.
     pub(super) fn poll_read(
         &self,
         stream: &mut Stream,
+        announced: usize,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let Some(limit) = ready!(self.poll_limit(context)) else {
+            stream.set_read_ahead(announced);
             return Pin::new(stream).poll_read(context, buffer);
         };
+        stream.set_read_ahead(announced.min(limit));
 
         // Read into a shorter view of the buffer, and then mark those bytes as filled.
         let length = limit.min(buffer.remaining());
@@ -68,6 +74,12 @@ impl ReadAhead {
         buffer.advance(bytes);
         self.on_read(bytes);
         Poll::Ready(Ok(()))
+    }
+
+    /// Returns how many bytes an HTTP/2 connection may take from its socket at once. Its frames do
+    /// not show how much of a body will follow.
+    pub(super) fn for_http2(&self) -> usize {
+        if self.has_open_body.get() { WINDOW } else { 0 }
     }
 
     /// Returns the most bytes that the connection may read now, or `None` if so few request bodies
