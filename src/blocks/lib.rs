@@ -36,6 +36,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_platform::stage::Stages;
 use gossip_cdn_protocol::io::{NoHolder, WriteError};
 use gossip_cdn_protocol::model::blocks::TooManyBlocks;
 use gossip_cdn_protocol::model::object::upload_id::UploadId;
@@ -61,6 +62,7 @@ pub struct Blocks {
     running: Arc<Mutex<BTreeSet<UploadId>>>,
     demand: Arc<read::ReadDemand>,
     budgets: Arc<read::Budgets>,
+    stages: Stages,
 }
 
 /// On how many nodes a write has to be durable, this one included, and how long to wait for the
@@ -120,6 +122,7 @@ impl Blocks {
             tasks,
             running: Arc::default(),
             demand: Arc::new(read::ReadDemand::new()),
+            stages: Stages::default(),
             budgets: Arc::default(),
         }
     }

@@ -3,19 +3,19 @@
 //! 1. An upload of one block stays at this node until its write, which brings the block along.
 //! 2. Of a longer one, each block is sent on as a part as soon as it is complete. So this node
 //!    needs room for only a few blocks, and the client is slowed down if the other nodes lag.
-//! 3. The digests of the whole file are computed only if the caller asks for them.
+//! 3. The digests of the whole file are computed only if the caller asks for them, beside the
+//!    storing of its blocks.
 
 mod block_writer;
 
-use std::sync::Arc;
+use std::future::poll_fn;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use gossip_cdn_platform::sha256::Sha256;
+use gossip_cdn_platform::stage::{Stage, Stages};
 use gossip_cdn_protocol::model::blocks::{Cutting, Extent};
 use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreError};
-use gossip_cdn_store::Observer;
-use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
 
 use self::block_writer::BlockWriter;
 use crate::parts::PartWriter;
@@ -33,7 +33,7 @@ pub struct Receiver<'a> {
     current: BlockWriter<'a>,
     /// Writes the earlier blocks as parts; `None` while there are none.
     parts: Option<Box<PartWriter>>,
-    hashers: Option<Arc<Mutex<Hashers>>>,
+    hashers: Option<Stage<Hashers>>,
 }
 
 /// Computes the digests of a whole file.
@@ -43,7 +43,19 @@ struct Hashers {
     sha256: Sha256,
 }
 
+impl Hashers {
+    fn update(&mut self, bytes: &[u8]) {
+        self.blake3.update(bytes);
+        self.sha256.update(bytes);
+    }
+}
+
 impl Blocks {
+    /// Returns the stages in which this node computes the digests of uploads.
+    pub fn stages(&self) -> &Stages {
+        &self.stages
+    }
+
     /// Begins an upload. With `needs_digests`, the BLAKE3 and the SHA-256 of the whole file are
     /// computed. `may_compress` is called for each block that is large enough to compress.
     pub fn receiver<'a>(
@@ -53,9 +65,8 @@ impl Blocks {
         needs_digests: bool,
         may_compress: MayCompress<'a>,
     ) -> Receiver<'a> {
-        let hashers = needs_digests.then(Arc::default);
-        let observer = hashers.clone().map(hashing_observer);
-        let current = BlockWriter::new(self, observer, may_compress);
+        let hashers = needs_digests.then(|| self.stages.begin(Hashers::default(), Hashers::update));
+        let current = BlockWriter::new(self, may_compress);
         Receiver {
             blocks: self,
             target,
@@ -65,15 +76,6 @@ impl Blocks {
             hashers,
         }
     }
-}
-
-/// Returns an observer that feeds the plain bytes of an upload to `hashers`.
-fn hashing_observer(hashers: Arc<Mutex<Hashers>>) -> Observer {
-    Arc::new(move |bytes| {
-        let Hashers { blake3, sha256 } = &mut *hashers.lock();
-        blake3.update(bytes);
-        sha256.update(bytes);
-    })
 }
 
 impl<'a> Receiver<'a> {
@@ -90,6 +92,12 @@ impl<'a> Receiver<'a> {
 
     /// Appends `bytes` to the current block, and begins a new block whenever that one is full.
     async fn write_unboxed(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        if let Some(hashers) = &mut self.hashers {
+            poll_fn(|context| hashers.poll_ready(context))
+                .await
+                .map_err(|_| Error::Stopped)?;
+            hashers.push(&bytes);
+        }
         while !bytes.is_empty() {
             let room = self.room_in_block();
             if room == 0 {
@@ -131,7 +139,10 @@ impl<'a> Receiver<'a> {
     }
 
     /// Finishes the last block, and returns the whole file. A file of one block needs no parts.
-    async fn finish_unboxed(self) -> Result<Kept, Error> {
+    async fn finish_unboxed(mut self) -> Result<Kept, Error> {
+        if let Some(hashers) = &mut self.hashers {
+            hashers.flush();
+        }
         let (segment, block) = self.current.finish().await?;
         let mut kept = match self.parts {
             None => Kept::here(Extent::join([segment])?, block),
@@ -141,10 +152,12 @@ impl<'a> Receiver<'a> {
             }
         };
 
-        if let Some(hashers) = self.hashers {
-            let Hashers { blake3, sha256 } = &mut *hashers.lock();
+        if let Some(mut hashers) = self.hashers {
+            let Hashers { blake3, sha256 } = poll_fn(|context| hashers.poll_finish(context))
+                .await
+                .map_err(|_| Error::Stopped)?;
             kept.extent.hash = ContentHash(blake3.finalize().into());
-            kept.sha256 = Some(Sha256Digest(sha256.finalize_reset().into()));
+            kept.sha256 = Some(Sha256Digest(sha256.finish()));
         }
         Ok(kept)
     }

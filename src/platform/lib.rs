@@ -8,6 +8,7 @@
 //! | [`host`] | the machine itself, which a test can replace |
 //! | [`clock`] | time and random bytes |
 //! | [`threads`] | blocking work, and other threads |
+//! | [`stage`], [`sha256`] | digests of a stream on the blocking pool; SHA-256 with vector code |
 //! | [`process`] | the environment and the standard streams |
 //! | [`net`] | sockets, and the lookup of names |
 //! | [`http`] | HTTP clients |
@@ -28,6 +29,8 @@ pub mod memory_cache;
 pub mod net;
 pub mod password;
 pub mod process;
+pub mod sha256;
+pub mod stage;
 pub mod stream;
 pub mod threads;
 pub mod tls;

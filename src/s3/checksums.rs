@@ -6,17 +6,24 @@
 pub(crate) mod fields;
 mod hashers;
 
+use std::future::poll_fn;
+use std::task::{Poll, ready};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_platform::stage::Stage;
+use gossip_cdn_protocol::Sha256Digest;
 use gossip_cdn_protocol::model::blocks::upload::Digests;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, ChecksumType, Digest};
 use gossip_cdn_server::pool::Permit;
 use gossip_cdn_service::Error;
-use s3s::crypto::{Checksum as _, Md5};
+use s3s::dto::StreamingBlob;
 use s3s::{StdError, TrailingHeaders};
 
+use self::hashers::BodyHashers;
 pub(crate) use self::hashers::Checksummer;
 use super::errors::{ApiError, api_error};
 use super::request::{Call, Request};
@@ -28,6 +35,8 @@ pub(super) const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
 pub(super) const CHECKSUM_TYPE: &str = "x-amz-checksum-type";
 /// The header with which SDKs name the algorithm of the checksum that they have computed.
 const SDK_ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
+/// The header with the SHA-256 of a signed body, or with the name of another way to sign it.
+const CONTENT_SHA256: &str = "x-amz-content-sha256";
 /// The CRC32 of no bytes, in base64.
 const CRC32_OF_EMPTY_BODY: &str = "AAAAAA==";
 
@@ -242,8 +251,9 @@ pub(super) struct BodyVerifier<'a> {
     pub(super) declared_length: Option<u64>,
     /// How many bytes have passed so far.
     length: u64,
-    md5: Md5,
-    checksummer: Checksummer,
+    /// The SHA-256 that the request declares for its own body, in hexadecimal digits.
+    declared_sha256: Option<&'a str>,
+    hashers: Stage<BodyHashers>,
     /// Counts towards the limit on concurrent uploads.
     _permit: Permit,
 }
@@ -261,7 +271,11 @@ impl<'a> BodyVerifier<'a> {
             .header("x-amz-decoded-content-length")
             .or_else(|| call.request.header("content-length"))
             .and_then(|length| length.parse().ok());
-        Self::new(call, declared_length, default_algorithm).await
+        let sha256 = call
+            .request
+            .header(CONTENT_SHA256)
+            .filter(|value| is_sha256(value));
+        Self::admit(call, declared_length, sha256, default_algorithm).await
     }
 
     /// Admits an upload of `declared_length` bytes, or of an unknown length. The bytes get a
@@ -271,25 +285,72 @@ impl<'a> BodyVerifier<'a> {
         declared_length: Option<u64>,
         default_algorithm: Option<Algorithm>,
     ) -> Result<Self, ApiError> {
+        Self::admit(call, declared_length, None, default_algorithm).await
+    }
+
+    async fn admit(
+        call: &'a Call,
+        declared_length: Option<u64>,
+        declared_sha256: Option<&'a str>,
+        default_algorithm: Option<Algorithm>,
+    ) -> Result<Self, ApiError> {
         let blobs = &call.service.blobs;
         let min_length = declared_length.unwrap_or(0);
         blobs.check_size(min_length)?;
         let algorithm = requested_algorithm(&call.request)?.or(default_algorithm);
         let permit = blobs.admit(call.request.client(), min_length).await?;
 
+        let hashers = BodyHashers::new(algorithm, declared_sha256.is_some());
         Ok(Self {
             call,
             declared_length,
             length: 0,
-            md5: Md5::new(),
-            checksummer: Checksummer::new(algorithm),
+            declared_sha256,
+            hashers: blobs.stages().begin(hashers, BodyHashers::update),
             _permit: permit,
+        })
+    }
+
+    /// Returns the bytes of the request's own body, which `s3s` offers as `decoded`. An absent body
+    /// is empty.
+    ///
+    /// A body with a declared SHA-256 needs no decoding, and `s3s` would hash it on this thread. So
+    /// it is read directly, and [`Self::finish`] compares the digest.
+    pub(super) fn request_body(
+        &self,
+        decoded: Option<StreamingBlob>,
+    ) -> impl Stream<Item = Result<Bytes, ApiError>> + Unpin + use<> {
+        let chunks = if self.declared_sha256.is_some() {
+            let body = self.call.request.body.clone();
+            body.map_err(StdError::from).left_stream()
+        } else {
+            stream::iter(decoded).flatten().right_stream()
+        };
+        chunks.map_err(body_error)
+    }
+
+    /// Passes on `chunks`, and adds them to the length and the digests. Reads no further while the
+    /// digests lag behind.
+    pub(super) fn watch(
+        &mut self,
+        mut chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
+    ) -> impl Stream<Item = Result<Bytes, ApiError>> + Unpin {
+        stream::poll_fn(move |context| {
+            if let Err(error) = ready!(self.hashers.poll_ready(context)) {
+                return Poll::Ready(Some(Err(Error::internal(error).into())));
+            }
+            let next = ready!(chunks.poll_next_unpin(context));
+            if next.is_none() {
+                // The last bytes are hashed while they are made durable.
+                self.hashers.flush();
+            }
+            Poll::Ready(next.map(|chunk| self.update(chunk?)))
         })
     }
 
     /// Adds a chunk to the length and the digests, and returns it. Fails if the body is now too
     /// long.
-    pub(super) fn update(&mut self, chunk: Bytes) -> Result<Bytes, ApiError> {
+    fn update(&mut self, chunk: Bytes) -> Result<Bytes, ApiError> {
         // A chunk has come out of `s3s`, so its buffer is empty again.
         self.call.request.body_memory.buffered.set(0);
 
@@ -305,13 +366,12 @@ impl<'a> BodyVerifier<'a> {
             ));
         }
 
-        self.md5.update(&chunk);
-        self.checksummer.update(&chunk);
+        self.hashers.push(&chunk);
         Ok(chunk)
     }
 
     /// Checks the length and the digests of the complete body, and returns the digests.
-    pub(super) fn finish(self) -> Result<Digests, ApiError> {
+    pub(super) async fn finish(mut self) -> Result<Digests, ApiError> {
         let length = self.length;
         if let Some(declared) = self.declared_length
             && length != declared
@@ -322,19 +382,37 @@ impl<'a> BodyVerifier<'a> {
             ));
         }
 
+        let hashers = poll_fn(|context| self.hashers.poll_finish(context)).await;
+        let (digests, sha256) = hashers.map_err(Error::internal)?.finish();
+        if let Some(declared) = self.declared_sha256
+            && sha256.is_none_or(|sha256| Sha256Digest(sha256).to_string() != declared)
+        {
+            return Err(bad_digest(CONTENT_SHA256));
+        }
+
         let request = &self.call.request;
-        let md5 = self.md5.finalize();
-        let checksum = self.checksummer.finish();
         // The `Content-MD5` of a copy's request is that of its empty body.
         let is_copy = request
             .header("x-amz-copy-source")
             .is_some_and(|source| !source.is_empty());
         if !is_copy {
-            check_content_md5(request, md5)?;
+            check_content_md5(request, digests.md5)?;
         }
-        check_checksum(request, self.call.trailers.as_ref(), checksum.as_ref())?;
-        Ok(Digests { md5, checksum })
+        check_checksum(
+            request,
+            self.call.trailers.as_ref(),
+            digests.checksum.as_ref(),
+        )?;
+        Ok(digests)
     }
+}
+
+/// Returns whether `text` is a SHA-256 in lowercase hexadecimal digits, as SigV4 demands.
+fn is_sha256(text: &str) -> bool {
+    text.len() == 64
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// Converts an error that has ended a body early. `s3s` does not export the types of these errors,
@@ -342,7 +420,7 @@ impl<'a> BodyVerifier<'a> {
 pub(super) fn body_error(error: StdError) -> ApiError {
     let text = error.to_string();
     if text.contains("Sha256Mismatch") {
-        bad_digest("x-amz-content-sha256")
+        bad_digest(CONTENT_SHA256)
     } else if text.contains("SignatureMismatch") {
         api_error!(
             SignatureDoesNotMatch,

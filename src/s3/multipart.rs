@@ -22,7 +22,7 @@ use super::checksums::{
 use super::errors::{ApiError, api_error};
 use super::request::{Call, Request};
 use super::response::{OperationResult, empty};
-use super::write::{NewObject, body_chunks, md5_etag, new_object};
+use super::write::{NewObject, md5_etag, new_object};
 use super::{copy, forward, list, timestamp};
 
 impl Call {
@@ -118,15 +118,14 @@ async fn store_part(
         .meter(&call.principal, length, || Some(demand))
         .await?;
 
-    let chunks = chunks.map(|chunk| {
-        let chunk = verifier.update(chunk?)?;
-        meter.take(chunk).map_err(ApiError::from)
-    });
+    let chunks = verifier
+        .watch(chunks)
+        .map(|chunk| meter.take(chunk?).map_err(ApiError::from));
     let kept = service
         .blobs
         .receive(target, Some(&upload.object), Shape::Part(length), chunks)
         .await?;
-    let digests = verifier.finish()?;
+    let digests = verifier.finish().await?;
 
     service
         .multipart
@@ -147,7 +146,8 @@ pub(super) async fn upload_part(
     let upload = call.service.multipart.find(named).await?;
     let verifier = BodyVerifier::for_request(call, algorithm_of(&upload)).await?;
     let number = check_part_number(input.part_number)?;
-    let digests = store_part(call, &upload, number, verifier, body_chunks(input.body)).await?;
+    let chunks = verifier.request_body(input.body);
+    let digests = store_part(call, &upload, number, verifier, chunks).await?;
 
     Ok(S3Response::new(with_checksum!(
         digests.checksum.as_ref(),

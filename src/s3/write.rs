@@ -6,7 +6,7 @@ pub(crate) mod form;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::blocks::upload::Digests;
 use gossip_cdn_protocol::model::object::Object;
@@ -19,7 +19,7 @@ use gossip_cdn_service::{Error, media, objects};
 use http1::HeaderMap;
 use s3s::{S3Response, dto};
 
-use super::checksums::{BodyVerifier, body_error, md5_hex, with_checksum};
+use super::checksums::{BodyVerifier, md5_hex, with_checksum};
 use super::conditions::{conditional_write_options, write_error};
 use super::errors::{ApiError, api_error};
 use super::read::check_key;
@@ -153,13 +153,6 @@ fn requested_retention(call: &Call) -> Result<Option<Retention>, ApiError> {
     call.parse_retention(mode, Some(&until))
 }
 
-/// Returns the bytes of a body that `s3s` has decoded. An absent body is empty.
-pub(super) fn body_chunks(
-    body: Option<dto::StreamingBlob>,
-) -> impl Stream<Item = Result<Bytes, ApiError>> + Unpin {
-    stream::iter(body).flatten().map_err(body_error)
-}
-
 /// Returns the entity tag of a part, or of an object that was uploaded in one request.
 pub(super) fn md5_etag(digests: &Digests) -> dto::ETag {
     dto::ETag::Strong(md5_hex(digests.md5))
@@ -179,12 +172,12 @@ pub(super) async fn store_object(
         .meter(&call.principal, verifier.declared_length, demand)
         .await?;
 
-    let chunks = chunks.map(|chunk| verifier.update(meter.take(chunk?)?));
+    let chunks = verifier.watch(chunks.map(|chunk| Ok(meter.take(chunk?)?)));
     let target = write_target(call, &new.object)?;
     let kept = blobs
         .receive(target, Some(&new.object), Shape::File, chunks)
         .await?;
-    let digests = verifier.finish()?;
+    let digests = verifier.finish().await?;
 
     // An imported object keeps the entity tag that it had at the other server.
     new.object.etag.get_or_insert_with(|| md5_hex(digests.md5));
@@ -241,7 +234,8 @@ pub(super) async fn put_object(
 ) -> OperationResult<dto::PutObjectOutput> {
     let new = new_object(call, &input.bucket, &input.key).await?;
     let verifier = BodyVerifier::for_request(call, None).await?;
-    let stored = store_object(call, new, verifier, body_chunks(input.body)).await?;
+    let chunks = verifier.request_body(input.body);
+    let stored = store_object(call, new, verifier, chunks).await?;
 
     let output = with_checksum!(
         stored.digests.checksum.as_ref(),

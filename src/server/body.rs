@@ -12,7 +12,7 @@ use actix_web::error::PayloadError;
 use actix_web::web::{Bytes, Payload};
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_model::Sha256Digest;
-use sha2::{Digest as _, Sha256};
+use gossip_cdn_platform::sha256::Sha256;
 
 use crate::serve::Connection;
 use crate::timeout::ClientTimeout;
@@ -43,7 +43,7 @@ impl Body {
 
     /// Starts to compute the SHA-256 digest of everything that is read from now on.
     pub fn digested(self) -> Self {
-        self.0.borrow_mut().digest = Some(Sha256::new());
+        self.0.borrow_mut().digest = Some(Sha256::default());
         self
     }
 
@@ -51,7 +51,7 @@ impl Body {
     /// computed.
     pub fn digest(&self) -> Option<Sha256Digest> {
         let hasher = self.0.borrow_mut().digest.take()?;
-        Some(Sha256Digest(hasher.finalize().into()))
+        Some(Sha256Digest(hasher.finish()))
     }
 }
 

@@ -134,6 +134,17 @@ class Objects(WithBucket):
         self.refused("NotImplemented", self.a.s3.get_bucket_website, Bucket=self.bucket)
         self.assertEqual(self.keys(), [])
 
+    def test_a_large_signed_body_must_match_its_sha_256(self):
+        body = os.urandom(3 * MIB + 77)
+        sha256 = hashlib.sha256(body)
+        for more in [{}, {"x-amz-checksum-sha256": base64.b64encode(sha256.digest()).decode()}]:
+            wrong = signed("PUT", self.url, {"x-amz-content-sha256": "0" * 64, **more})
+            self.assertIn(b"BadDigest", send("PUT", self.url, body, wrong).data)
+            self.assertEqual(self.keys(), [])
+        answer = send("PUT", self.url, body, signed("PUT", self.url, {"x-amz-content-sha256": sha256.hexdigest()}))
+        self.assertEqual(answer.headers["ETag"], f'"{hashlib.md5(body).hexdigest()}"')
+        self.assertTrue(self.read() == body)
+
     def test_an_xml_body_must_match_its_digests_and_fit(self):
         self.a.s3.put_object(**self.at)
         url, xml = f"{self.a.url}/{self.bucket}?delete=", b"<Delete><Object><Key>key</Key></Object></Delete>"

@@ -2,14 +2,19 @@
 //!
 //! The stored bytes depend only on the plain ones, not on how they arrive. So equal uploads still
 //! share their blocks.
+//!
+//! A frame is compressed on the blocking pool while the next one arrives.
 
 use std::io;
-use std::mem::{replace, take};
+use std::mem::replace;
+use std::pin::pin;
 
 use bytes::Bytes;
+use gossip_cdn_platform::stage::Chunks;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::blocks::Segment;
-use gossip_cdn_store::{Observer, Upload};
+use gossip_cdn_store::Upload;
+use tokio::task::{JoinError, JoinHandle};
 
 use super::MayCompress;
 use crate::compression::{self, FRAME, SeekTable};
@@ -20,13 +25,11 @@ use crate::{Blocks, Error};
 /// A block that is arriving.
 pub(super) struct BlockWriter<'a> {
     blocks: &'a Blocks,
-    /// Sees the plain bytes.
-    observer: Option<Observer>,
     may_compress: MayCompress<'a>,
     upload: Upload,
     encoding: Encoding,
     /// The plain bytes of the next frame: less than [`FRAME`].
-    pending: Vec<u8>,
+    pending: Chunks,
     plain_size: u64,
 }
 
@@ -35,30 +38,30 @@ enum Encoding {
     Undecided,
     Plain,
     Compressed(Box<SeekTable>),
+    /// The latest frame is with [`encode`], or its result has not been stored yet.
+    Busy(JoinHandle<io::Result<Encoded>>),
 }
 
+/// The bytes to store for a frame, and the encoding of its block from now on.
+type Encoded = (Vec<u8>, Encoding);
+
 impl<'a> BlockWriter<'a> {
-    /// Begins an empty block. `observer` will see its plain bytes.
-    pub(super) fn new(
-        blocks: &'a Blocks,
-        observer: Option<Observer>,
-        may_compress: MayCompress<'a>,
-    ) -> Self {
-        let upload = blocks.store.upload().observed_by(observer.clone());
+    /// Begins an empty block.
+    pub(super) fn new(blocks: &'a Blocks, may_compress: MayCompress<'a>) -> Self {
+        let upload = blocks.store.upload();
         Self {
             blocks,
-            observer,
             may_compress,
             upload,
             encoding: Encoding::Undecided,
-            pending: Vec::new(),
+            pending: Chunks::default(),
             plain_size: 0,
         }
     }
 
     /// Returns a writer for the next block of the same file.
     pub(super) fn successor(&self) -> Self {
-        Self::new(self.blocks, self.observer.clone(), self.may_compress)
+        Self::new(self.blocks, self.may_compress)
     }
 
     pub(super) fn plain_size(&self) -> u64 {
@@ -67,6 +70,15 @@ impl<'a> BlockWriter<'a> {
 
     /// Waits for `next`, the client's next bytes. Frees the block's buffers if they come late.
     pub(super) async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> Result<T, Error> {
+        let mut next = pin!(next);
+        if let Encoding::Busy(job) = &mut self.encoding {
+            let outcome = tokio::select! {
+                biased;
+                arrived = &mut next => return Ok(arrived),
+                outcome = job => outcome,
+            };
+            Box::pin(self.store_encoded(outcome)).await?;
+        }
         self.upload
             .wait_for(next)
             .await
@@ -81,43 +93,69 @@ impl<'a> BlockWriter<'a> {
             if matches!(self.encoding, Encoding::Plain) {
                 return self.append(bytes).await;
             }
-            let room_in_frame = FRAME - self.pending.len();
+            let room_in_frame = FRAME - self.pending.size();
             let length = room_in_frame.min(bytes.len());
-            self.pending.extend_from_slice(&bytes.split_to(length));
-            if self.pending.len() == FRAME {
+            self.pending.push(bytes.split_to(length));
+            if self.pending.size() == FRAME {
                 Box::pin(self.end_frame()).await?;
             }
         }
         Ok(())
     }
 
-    /// Stores the pending bytes, as a compressed frame or as they are. The first frame decides the
-    /// encoding of the whole block.
+    /// Starts to compress the pending bytes, or stores them as they are. The first frame decides
+    /// the encoding of the whole block.
     async fn end_frame(&mut self) -> Result<(), Error> {
-        let plain = take(&mut self.pending);
+        self.store_busy_frame().await?;
+        let size = self.pending.size();
+        if size == 0 {
+            return Ok(());
+        }
+
         // Take the seek table out of the encoding. `Plain` is left behind, and stays in force if
         // the last arm returns early.
         let table = match replace(&mut self.encoding, Encoding::Plain) {
             Encoding::Compressed(table) => Some(table),
             // Try to compress the first frame, if it is full. There is no seek table yet.
-            Encoding::Undecided if plain.len() == FRAME && (self.may_compress)()? => None,
-            Encoding::Undecided | Encoding::Plain => return self.append(plain.into()).await,
+            Encoding::Undecided if size == FRAME && (self.may_compress)()? => None,
+            Encoding::Undecided | Encoding::Plain => return self.append_pending().await,
+            Encoding::Busy(_) => unreachable!("the previous frame has just been stored"),
         };
+        let chunks = self.pending.take();
+        self.encoding = Encoding::Busy(spawn_blocking(move || encode(chunks, table)));
+        Ok(())
+    }
 
-        let observer = self.observer.clone();
-        let (stored_bytes, encoding) = spawn_blocking(move || encode(plain, table, observer))
-            .await
-            .map_err(|_| Error::Stopped)?
-            .map_err(Error::Disk)?;
-
-        let is_first_frame = self.upload.size() == 0;
-        if is_first_frame && matches!(encoding, Encoding::Compressed(_)) {
-            // The observer hashes the uncompressed bytes, and `encode` now feeds it. So replace the
-            // upload, which is still empty, with one that does not call the observer.
-            self.upload = self.blocks.store.upload();
+    /// Waits for the frame that is being compressed, if there is one, and stores it.
+    async fn store_busy_frame(&mut self) -> Result<(), Error> {
+        if let Encoding::Busy(job) = &mut self.encoding {
+            let outcome = job.await;
+            Box::pin(self.store_encoded(outcome)).await?;
         }
+        Ok(())
+    }
+
+    /// Stores the result of [`encode`]. If the block stays plain, the bytes that have arrived
+    /// meanwhile follow at once.
+    async fn store_encoded(
+        &mut self,
+        outcome: Result<io::Result<Encoded>, JoinError>,
+    ) -> Result<(), Error> {
+        let (stored_bytes, encoding) = outcome.map_err(|_| Error::Stopped)?.map_err(Error::Disk)?;
         self.encoding = encoding;
-        self.append(stored_bytes.into()).await
+        self.append(stored_bytes.into()).await?;
+        if matches!(self.encoding, Encoding::Plain) {
+            self.append_pending().await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the pending bytes as they are.
+    async fn append_pending(&mut self) -> Result<(), Error> {
+        for chunk in self.pending.take() {
+            self.append(chunk).await?;
+        }
+        Ok(())
     }
 
     /// Reserves disk space for `bytes`, and writes them to the store. Waits if the disk is full
@@ -140,9 +178,8 @@ impl<'a> BlockWriter<'a> {
     /// Writes the last frame and, if the block is compressed, its seek table. Returns the segment
     /// that describes the block, and the stored block.
     pub(super) async fn finish(mut self) -> Result<(Segment, LocalBlock), Error> {
-        if !self.pending.is_empty() {
-            self.end_frame().await?;
-        }
+        self.end_frame().await?;
+        self.store_busy_frame().await?;
         let mut decompressed = None;
         if let Encoding::Compressed(table) = &self.encoding {
             let (table_bytes, plain) = table.finish().map_err(Error::Disk)?;
@@ -164,16 +201,13 @@ impl<'a> BlockWriter<'a> {
     }
 }
 
-/// Compresses one frame. Returns the bytes to store, and the encoding of the block from now on.
-/// This function blocks.
+/// Compresses the frame that consists of `chunks`. This function blocks.
 ///
 /// `table` is `None` for the first frame of a block. If that frame does not shrink enough, the
 /// whole block stays plain.
-fn encode(
-    plain: Vec<u8>,
-    table: Option<Box<SeekTable>>,
-    observer: Option<Observer>,
-) -> io::Result<(Vec<u8>, Encoding)> {
+fn encode(chunks: Vec<Bytes>, table: Option<Box<SeekTable>>) -> io::Result<Encoded> {
+    let plain = chunks.concat();
+    drop(chunks);
     let frame = compression::compress(&plain)?;
     let mut table = match table {
         Some(table) => table,
@@ -181,9 +215,5 @@ fn encode(
         None => return Ok((plain, Encoding::Plain)),
     };
     table.add_frame(&plain, &frame)?;
-    // The store sees only the compressed bytes, so it cannot call the observer.
-    if let Some(observer) = observer {
-        observer(&plain);
-    }
     Ok((frame, Encoding::Compressed(table)))
 }

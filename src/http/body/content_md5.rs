@@ -14,8 +14,11 @@ use actix_web::web::Bytes;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{Stream, StreamExt as _, stream};
+use gossip_cdn_platform::stage::Stages;
 use gossip_cdn_service::Error;
 use md5::{Digest as _, Md5};
+
+use crate::auth::service_of;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the body does not match the checksum in Content-MD5")]
@@ -24,7 +27,8 @@ struct Mismatch;
 /// Makes the body of a request fail at its end, unless it matches the request's `Content-MD5`.
 pub(crate) fn guard(request: &mut ServiceRequest) -> Result<(), Error> {
     if let Some(digest) = expected(request.headers())? {
-        let payload = verified(request.take_payload(), Some(digest)).boxed_local();
+        let stages = service_of(request.request())?.blobs.stages().clone();
+        let payload = verified(request.take_payload(), Some(digest), stages).boxed_local();
         request.set_payload(Payload::Stream { payload });
     }
     Ok(())
@@ -55,26 +59,37 @@ pub(crate) fn expected(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Error> {
 pub(crate) fn verified<E: From<PayloadError>>(
     mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     expected: Option<[u8; 16]>,
+    stages: Stages,
 ) -> impl Stream<Item = Result<Bytes, E>> + Unpin {
-    // The hasher is `None` if no digest is expected, or once the digest has been checked.
-    let mut hasher = expected.map(|_| Md5::new());
+    // The stage is `None` if no digest is expected, or once the digest has been checked.
+    let mut stage = expected.map(|_| stages.begin(Md5::new(), |md5, bytes| md5.update(bytes)));
+    let mut has_ended = false;
     stream::poll_fn(move |context| {
-        if let Some(chunk) = ready!(chunks.poll_next_unpin(context)) {
-            if let (Ok(bytes), Some(hasher)) = (&chunk, &mut hasher) {
-                hasher.update(bytes);
+        let Some(hasher) = &mut stage else {
+            if has_ended {
+                return Poll::Ready(None);
             }
-            return Poll::Ready(Some(chunk));
+            return chunks.poll_next_unpin(context);
+        };
+        if !has_ended {
+            ready!(hasher.poll_ready(context)).map_err(PayloadError::Io)?;
+            if let Some(chunk) = ready!(chunks.poll_next_unpin(context)) {
+                if let Ok(bytes) = &chunk {
+                    hasher.push(bytes);
+                }
+                return Poll::Ready(Some(chunk));
+            }
+            has_ended = true;
         }
 
-        // The body has ended.
-        if let (Some(hasher), Some(expected)) = (hasher.take(), expected) {
-            let actual: [u8; 16] = hasher.finalize().into();
-            if actual != expected {
-                let error = PayloadError::Io(io::Error::other(Mismatch));
-                return Poll::Ready(Some(Err(error.into())));
-            }
+        let outcome = ready!(hasher.poll_finish(context));
+        stage = None;
+        let actual: [u8; 16] = outcome.map_err(PayloadError::Io)?.finalize().into();
+        if Some(actual) == expected {
+            return Poll::Ready(None);
         }
-        Poll::Ready(None)
+        let error = PayloadError::Io(io::Error::other(Mismatch));
+        Poll::Ready(Some(Err(error.into())))
     })
 }
 

@@ -20,6 +20,7 @@
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{Stream, StreamExt as _};
+use gossip_cdn_platform::stage::Stages;
 use gossip_cdn_protocol::io::{Barrier, Counting, Write, WriteError, Written};
 use gossip_cdn_protocol::model::blocks::{BLOCK_SIZE, Cutting, Extent};
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
@@ -154,6 +155,11 @@ impl Blobs {
             is_ordered,
             copies: options.copies,
         })
+    }
+
+    /// Returns the stages in which this node computes the digests of uploads.
+    pub fn stages(&self) -> &Stages {
+        self.blocks.stages()
     }
 
     /// Receives all bytes of an upload and cuts them into blocks, without publishing them. `object`

@@ -101,7 +101,8 @@ async fn receive_files(
         let mut detector = TypeDetector::new(declared_type, file_name.as_deref())?;
         let expected_md5 = content_md5::expected(field.headers())?;
 
-        let chunks = content_md5::verified(&mut field, expected_md5).map(|chunk| {
+        let stages = service.blobs.stages().clone();
+        let chunks = content_md5::verified(&mut field, expected_md5, stages).map(|chunk| {
             let chunk = chunk.map_err(form_error)?;
             detector.read(&chunk);
             meter.take(chunk)
