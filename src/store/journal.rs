@@ -129,6 +129,9 @@ impl Journal {
         journal.expect_no_later_record(&bytes)?;
         journal.wipe_torn(&bytes, &records)?;
         journal.continue_after(&records);
+        // Linux caches a large read or write in large pages, and would walk through a whole one of
+        // those for each append.
+        drop_page_cache(&journal.file);
 
         let bodies = records.iter().map(|record| record.body.to_vec()).collect();
         Ok((journal, bodies))
