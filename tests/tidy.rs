@@ -42,7 +42,7 @@ const CORE_MODULES: &[&[&str]] = &[
     &["membership"],
     &["io", "wire", "store"],
     &["log"],
-    &["calls", "schedule"],
+    &["batches", "calls", "schedule"],
 ];
 
 /// Words that standard terms have replaced, and the folder in which each is retired. `_` separates

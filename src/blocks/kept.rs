@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::version::PayloadKind;
@@ -28,7 +29,7 @@ pub struct Kept {
 
 /// What protects the blocks of a [`Kept`] from garbage collection.
 enum Guard {
-    /// The file is one block, which is pinned at this node.
+    /// The file is one block, which is staged or stored at this node.
     Here(LocalBlock),
     /// Each block has a part. The parts are removed when this value is dropped.
     Parts(Arc<Parts>),
@@ -104,9 +105,9 @@ impl Kept {
 
     /// Notes that the write of these bytes has succeeded. Otherwise placement checks, when this is
     /// dropped, whether the upload has left a surplus copy.
-    pub fn on_written(&mut self) {
+    pub async fn on_written(&mut self, written: &Written) {
         if let Guard::Here(block) = &mut self.guard {
-            block.on_written();
+            block.on_written(written).await;
         }
     }
 
@@ -159,7 +160,7 @@ impl Blocks {
         // This keeps a fetched block from being deleted before `reuse` has pinned it.
         let _guard = self.store.guard_for_reader(block.hash);
         if let Some(stored) = self.store.reuse(block).await? {
-            return Ok(LocalBlock::existing(stored));
+            return Ok(LocalBlock::Existing(stored));
         }
 
         self.await_room(block.size).await?;
@@ -170,6 +171,6 @@ impl Blocks {
         let arrival = self.driver.want(Missing::new(block, key)).await;
         arrival.await?;
         let stored = self.store.reuse(block).await?.ok_or(Error::NoHolder)?;
-        Ok(LocalBlock::existing(stored))
+        Ok(LocalBlock::Existing(stored))
     }
 }

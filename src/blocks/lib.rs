@@ -7,7 +7,7 @@
 //!  client <── Reader <── this disk, the cache, or another node, chosen again for each block
 //! ```
 //!
-//! A part is a hidden record that keeps one block on two disks.
+//! A part is a hidden record that keeps one block on several disks.
 //!
 //! | module | contents |
 //! |---|---|

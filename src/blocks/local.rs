@@ -4,69 +4,101 @@
 //! store then keeps them even if the upload is refused. No record changes in that case, so nothing
 //! else would make placement hand off the surplus copy.
 
-use gossip_cdn_protocol::{ContentHash, Store as _};
-use gossip_cdn_store::{Generation, Stored};
+use std::io;
 
-use crate::{Blocks, Error};
+use gossip_cdn_protocol::io::Written;
+use gossip_cdn_store::{Generation, Staged, Staging, Stored};
 
-/// A stored block, which stays at this node at least until this is dropped.
-pub(crate) struct LocalBlock {
-    stored: Stored,
-    /// Is told of the block if it is dropped before a write has succeeded.
-    blocks: Option<Box<Blocks>>,
+use crate::{Blocks, Target};
+
+/// A block that this node can store and send at least until this is dropped.
+pub(crate) enum LocalBlock {
+    /// A block that a client has just sent.
+    Uploaded(Box<Uploaded>),
+    /// A block that was here already, or that the core has fetched.
+    Existing(Stored),
+}
+
+/// The block of an upload.
+pub(crate) struct Uploaded {
+    staged: Staged,
+    blocks: Blocks,
+    /// Whether placement knows of the block, because a write has made a version with it.
+    is_written: bool,
+}
+
+impl Blocks {
+    /// Returns where the bytes of an upload to `target` go while they arrive.
+    pub(crate) fn staging_for(&self, target: Target) -> Staging {
+        if self.driver.is_alone() {
+            Staging::InFile
+        } else if !target.is_ordered || self.driver.keeps_everything() {
+            Staging::InMemoryAndFile
+        } else {
+            Staging::InMemory
+        }
+    }
 }
 
 impl LocalBlock {
-    /// Describes a block that an upload has just stored.
-    pub(crate) fn uploaded(blocks: &Blocks, stored: Stored) -> Self {
-        Self {
-            stored,
-            blocks: Some(Box::new(blocks.clone())),
+    /// Describes the block of an upload to `target`. Stores it, unless the core may find better
+    /// places for it.
+    pub(crate) async fn uploaded(
+        blocks: &Blocks,
+        staged: Staged,
+        target: Target,
+    ) -> io::Result<Self> {
+        if !target.is_ordered || blocks.driver.is_alone() {
+            staged.store().await?;
         }
-    }
-
-    /// Describes a block that was here already, or that the core has fetched.
-    pub(crate) fn existing(stored: Stored) -> Self {
-        Self {
-            stored,
-            blocks: None,
-        }
+        Ok(Self::Uploaded(Box::new(Uploaded {
+            staged,
+            blocks: blocks.clone(),
+            is_written: false,
+        })))
     }
 
     /// Returns the generation of the store in which the block's record must be written.
     pub(crate) fn generation(&self) -> Generation {
-        self.stored.generation
+        match self {
+            Self::Uploaded(uploaded) => uploaded.staged.generation(),
+            Self::Existing(stored) => stored.generation,
+        }
     }
 
-    /// Notes that a write with this block has succeeded, so that placement knows of the block.
-    pub(crate) fn on_written(&mut self) {
-        self.blocks = None;
-    }
-}
-
-impl Drop for LocalBlock {
-    fn drop(&mut self) {
-        let Some(blocks) = self.blocks.take() else {
+    /// Notes that a write with this block has succeeded.
+    ///
+    /// A retry may have been answered without a new record or a pin. Its block is then stored here,
+    /// because the nodes of the first attempt may be gone with their copies.
+    pub(crate) async fn on_written(&mut self, written: &Written) {
+        let Self::Uploaded(uploaded) = self else {
             return;
         };
-        let hash = self.stored.hash;
-        // The store itself deletes a block that no record names.
-        if blocks.store.names(hash) == Ok(None) {
-            return;
+        uploaded.is_written = !written.is_repeat;
+        if written.is_repeat
+            && let Err(error) = Box::pin(uploaded.save()).await
+        {
+            tracing::warn!(%error, "cannot save the bytes of a repeated upload");
         }
-        let tasks = blocks.tasks.clone();
-        drop(tasks.spawn(async move {
-            if let Err(error) = blocks.reconsider(hash).await {
-                tracing::debug!(%hash, ?error, "cannot check the block of a failed upload");
-            }
-        }));
     }
 }
 
-impl Blocks {
-    /// Has a repair round look at a block, once its row is committed.
-    async fn reconsider(&self, hash: ContentHash) -> Result<(), Error> {
-        self.store.await_commit().await?;
-        Ok(self.driver.reconsider(hash).await?)
+impl Uploaded {
+    /// Makes the block durable, without waiting for a record.
+    async fn save(&self) -> io::Result<()> {
+        self.staged.store().await?;
+        let store = &self.blocks.store;
+        let saving = store.save_ahead(self.staged.block().hash);
+        saving.await.map_err(io::Error::other)?;
+        store.await_commit().await.map_err(io::Error::other)
+    }
+}
+
+impl Drop for Uploaded {
+    fn drop(&mut self) {
+        if !self.is_written {
+            let Blocks { driver, tasks, .. } = &self.blocks;
+            driver.reconsider_later(self.staged.block().hash, tasks);
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Writes the blocks of one request as parts, and removes those when the request no longer needs
 //! them.
 //!
-//! 1. A part is written like any small file, so it is on two disks before the write that takes it
-//!    over begins.
+//! 1. A part is written like any small file, so it is on several disks before the write that takes
+//!    it over begins.
 //! 2. The parts are removed when the last [`Parts`] is dropped, however the request has ended. What
 //!    a crash or an undecided write leaves behind is found by a job of the service, which asks
 //!    [`Blocks::is_running`].
@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 use crate::local::LocalBlock;
 use crate::{Blocks, Copies, Error, Kept, Target};
 
-/// Most parts of one upload that are on their way to a second node.
+/// Most parts of one upload that are on their way to other nodes.
 const IN_FLIGHT: usize = 3;
 /// Most parts of one upload that are removed at once. They share commits.
 const REMOVED_AT_ONCE: usize = 256;
@@ -168,7 +168,7 @@ impl Blocks {
             .await
             .map_err(Error::Write)?;
         // From here on, the part's record protects the block.
-        block.on_written();
+        block.on_written(&written).await;
         drop(block);
 
         // With `wanted_copies`, the write itself has already waited for them.

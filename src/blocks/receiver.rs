@@ -66,7 +66,7 @@ impl Blocks {
         may_compress: MayCompress<'a>,
     ) -> Receiver<'a> {
         let hashers = needs_digests.then(|| self.stages.begin(Hashers::default(), Hashers::update));
-        let current = BlockWriter::new(self, may_compress);
+        let current = BlockWriter::new(self, target, may_compress);
         Receiver {
             blocks: self,
             target,

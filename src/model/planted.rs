@@ -133,6 +133,10 @@ bugs! {
     PinByTimer = "pin-by-timer",
     /// A node says that it holds a pin before its disk has it.
     PinNotDurable = "pin-not-durable",
+    /// A write is requested as soon as its block can be read from the pinned shards.
+    ShardsNotAwaited = "shards-not-awaited",
+    /// A node drops the pins of an earlier log before absent members have returned.
+    OldPinsDropped = "old-pins-dropped",
     /// The leader judges requests of any period.
     NoExpiry = "no-expiry",
     /// Each attempt of a request is judged again.

@@ -29,7 +29,7 @@ use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{RecordKey, StateHash};
-use crate::model::layout::code::Shard;
+use crate::model::layout::code::{Piece, Shard};
 use crate::model::layout::retention::KeepingChange;
 use crate::model::layout::{CopyCounts, Layout, LayoutChange, LayoutError};
 use crate::model::member::{Member, MemberState, Reachability};
@@ -39,9 +39,7 @@ use crate::model::summary::Root;
 use crate::model::time::{TimeMemory, WallTime};
 use crate::model::version::VersionId;
 use crate::store::Missing;
-use crate::wire::{
-    Ack, Answer, Enclosure, Envelope, Heartbeat, Incompatible, Introduction, Join, Request,
-};
+use crate::wire::{Ack, Answer, Envelope, Heartbeat, Incompatible, Introduction, Join, Request};
 
 /// An event that the runtime passes to the core.
 #[derive(Debug, Clone)]
@@ -69,7 +67,8 @@ pub enum Input {
 /// An action that the core asks the runtime to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
-    /// Call another node; report with [`Input::Answered`].
+    /// Call another node, and send the bytes of [`Request::pieces`] along; report with
+    /// [`Input::Answered`].
     Call(OwnCall, Target, Envelope<Request>),
     /// Register with a bootstrap node at that address; report with [`Input::Joined`].
     Join(OwnCall, String, Envelope<Join>),
@@ -85,6 +84,9 @@ pub enum Output {
     /// Get a shard by a [`crate::placement::recipe::Recipe`]; report with [`Input::Fetched`], under
     /// the block's hash.
     FetchShard(ShardFetch),
+    /// Store a piece of an upload, so that it is durable with the next persist at the latest;
+    /// report with [`Input::Fetched`], under the block's hash.
+    Store(PieceToStore),
     /// Let a throttled transfer go on at full speed, if it still runs.
     Hurry(TransferId),
     /// Read every byte of these copies for a handoff; report with [`Input::Inspected`].
@@ -192,6 +194,25 @@ pub struct Persist {
     pub may_wait: bool,
 }
 
+impl Persist {
+    /// Returns the blocks for which this adds a pin.
+    pub fn newly_pinned(&self) -> impl Iterator<Item = ContentHash> {
+        self.pins.iter().filter_map(|change| match change {
+            PinChange::Add(pin) => Some(pin.hash),
+            PinChange::Remove(..) => None,
+        })
+    }
+
+    /// Returns the blocks that this declares as kept.
+    pub fn newly_kept(&self) -> impl Iterator<Item = ContentHash> {
+        let kept = self
+            .keeping
+            .iter()
+            .filter(|(_, change)| *change == KeepingChange::Keep);
+        kept.map(|(hash, _)| *hash)
+    }
+}
+
 /// The new state of one record.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RecordChange {
@@ -220,9 +241,17 @@ pub struct Fetch {
     pub rate: Option<NonZeroU64>,
     /// Where to look for shards if the holder has only a shard, the likeliest node first.
     pub shard_holders: Vec<Target>,
-    /// What the holder has sent already for each of `wants`, if it has. It takes the place of the
-    /// holder's response.
-    pub enclosed: Option<Vec<Enclosure>>,
+}
+
+/// A piece of a staged block ([`Write::is_staged`]) that this node has to keep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PieceToStore {
+    /// Its number.
+    pub transfer: TransferId,
+    /// The block.
+    pub block: Block,
+    /// The piece.
+    pub piece: Piece,
 }
 
 /// A shard that this node has to keep.

@@ -51,6 +51,7 @@
 //! - [`model`]: a crate of its own with plain values, such as ids, clocks, versions, records,
 //!   members, access keys and the layout.
 
+mod batches;
 pub mod calls;
 pub mod io;
 pub mod log;

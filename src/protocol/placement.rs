@@ -11,7 +11,8 @@
 //!
 //! `Placement` is the state machine that repairs missing copies, hands off surplus ones, tracks the
 //! capacity of nodes and enforces quotas. Beside it, [`transfer`] schedules downloads from peers
-//! and [`acks`] counts the copies of a write.
+//! and [`acks`] counts the copies of a write. A new block is pushed to its replicas (`pushes`), and
+//! a replica that gets no push fetches it.
 //!
 //! 1. The layout consists of the replication settings and each node's capacity. Nodes with the same
 //!    layout compute the same replicas. Nodes whose layouts differ may move more data than
@@ -25,6 +26,7 @@ pub mod acks;
 mod coding;
 mod handoff;
 mod offers;
+mod pushes;
 mod quota;
 pub mod recipe;
 mod repair;
@@ -40,10 +42,11 @@ use std::time::Duration;
 use rand::rngs::ChaCha8Rng;
 
 use self::handoff::Handoff;
+pub(crate) use self::pushes::PushTarget;
+use self::pushes::Pushes;
 use self::repair_queue::RepairQueue;
 use self::replica_count::ReplicaCount;
 use self::second_copy::SecondCopies;
-pub(crate) use self::second_copy::SecondNode;
 use self::shard_queue::ShardQueue;
 use self::transfer::Transfers;
 use crate::calls::{ClientCall, PeerCall, PersistId, Sequence, Target};
@@ -108,6 +111,10 @@ pub(crate) enum PlacementPurpose {
     ReplicaCount(Option<ClientCall>),
     /// The handoff question with that number.
     Handoff(u64),
+    /// The push of one large block, or of several small ones.
+    Push {
+        is_large: bool,
+    },
 }
 
 /// What to do when a persist is on disk.
@@ -149,6 +156,7 @@ impl PlacementPurpose {
             (self, answer),
             (Self::Layout, Answer::Layout(_))
                 | (Self::ReplicaCount(_) | Self::Handoff(_), Answer::Keeps(_))
+                | (Self::Push { .. }, Answer::Taken(_))
         )
     }
 
@@ -195,6 +203,7 @@ pub(crate) struct Placement {
     counts: BTreeMap<Option<ClientCall>, ReplicaCount>,
     handoff: Handoff,
     second_copies: SecondCopies,
+    pushes: Pushes,
     /// The persists of placement that are not on disk yet.
     persists: BTreeMap<PersistId, PendingPersist>,
     next_capacity_check: Instant,
@@ -229,6 +238,7 @@ impl Placement {
         let deadlines = [
             self.next_repair_round().or(self.handoff.deadline()),
             self.second_copies.deadline(),
+            self.pushes.deadline(),
             self.shard_queue.deadline(self.next_fetch),
         ];
         deadlines.into_iter().flatten().min()
@@ -379,6 +389,7 @@ impl Placement {
         }
 
         match cx.records.store().copy(block.hash)? {
+            None if self.expects_push(cx.records.store(), block.hash) => {}
             None => {
                 cx.transfers.want(block, &[from], None, cx.now.instant);
             }
@@ -446,6 +457,7 @@ impl Placement {
             // An answer with a layout was merged above, and a failed call needs no action.
             PlacementPurpose::Layout => {}
             PlacementPurpose::ReplicaCount(client) => self.on_counted(peer, client, keeps),
+            PlacementPurpose::Push { is_large } => self.pushes.on_ended(peer, is_large),
             PlacementPurpose::Handoff(number) => {
                 self.handoff
                     .on_answer(peer, number, keeps.unwrap_or_default())
@@ -488,7 +500,7 @@ impl Placement {
         if self.needs_repair() {
             for key in keys {
                 for block in cx.records.record(*key)?.blocks() {
-                    self.repair_queue.check_soon(block.hash, cx.now.instant);
+                    self.repair_queue.check_new(block.hash, cx.now.instant);
                 }
             }
         }
@@ -498,11 +510,11 @@ impl Placement {
         Ok(())
     }
 
-    /// Queues a block for a repair round although no new version references it. An upload or a pin
-    /// may have turned its cached copy into a kept one.
+    /// Queues a block that an upload, a push or a pin may have brought to this node, or turned from
+    /// cache into a kept copy. It gets a repair round unless this node has just what it should.
     pub(crate) fn reconsider(&mut self, hash: ContentHash, now: Instant) {
         if self.needs_repair() {
-            self.repair_queue.check_soon(hash, now);
+            self.repair_queue.check_new(hash, now);
         }
     }
 

@@ -116,6 +116,12 @@ pub trait Store {
     /// Whether the block is here durably.
     fn holds(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
+    /// Whether a trusted peer is pushing a piece of the block to this node, so that a fetch would
+    /// be wasted.
+    fn is_being_pushed(&self, _hash: ContentHash) -> bool {
+        false
+    }
+
     /// Returns at most `limit` blocks that committed records name and this node lacks, in the order
     /// of their hashes, starting after `after`.
     fn missing(&self, after: Option<ContentHash>, limit: usize)

@@ -1,5 +1,5 @@
 //! The wire protocol between nodes: the JSON bodies of HTTP requests and responses under
-//! `/gossip/`.
+//! `/gossip/`. In a [`PushRequest`] or a [`PinRequest`], the bytes of blocks may follow the JSON.
 //!
 //! Frequent fields have short names (see also proposal 0003):
 //!
@@ -42,6 +42,7 @@ mod json;
 mod members;
 mod packed;
 mod placement;
+mod pushes;
 mod records;
 mod shards;
 mod snapshot;
@@ -59,18 +60,22 @@ pub use members::{
     Introduction, JOIN_PERIOD, Join, MemberList, MembersRequest, Probe, Probed, Program,
 };
 pub use placement::{HandoffRequest, Keeps, MAX_COUNTED, MAX_REPORTED_SHARDS};
+pub use pushes::{
+    MAX_PUSHED, PinAnswer, PinRequest, PinState, PushRequest, PushedPiece, WantedPin,
+};
 pub use records::{
     CellsAnswer, CellsRequest, Compared, Completeness, Digest, ItemsAnswer, ItemsRequest,
     PartitionsAnswer, PartitionsRequest, RecordsAnswer, RecordsRequest, SketchesAnswer,
     SketchesRequest,
 };
 use serde::{Deserialize, Serialize};
-pub use shards::{HashesRequest, Inventory, MAX_STRIPES, StripesRequest, UnverifiedRequest};
+pub use shards::{
+    HashesRequest, Inventory, MAX_STRIPES, ShardHashes, StripesRequest, UnverifiedRequest,
+};
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
 pub use writes::{
-    Enclosure, Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED,
-    MAX_REQUEST_BYTES, PinAnswer, PinRequest, PinState, Submission, Submitted, WantedPin,
-    WriteRequest,
+    Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_REQUEST_BYTES, Submission,
+    Submitted, WriteRequest,
 };
 
 use crate::model::horizon::{BeyondHorizon, Horizon};

@@ -1,10 +1,10 @@
 //! Strong consistency: linearizable writes and reads on top of the Paxos log (proposal 0036).
 //!
 //! ```text
-//!  requester         second node          leader            every node
-//!  pin the bytes ──> fetch and pin ──┐
-//!  submit the request <──────────────┘──> judge, propose ──────> merge the version, end the pins
-//!  answer the client <───────────────────────────────────────────┘
+//!  requester           replicas            leader            every node
+//!  push the bytes ───> store and pin ──┐
+//!  submit the request <────────────────┘──> judge, propose ──────> merge the version, end the pins
+//!  answer the client <─────────────────────────────────────────────┘
 //! ```
 //!
 //! The **requester** is the node that has the client. Only metadata goes through the log: the
@@ -15,14 +15,15 @@
 //! |---|---|
 //! | [`consistency`] | which blobs are in strong buckets |
 //! | `requester` | takes a client's write through its stages |
-//! | `pins` | keeps the bytes on two disks until the write is decided |
+//! | `pins` | keeps the bytes on their disks until the write is decided |
 //! | `queue` | holds the requests, and forwards them to the leader |
 //! | `judge` | turns requests into the outcomes of one slot |
 //! | `floor` | raises the floor, below which tombstones are deleted |
 //! | `barrier` | makes a read wait for all writes that were acknowledged before it |
 //! | `gc` | keeps bytes that a version which is not here yet may have taken over |
 //!
-//! 1. A write is acknowledged only when a majority has its version, and two disks have its bytes.
+//! 1. A write is acknowledged only when a majority has its version, and two disks have its bytes,
+//!    or all its shards are stored.
 //! 2. A request takes effect at most once, however often it is repeated.
 //! 3. A write that fails has changed nothing, unless the error is
 //!    [`crate::io::WriteError::Undecided`].
@@ -50,7 +51,7 @@ use self::queue::Queue;
 use self::requester::Requester;
 use crate::calls::{ClientCall, PeerCall, PersistId, Target, TransferId};
 use crate::io::{
-    Barrier, Counters, FetchError, Outbox, Output, Persist, Unavailable, Write, WriteError, Written,
+    Barrier, Counters, Outbox, Output, Persist, Unavailable, Write, WriteError, Written,
 };
 use crate::log::outcome::{Outcomes, Pin, PinChange, RequestId};
 use crate::log::replica::Replica;
@@ -68,7 +69,7 @@ use crate::placement::transfer::Transfers;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::records::Records;
-use crate::wire::{Answer, Garbage, PinRequest, Request, Submission, Submitted};
+use crate::wire::{Answer, Garbage, PinRequest, Request, Submission, Submitted, WantedPin};
 
 /// The state machines of ordered writes and read barriers.
 #[derive(Debug)]
@@ -127,12 +128,19 @@ pub(crate) enum Effect {
 /// The purpose of a call. The node hands it back with the result.
 #[derive(Debug, Clone)]
 pub(crate) enum WritePurpose {
-    /// Pins for these clients, each with the period of its pin, and the time of the call.
-    Pin(Vec<(ClientCall, u64)>, Instant),
+    Pin(PinCall),
     Submit,
     /// A question of the barrier round with that number, and the time of the call.
     Barrier(u64, Instant),
     Garbage,
+}
+
+/// A request of this node for pins.
+#[derive(Debug, Clone)]
+pub(crate) struct PinCall {
+    /// Each pin, with its client.
+    pins: Vec<(ClientCall, WantedPin)>,
+    asked_at: Instant,
 }
 
 impl<S: Store> Context<'_, S> {
@@ -255,7 +263,10 @@ impl Writes {
 
     /// Does what has become due, except judging and forwarding requests.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        self.pins.advance(cx, &mut self.queue)?;
+        for (call, states) in self.pins.answer_calls(cx)? {
+            self.requester.on_pinned(cx, cx.me(), &call, &states);
+        }
+        self.pins.expire(cx, &mut self.queue);
         self.requester
             .advance(cx, &mut self.pins, &mut self.queue)?;
         self.barriers.advance(cx, &mut self.queue);
@@ -308,7 +319,7 @@ impl Writes {
         }
         let now = cx.now.instant;
         let since = self.lingering.map_or(now, |linger| linger.since);
-        let until = self.requester.delay_slot_until(since, now)?;
+        let until = self.requester.delay_slot_until(cx.me(), since, now)?;
         Some(Linger { since, until })
     }
 
@@ -356,13 +367,12 @@ impl Writes {
     ) {
         let now = cx.now.instant;
         match purpose {
-            WritePurpose::Pin(clients, asked_at) => {
+            WritePurpose::Pin(call) => {
                 let states = match answer {
                     Some(Answer::Pin(answer)) => answer.states,
                     Some(_) | None => vec![],
                 };
-                self.requester
-                    .on_pinned(cx, &mut self.queue, peer, asked_at, &clients, &states);
+                self.requester.on_pinned(cx, peer, &call, &states);
             }
             WritePurpose::Submit => {
                 let submitted = match answer {
@@ -394,6 +404,7 @@ impl Writes {
     pub(crate) fn on_joined(&mut self, now: Instant) {
         self.queue = Queue::default();
         self.requester.on_joined(now);
+        self.pins.on_joined(now);
         self.barriers.begin_again();
         self.gc.on_joined(&self.barriers);
     }
@@ -487,28 +498,41 @@ impl Writes {
 
 /// Pins.
 impl Writes {
-    /// Handles a peer's request to fetch and pin blocks.
+    /// Handles a peer's request to pin pieces.
     pub(crate) fn on_pin_request(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         from: NodeId,
         call: PeerCall,
         asked: PinRequest,
-    ) -> Result<(), StoreError> {
-        self.pins.on_request(cx, from, call, asked)
+    ) {
+        self.pins.on_request(cx, from, call, asked);
     }
 
-    pub(crate) fn is_fetching(&self, transfer: TransferId) -> bool {
-        self.pins.is_running(transfer)
-    }
-
-    /// Handles the end of a transfer. Returns false if the transfer was not one for pins.
-    pub(crate) fn on_fetched(
-        &mut self,
-        transfer: TransferId,
-        results: &[(ContentHash, Result<(), FetchError>)],
+    /// Returns whether the rights and the limits of the peer `from` allow all these pins.
+    pub(crate) fn allows_pins(
+        &self,
+        members: &Membership,
+        records: &Records<impl Store>,
+        placement: &Placement,
+        from: NodeId,
+        pins: &[WantedPin],
     ) -> bool {
-        self.pins.on_fetched(transfer, results)
+        let refusals = self.pins.refusals(members, records, placement, from, pins);
+        refusals.iter().all(Option::is_none)
+    }
+
+    /// Handles the end of an [`Output::Store`]. Returns false if `transfer` was something else.
+    pub(crate) fn on_stored(&mut self, me: NodeId, transfer: TransferId, is_stored: bool) -> bool {
+        self.requester.on_stored(me, transfer, is_stored)
+    }
+
+    pub(crate) fn on_follower(&mut self, member: NodeId, now: Instant) {
+        self.pins.on_follower(member, now);
+    }
+
+    pub(crate) fn on_reconciled(&mut self, member: NodeId) {
+        self.pins.on_reconciled(member);
     }
 
     pub(crate) fn has_pin_changes(&self) -> bool {

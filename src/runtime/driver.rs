@@ -40,10 +40,10 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_platform::clock::{self, Clock};
 use gossip_cdn_protocol::calls::{OwnCall, Target};
-use gossip_cdn_protocol::io::{Fetch, Inquirer};
+use gossip_cdn_protocol::io::{Fetch, FetchError, Inquirer, PieceToStore};
 use gossip_cdn_protocol::wire::{Envelope, Join, Program, Request};
 use gossip_cdn_protocol::{ContentHash, Input, Node, StoreError};
-use gossip_cdn_store::{BlockReader, Degraded, Room, Store};
+use gossip_cdn_store::{Degraded, Room, Store};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -52,7 +52,7 @@ pub use self::handle::{Handle, Inbox, Stopped, channel};
 use self::registrations::Registrations;
 use self::reopen::{Backoff, reopen};
 use crate::peers::lan::RunningLan;
-use crate::peers::{Peers, Transfers};
+use crate::peers::{Peers, Push, Transfers};
 
 /// Most inputs of one kind that the core handles in a row before its persists go to the writer.
 const MAX_AT_ONCE: usize = 64;
@@ -314,6 +314,7 @@ impl Driver {
                 let results = self.transfers.fetch_shard(fetch);
                 self.add_action(async move { Input::Fetched(transfer, results.await) });
             }
+            Task::Store(piece) => self.start_storing(piece),
             Task::Inspect(inquirer, hashes) => self.start_inspection(inquirer, hashes),
             Task::Heartbeat(heartbeat) => {
                 if let Some(lan) = &mut self.lan {
@@ -324,14 +325,18 @@ impl Driver {
     }
 
     /// Starts a call to another node.
-    fn start_call(&self, call: OwnCall, target: Target, mut request: Envelope<Request>) {
-        // Small blocks travel with the request to pin them, which saves the peer a fetch.
-        if let Request::Pin(pins) = &mut request.body {
-            pins.enclose(|hash| self.read_small_block(hash));
-        }
-
+    fn start_call(&self, call: OwnCall, target: Target, request: Envelope<Request>) {
         let exchange = self.core.changes.on_call(target.id, &request.body);
-        let answer = self.peers.call(target, request);
+        let answer: LocalBoxFuture<_> = if request.body.pieces().iter().any(|it| it.has_bytes) {
+            let push = Push::new(&self.store, target, request);
+            if push.is_bulky() {
+                Box::pin(self.transfers.push(push))
+            } else {
+                Box::pin(self.peers.push(push))
+            }
+        } else {
+            Box::pin(self.peers.call(target, request))
+        };
         self.add_action(async move {
             let answer = answer.await;
             if answer.is_ok()
@@ -343,12 +348,25 @@ impl Driver {
         });
     }
 
-    /// Returns the bytes of a block, or `None` if it is missing, unreadable or stored as a file.
-    fn read_small_block(&self, hash: ContentHash) -> Option<Vec<u8>> {
-        match self.store.block(hash) {
-            Ok(Some(BlockReader::Inline(bytes))) => Some(bytes.into()),
-            Ok(Some(BlockReader::File(_)) | None) | Err(_) => None,
-        }
+    /// Starts to store a piece of a staged block.
+    fn start_storing(
+        &self,
+        PieceToStore {
+            transfer,
+            block,
+            piece,
+        }: PieceToStore,
+    ) {
+        let storing = self.store.store_staged(block.hash, piece);
+        // Computing shards copies many bytes, which would hold up the core's thread.
+        let storing = self.transfers.store(storing);
+        self.add_action(async move {
+            let result = storing.await.map_err(|error| {
+                tracing::warn!(hash = %block.hash, "cannot store a piece of an upload: {error}");
+                FetchError::Local
+            });
+            Input::Fetched(transfer, vec![(block.hash, result)])
+        });
     }
 
     /// Starts a registration with the bootstrap node at `address`. Adds this node's version and its

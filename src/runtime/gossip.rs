@@ -8,6 +8,7 @@
 //! 2. A message that is malformed, is for another cluster or has an incompatible version changes
 //!    nothing. It is counted as misbehavior of its sender.
 //! 3. Request bodies share a memory budget, which is enforced while they arrive (see `bodies`).
+//!    The bytes of a push go to the store instead (see `pushes`).
 //! 4. Block bytes go from the store to the network without passing through the protocol core. They
 //!    are read at most `MAX_BUFFERED_CHUNKS` chunks ahead of the receiver (backpressure), and no
 //!    thread waits for it. A receiver that falls below the minimum rate ([`Pace`]) is disconnected,
@@ -19,6 +20,7 @@ mod bodies;
 mod errors;
 mod greeting;
 mod handshakes;
+mod pushes;
 mod shards;
 
 use std::collections::BTreeMap;
@@ -41,7 +43,8 @@ use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{
-    BlockRequest, BlocksRequest, Encode, Envelope, EnvelopeHead, Kind, check_version,
+    Answer, BlockRequest, BlocksRequest, Encode, Envelope, EnvelopeHead, Kind, Request,
+    check_version,
 };
 use gossip_cdn_protocol::{BlobId, ContentHash, NetworkId, NodeId, Store as _};
 use gossip_cdn_schema::headers::essence;
@@ -61,7 +64,7 @@ pub use self::greeting::on_greeting_while_waiting;
 use crate::driver::Handle;
 use crate::greeting::ROUTE as GREETING;
 use crate::owner_calls::{OwnerCall, version_in};
-use crate::peers::{MAX_ANNOUNCED, ONLY_SHARDS, Pace, frame_head};
+use crate::peers::{MAX_ANNOUNCED, ONLY_SHARDS, Pace, WITH_BYTES, frame_head};
 
 /// How much of an encoded block goes to the network at once.
 const CHUNK: usize = 256 << 10;
@@ -89,6 +92,7 @@ pub struct PeerContext {
     older_network: watch::Sender<Option<NetworkId>>,
     is_closed: bool,
     handshakes: Handshakes,
+    pushing: pushes::Permits,
     bodies: Bodies,
     /// One permit for each chunk that is buffered for a trusted peer.
     sending: Arc<Semaphore>,
@@ -157,6 +161,7 @@ impl PeerContext {
             older_network,
             is_closed,
             handshakes: Handshakes::default(),
+            pushing: pushes::Permits::default(),
             bodies: Bodies::default(),
             sending: Arc::new(Semaphore::new(MAX_SENDING)),
             sending_to_guests: Arc::new(Semaphore::new(MAX_SENDING)),
@@ -315,7 +320,7 @@ async fn read_body<'a, P>(
 where
     P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
-    if !is_json(request) {
+    if !has_media_type(request, "application/json") {
         context.strangers.count(request, Misbehaviour::Malformed);
         return Err(errors::not_json());
     }
@@ -334,14 +339,14 @@ where
     result
 }
 
-/// Returns whether the media type of a request is JSON.
-fn is_json(request: &RequestHead) -> bool {
+/// Returns whether the body of a request has that media type.
+fn has_media_type(request: &RequestHead, media_type: &str) -> bool {
     let Some(content_type) = request.headers.get(CONTENT_TYPE) else {
         return false;
     };
     content_type
         .to_str()
-        .is_ok_and(|text| essence(text) == "application/json")
+        .is_ok_and(|text| essence(text) == media_type)
 }
 
 /// Returns whether the headers of a request limit its body to [`bodies::SMALL`] bytes.
@@ -458,11 +463,28 @@ async fn on_call(
 ) -> Result<HttpResponse, Problem> {
     let caller = authenticate(&request, &context)?;
     let head = request.head();
+    if matches!(kind, Kind::Push | Kind::Pin) && has_media_type(head, WITH_BYTES) {
+        // The core must hear of what is stored, even if the caller is gone by then.
+        let receiving = actix_web::rt::spawn(async move {
+            pushes::on_call_with_bytes(kind, &request, caller, body, &context).await
+        });
+        let answer = receiving.await.map_err(|error| errors::unable(&error))??;
+        return Ok(json_response(&answer));
+    }
     let (json, _share) = read_body(head, caller, body, &context).await?;
     let parse = move |json: &[u8]| parse_message(json, |json| kind.read_request(json));
     let parsed = context.bodies.parse(json, parse).await?;
     let message = check_message(head, &context, caller, parsed)?;
+    Ok(json_response(&ask_core(&request, message, &context).await?))
+}
 
+/// Passes the checked `message` of a peer's `request` to the protocol core, and returns its answer.
+async fn ask_core(
+    request: &HttpRequest,
+    message: Envelope<Request>,
+    context: &PeerContext,
+) -> Result<Envelope<Answer>, Problem> {
+    let caller = message.sender;
     let answer = context
         .driver
         .request(message)
@@ -473,12 +495,12 @@ async fn on_call(
     // In a closed network, the core answers only members and invited nodes. So this caller is
     // known, and its address need not count against the rate limit on TLS handshakes.
     if context.is_closed
-        && let Some(address) = head.peer_addr
+        && let Some(address) = request.peer_addr()
     {
         context.handshakes.exempt(address.ip());
-        identify(&request, Client::Node(caller.id), None);
+        identify(request, Client::Node(caller), None);
     }
-    Ok(json_response(&answer))
+    Ok(answer)
 }
 
 /// Reads and checks a request that is answered without the protocol core, and reserves buffers for

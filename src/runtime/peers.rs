@@ -10,9 +10,9 @@
 //!    another server at the peer's address, does not count.
 //! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called
 //!    over plain HTTP.
-//! 6. Pins, read barriers and the HTTP cache have a pool of connections each. Their number follows
-//!    the load of the clients, so if a peer hangs, they could otherwise use up the connections that
-//!    votes and probes need.
+//! 6. Pushes, read barriers and the HTTP cache have a pool of connections each. Their number
+//!    follows the load of the clients, so if a peer hangs, they could otherwise use up the
+//!    connections that votes and probes need.
 //! 7. A callback tests the direct path as it is now, so it uses neither a relay nor a pooled
 //!    connection.
 
@@ -23,6 +23,7 @@ mod connector;
 mod greeter;
 pub mod lan;
 pub mod names;
+mod push;
 mod remote_block;
 mod remote_reader;
 pub mod reports;
@@ -38,7 +39,7 @@ use std::time::Duration;
 
 use awc::error::{PayloadError, SendRequestError};
 use awc::http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
-use awc::http::{Method, StatusCode};
+use awc::http::{Method, StatusCode, Uri};
 use awc::{Client, ClientRequest, ClientResponse};
 use bytes::Bytes;
 use futures_util::Stream;
@@ -63,6 +64,8 @@ pub use self::combiner::Combiner;
 pub(crate) use self::connector::Dialer;
 use self::connector::{AnotherNode, url};
 pub use self::greeter::Greeter;
+pub use self::push::Push;
+pub(crate) use self::push::WITH_BYTES;
 pub use self::remote_block::RemoteBlock;
 pub use self::remote_reader::{ReadAheadBudget, RemoteReader};
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
@@ -147,6 +150,14 @@ impl Peers {
             }
             kind.read_answer(&result?).map_err(malformed)
         }
+    }
+
+    /// Makes a call with the bytes of a few small blocks, and returns its answer.
+    pub fn push(
+        &self,
+        push: Push,
+    ) -> impl Future<Output = Result<Envelope<Answer>, CallError>> + use<> {
+        push.send(Rc::clone(&self.pins))
     }
 
     /// Returns the connection pool for calls of that `kind`.
@@ -300,8 +311,11 @@ async fn post(
     let url = request.get_uri().clone();
     // Without `no_decompress`, awc would add an `Accept-Encoding` of 27 bytes to each call.
     let request = request.content_type("application/json").no_decompress();
-    let response = send(request, json, time_limit, MAX_BODY).await?;
+    body_of(&url, send(request, json, time_limit, MAX_BODY).await?)
+}
 
+/// Returns the body of the `response` from `url`, or the error that its status stands for.
+fn body_of(url: &Uri, response: Response) -> Result<Bytes, CallError> {
     let status = response.status;
     if status == StatusCode::OK {
         return Ok(response.body);
@@ -384,10 +398,6 @@ async fn send(
         .await
         .map_err(|_| CallError::Unreachable)?
         .map_err(|error| on_send_error(&error))?;
-
-    if let Some(error) = incompatibility(response.status(), response.headers().get(UPGRADE)) {
-        return Err(CallError::Incompatible(error));
-    }
     read_response(response, deadline, max_length).await
 }
 
@@ -399,6 +409,9 @@ async fn read_response(
     max_length: usize,
 ) -> Result<Response, CallError> {
     let status = response.status();
+    if let Some(error) = incompatibility(status, response.headers().get(UPGRADE)) {
+        return Err(CallError::Incompatible(error));
+    }
     let content_type = response.headers().get(CONTENT_TYPE).cloned();
     let announced_length = response
         .headers()
@@ -732,7 +745,6 @@ mod tests {
             message(Request::Pin(PinRequest {
                 log: uuid::Uuid::nil(),
                 pins: vec![],
-                enclosed: vec![],
             }))
         };
         let target = anybody(format!("http://{}", hung.local_addr().unwrap()));

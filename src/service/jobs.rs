@@ -50,11 +50,13 @@ impl Service {
     }
 }
 
-/// Every second, removes the overwritten blocks that readers at other nodes no longer ask for.
+/// Every second, removes the overwritten blocks that readers at other nodes no longer ask for, and
+/// frees the buffers that uploads no longer need.
 pub async fn expire_covered_blocks(store: Store) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         store.expire_covered(tokio::time::Instant::now());
+        store.free_idle_buffers();
     }
 }
 

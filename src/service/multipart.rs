@@ -3,7 +3,7 @@
 //!
 //! 1. An upload into a strong bucket is ordered. Every node accepts its requests, and it outlives
 //!    the node where it began. Any other upload is plain, and only that node accepts them.
-//! 2. A part is acknowledged when it is on two disks, like an object.
+//! 2. A part is acknowledged when it is on several disks, like an object.
 //! 3. An upload is open while its record is live, and its bucket is the one in which it began. Its
 //!    parts are removed only after it was closed.
 //! 4. The write that completes an upload also closes it.
@@ -369,7 +369,9 @@ impl MultipartUploads {
             let written = blobs.write(&author, write, generation).await?;
             // From now on the record counts towards the quota and keeps the blocks.
             drop(reservation);
-            drop(content);
+            if let Some(mut content) = content {
+                content.on_written(&written).await;
+            }
             blobs
                 .await_second_copy(written, usize::MAX, &WriteOptions::default())
                 .await?;

@@ -12,7 +12,8 @@
 //!
 //! 1. A write is acknowledged only after its commit is durable. Writes commit in the order in which
 //!    they were queued.
-//! 2. The record (metadata) of an upload never becomes durable before its blocks (content).
+//! 2. The record (metadata) of an upload never becomes durable before the blocks (content) that
+//!    this store was given to keep.
 //! 3. A block file is synced, then renamed to its final name, and only then added to the
 //!    database.
 //! 4. Readers see only committed state, and never wait for the writer.
@@ -31,7 +32,7 @@
 //! - `journal`: the write-ahead log
 //! - `view`: snapshot reads (MVCC) over the tables and the memtables
 //! - `writer`: the write queue, group commit, checkpoints, garbage collection, cache eviction
-//! - `upload`: blocks from clients
+//! - `upload`: blocks from clients, and the pieces that nodes push to each other
 //! - `incoming`: transfers of large blocks from peers
 //! - `blocks`: the writer of block files, verified reads, Merkle trees, guards, the memory cache,
 //!   and files that are gone
@@ -105,7 +106,6 @@ use folder::Folder;
 use folder::faults::Faults;
 pub use folder::{OpenError, checked_json, make_dir};
 use gossip_cdn_platform::threads::spawn_blocking;
-use gossip_cdn_protocol::log::outcome::PinChange;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::layout::SuspectCause;
@@ -131,8 +131,10 @@ use serde::{Deserialize, Serialize};
 pub use shards::striping::{Stripe, Striping};
 pub use space::{Booking, HttpCache};
 pub use suspects::Suspect;
-use tokio::sync::{Semaphore, watch};
-pub use upload::{Observer, Stored, Upload};
+use tokio::sync::watch;
+pub use upload::{
+    ExpectedPush, PushSource, Pushed, PushedBytes, Staged, Staging, Stored, Upload, pushed_length,
+};
 use view::{Memtables, View};
 pub use writer::Writer;
 use writer::queue::{BlockRow, Queue, Request};
@@ -369,8 +371,9 @@ struct Shared {
     hot: Hot,
     shard_hashes: shards::RecentHashes,
     computed_trees: suspects::unverified::ComputedTrees,
-    /// The memory for the buffers of uploads, in bytes.
-    buffer_budget: Arc<Semaphore>,
+    buffers: Arc<upload::buffers::Buffers>,
+    staged: upload::staged::StagedBlocks,
+    expected_pushes: upload::pushed::ExpectedPushes,
     space: space::SpaceState,
     remote: OnceLock<Arc<remote::RemoteLink>>,
     /// Bytes that are in the journal and not yet in the tables.
@@ -630,7 +633,7 @@ impl Store {
 
     /// Waits until all changes that are queued now are committed.
     pub async fn await_commit(&self) -> Result<(), StoreError> {
-        self.shared.queue.ask(Request::Evict).await
+        self.shared.queue.ask(Request::Commit).await
     }
 
     /// Guards a block for a write that refers to it without bringing its bytes. If the block is
@@ -654,7 +657,8 @@ impl Store {
     /// Guards the blocks that `persist` pins durably. Hold the guards until `persist` is committed,
     /// because a transfer may bring the bytes before that. This never waits.
     pub fn guard_ahead(&self, persist: &Persist) -> Vec<BlockGuard> {
-        newly_pinned(persist)
+        persist
+            .newly_pinned()
             .map(|hash| BlockGuard::new(&self.shared, hash))
             .collect()
     }
@@ -760,8 +764,15 @@ impl Shared {
             .map(|block| block.hash);
 
         let mut rows = Vec::new();
-        for hash in referenced.chain(newly_pinned(persist)) {
+        for hash in referenced.chain(persist.newly_kept()) {
             if let Some(bytes) = self.guards.take_waiting(hash) {
+                rows.push(BlockRow::small(self, hash, bytes));
+            }
+        }
+        // A record does not take a staged block, because this node may not be its replica.
+        for hash in persist.newly_pinned() {
+            let waiting = self.guards.take_waiting(hash);
+            if let Some(bytes) = waiting.or_else(|| self.staged.small(hash)) {
                 rows.push(BlockRow::small(self, hash, bytes));
             }
         }
@@ -796,14 +807,6 @@ impl Shared {
     fn generation(&self) -> Generation {
         Generation(self.generations.load(Ordering::Relaxed))
     }
-}
-
-/// Returns the blocks for which `persist` adds a durable pin.
-fn newly_pinned(persist: &Persist) -> impl Iterator<Item = ContentHash> {
-    persist.pins.iter().filter_map(|change| match change {
-        PinChange::Add(pin) => Some(pin.hash),
-        PinChange::Remove(..) => None,
-    })
 }
 
 /// Runs `read` like [`catch_corruption`], and converts its error into a [`StoreError`].

@@ -27,6 +27,10 @@ use crate::view::View;
 use crate::{KeyQuery, Store, journal, reading};
 
 impl gossip_cdn_protocol::Store for Store {
+    fn is_being_pushed(&self, hash: ContentHash) -> bool {
+        self.shared.expected_pushes.contains(hash)
+    }
+
     /// Returns all pins: the durable promises to keep a block until its ordered write is decided.
     fn pins(&self) -> Result<Vec<Pin>, StoreError> {
         reading(|| {

@@ -4,7 +4,8 @@
 //! remote tier treat it like any other block. Two tables tie it to the block that it encodes, whose
 //! references keep it (`writer/commit/shards.rs`).
 //!
-//! 1. A shard is computed only from verified bytes of its block.
+//! 1. A shard is computed only from verified bytes of its block. An upload instead verifies its
+//!    shards after it has computed them (`upload/encoding.rs`).
 //! 2. The rows of a shard outlast the loss of its file, so that it counts again if its disk
 //!    returns.
 //! 3. A new database finds the shards of its predecessor by their labels.
@@ -25,10 +26,11 @@ use gossip_cdn_platform::memory_cache;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Shard;
 use gossip_cdn_protocol::model::layout::retention::LocalShard;
-use gossip_cdn_protocol::wire::Inventory;
-use gossip_cdn_protocol::{Block, ContentHash, Store as _, StoreError};
+use gossip_cdn_protocol::wire::{Inventory, ShardHashes};
+use gossip_cdn_protocol::{Block, ContentHash, NodeId, Store as _, StoreError};
 use quick_cache::sync::Cache;
 use redb::Error;
+use uuid::Uuid;
 
 use self::striping::{LABEL, Striping};
 use crate::blocks::tree;
@@ -46,7 +48,9 @@ pub(crate) struct ShardRow {
     pub(crate) shard: Shard,
     pub(crate) file: ContentHash,
     /// The hashes of all shards of its code, if they are known.
-    pub(crate) hashes: Vec<ContentHash>,
+    pub(crate) hashes: ShardHashes,
+    /// Whether it takes the place of a file that is listed as that shard already.
+    pub(crate) replaces: bool,
 }
 
 /// The hashes of shards that this node has computed lately.
@@ -127,13 +131,17 @@ impl View {
 
     /// Returns the hashes of all shards of the code to which the shard `file` belongs. The list is
     /// empty if they are not known.
-    fn sibling_hashes(&self, file: ContentHash) -> Result<Vec<ContentHash>, Error> {
+    fn sibling_hashes(&self, file: ContentHash) -> Result<ShardHashes, Error> {
         let Some(row) = self.get(tables::SHARD_FILES, &file.0)? else {
-            return Ok(Vec::new());
+            return Ok(ShardHashes::default());
         };
+        // The id of an only witness, which is shorter than a hash, follows the hashes.
         let (_block, concatenated) = row.value();
-        let (hashes, _) = concatenated.as_chunks::<32>();
-        Ok(hashes.iter().copied().map(ContentHash).collect())
+        let (hashes, witness) = concatenated.as_chunks::<32>();
+        Ok(ShardHashes {
+            hashes: hashes.iter().copied().map(ContentHash).collect(),
+            only_witness: Uuid::from_slice(witness).ok().map(NodeId),
+        })
     }
 
     /// Returns whether this node needs a good file with that hash: that of a missing block, of a
@@ -271,9 +279,9 @@ impl Store {
         block: ContentHash,
         shard: Shard,
         file: Stored,
-        hashes: Vec<ContentHash>,
+        hashes: ShardHashes,
     ) -> Result<bool, StoreError> {
-        if hashes.get(shard.index()) != Some(&file.hash) {
+        if hashes.hashes.get(shard.index()) != Some(&file.hash) {
             self.shared.traffic.lock().wrong += file.size;
             return Ok(false);
         }
@@ -283,6 +291,7 @@ impl Store {
             shard,
             file: file.hash,
             hashes,
+            replaces: true,
         };
         self.shared
             .queue
@@ -290,6 +299,39 @@ impl Store {
             .await?;
         self.shared.traffic.lock().kept += file.size;
         Ok(true)
+    }
+
+    /// Durably lists a stored file as one shard of `block`, which the node `witness` has computed
+    /// during an upload. `hashes` are those of all shards. Fails if another file is listed as that
+    /// shard, because more than one node may have checked that one.
+    pub(crate) async fn list_pushed_shard(
+        &self,
+        block: ContentHash,
+        shard: Shard,
+        hashes: Vec<ContentHash>,
+        witness: NodeId,
+    ) -> Result<(), StoreError> {
+        let file = hashes[shard.index()];
+        let row = ShardRow {
+            block,
+            shard,
+            file,
+            hashes: ShardHashes {
+                hashes,
+                only_witness: Some(witness),
+            },
+            replaces: false,
+        };
+        let commit = self.shared.queue.ask(|reply| Request::Shard(row, reply));
+        commit.await?;
+
+        let listed = reading(|| self.shared.view()?.listed_shards(block))?;
+        if !listed.contains(&(shard, file)) {
+            return Err(StoreError(format!(
+                "this node has a different shard {shard}"
+            )));
+        }
+        Ok(())
     }
 
     /// Counts a shard that was computed for this node, instead of being copied from another one.
@@ -348,7 +390,8 @@ fn row_from_label(
         block,
         shard,
         file: hash,
-        hashes: Vec::new(),
+        hashes: ShardHashes::default(),
+        replaces: true,
     }))
 }
 

@@ -392,7 +392,7 @@ impl Shared {
     /// blocks and the reservations would exceed the storage limit.
     fn book(&self, booked: &mut Booked, bytes: u64) -> io::Result<()> {
         if let Some(limit) = self.options.space
-            && self.local_bytes().kept + booked.bytes + bytes > limit
+            && (self.local_bytes().kept + booked.bytes).saturating_add(bytes) > limit
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -552,7 +552,7 @@ impl Shared {
             }
             before_eviction = Some(local);
             self.queue
-                .ask(Request::Evict)
+                .ask(Request::Commit)
                 .await
                 .map_err(io::Error::other)?;
         }

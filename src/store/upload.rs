@@ -1,15 +1,34 @@
-//! Streams one block of an upload from a client to disk. Its length and hash are not known in
+//! Takes the bytes of one block from a client or a peer. Its length and hash need not be known in
 //! advance.
 //!
-//! 1. Memory use is constant: one buffer fills while the previous one is hashed and written on the
-//!    blocking pool. Buffers above [`SMALL_BUFFER`] are lent from a budget that all uploads share,
-//!    for at most [`MAX_LOAN`]. So an upload that stalls keeps only a small buffer, and one that
-//!    finds the budget used up writes small buffers.
-//! 2. An upload that fails or is dropped leaves nothing behind.
-//! 3. After [`Upload::finish`], the caller writes the blob's record (metadata). The record never
+//! 1. One buffer fills while the previous one is hashed and written on the blocking pool. A large
+//!    buffer is lent for at most [`MAX_LOAN`] (`buffers`). So an upload that stalls keeps only a
+//!    small buffer, and one that finds the budget used up writes small buffers.
+//! 2. A block that is to be pushed to other nodes stays in memory ([`Staging`]). If it is too large
+//!    or too slow for that, or the memory is used up, it waits in a file that is not synced.
+//! 3. An upload that fails or is dropped leaves nothing behind.
+//! 4. After [`Upload::finish`], the caller writes the blob's record (metadata). The record never
 //!    becomes durable before the block (content). A small block is stored in the same commit as
 //!    the record, or in an earlier commit. A large block is a file, which is synced with fsync
 //!    before `finish` returns.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `buffers` | the memory of all uploads |
+//! | `complete` | a block that has arrived, and how it is stored |
+//! | `staged` | the blocks that wait to be pushed or stored |
+//! | `encoding` | computes and checks the shards of a staged block |
+//! | `outgoing` | the bytes that this node pushes |
+//! | `pushed` | the bytes that other nodes push |
+
+pub(crate) mod buffers;
+mod complete;
+mod encoding;
+mod outgoing;
+#[cfg(test)]
+mod push_tests;
+pub(crate) mod pushed;
+pub(crate) mod staged;
 
 use std::io;
 use std::pin::pin;
@@ -21,24 +40,26 @@ use gossip_cdn_protocol::{Block, ContentHash, StoreError};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
+use self::buffers::{BUFFER, SMALL_BUFFER};
+use self::complete::{Complete, Content};
+pub use self::outgoing::{PushSource, PushedBytes};
+pub use self::pushed::{ExpectedPush, Pushed, pushed_length};
+pub use self::staged::Staged;
 use super::blocks::guards::BlockGuard;
 use super::blocks::tree::GROUP;
+use super::blocks::writer::Appender;
 use super::blocks::writer::aligned::AlignedBuffer;
-use super::blocks::writer::{Appender, run_to_end};
 use super::writer::queue::{BlockRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 
-/// Most bytes that are buffered before they are written at once.
-const BUFFER: usize = 1 << 20;
-/// The bytes that every upload may buffer without a loan.
-const SMALL_BUFFER: usize = 64 << 10;
-const _: () = assert!(SMALL_BUFFER > INLINE_MAX && SMALL_BUFFER.is_multiple_of(GROUP));
-/// Most bytes of the larger buffers of all uploads. Sixteen fast uploads can each fill one buffer
-/// and write another.
-pub(super) const BUFFER_BUDGET: usize = 32 * BUFFER;
 /// How long a larger buffer waits for its client. A guess: one more write a second costs a slow
 /// upload nothing.
 const MAX_LOAN: Duration = Duration::from_secs(1);
+/// Most buffers of a block that stay in memory: twice those of a usual block.
+const MAX_STAGED_BUFFERS: usize = 32;
+/// How long the first buffers of a block wait in memory for its last one. A guess: a slower client
+/// hardly notices a file.
+const MAX_STAGING: Duration = Duration::from_secs(5);
 
 /// A stored block. It is kept at least until its guard is dropped.
 #[derive(Debug)]
@@ -64,14 +85,20 @@ impl Stored {
     }
 }
 
-/// Sees all bytes of an upload in their order. It is called on the blocking pool, unless they are
-/// few.
-pub type Observer = Arc<dyn Fn(&[u8]) + Send + Sync>;
+/// Where the bytes of a large upload go while they arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Staging {
+    /// To a file, because they will not be pushed.
+    InFile,
+    /// To memory, because this node may not have to keep them.
+    InMemory,
+    /// To both, because they will be pushed and kept.
+    InMemoryAndFile,
+}
 
-/// An upload from a client.
+/// An upload of one block.
 pub struct Upload {
     shared: Arc<Shared>,
-    observer: Option<Observer>,
     size: u64,
     /// The last bytes that arrived, at most a buffer.
     buffered: AlignedBuffer,
@@ -82,45 +109,32 @@ pub struct Upload {
     booking: Booking,
     /// The bytes that it has booked.
     booked: u64,
-    /// Writes the earlier buffers. `None` if there are none.
+    /// Hashes the earlier buffers, and writes them if there is a file. `None` if there are none.
     appender: Option<Appender>,
+    /// Where the earlier buffers are. It ends as [`Staging::InFile`] if memory will not do.
+    staging: Staging,
+    /// The earlier buffers, while they stay in memory.
+    staged: Vec<Bytes>,
+    /// Until when they may stay there.
+    staged_until: Option<Instant>,
 }
 
-/// A share of [`BUFFER_BUDGET`].
+/// A share of one of the budgets.
 struct Loan {
     /// One permit for each byte of the buffer.
     bytes: OwnedSemaphorePermit,
     until: Instant,
 }
 
-/// A buffer that is complete. It counts against [`BUFFER_BUDGET`] for as long as anything uses it.
-struct FullBuffer {
-    bytes: AlignedBuffer,
-    _loan: Option<Loan>,
-}
-
-impl AsRef<[u8]> for FullBuffer {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes.as_ref()
-    }
-}
-
 impl Store {
-    /// Begins an upload from a client.
+    /// Begins an upload that goes to a file.
     pub fn upload(&self) -> Upload {
-        let shared = Arc::clone(&self.shared);
-        let booking = Booking::new(&self.shared);
-        Upload {
-            shared,
-            observer: None,
-            size: 0,
-            buffered: AlignedBuffer::default(),
-            loan: None,
-            is_fast: false,
-            booking,
-            booked: 0,
-            appender: None,
-        }
+        self.upload_with(Staging::InFile)
+    }
+
+    /// Begins an upload that may be pushed to other nodes.
+    pub fn upload_with(&self, staging: Staging) -> Upload {
+        Upload::new(&self.shared, staging)
     }
 
     /// Uses a stored block in place of an upload of the same bytes. Returns `None` if this node
@@ -152,10 +166,20 @@ impl Store {
 }
 
 impl Upload {
-    /// Shows the bytes to an observer, which may compute further digests of them.
-    #[must_use]
-    pub fn observed_by(self, observer: Option<Observer>) -> Self {
-        Self { observer, ..self }
+    fn new(shared: &Arc<Shared>, staging: Staging) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            size: 0,
+            buffered: AlignedBuffer::default(),
+            loan: None,
+            is_fast: false,
+            booking: Booking::new(shared),
+            booked: 0,
+            appender: None,
+            staging,
+            staged: Vec::new(),
+            staged_until: None,
+        }
     }
 
     /// Returns the number of bytes so far.
@@ -178,29 +202,35 @@ impl Upload {
     /// them. After an error the upload can only be dropped.
     pub async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
         self.book(bytes.len() as u64).await?;
-        self.size += bytes.len() as u64;
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            if self.buffered.len() == self.buffer_size() && !self.enlarge_buffer() {
-                self.spill(self.buffered.len()).await?;
+            if self.buffered.len() + rest.len() > self.buffer_size() {
+                self.enlarge_buffer();
             }
-            let (head, tail) =
-                rest.split_at(rest.len().min(self.buffer_size() - self.buffered.len()));
+            let room = self.buffer_size() - self.buffered.len();
+            if room == 0 {
+                self.spill(self.buffered.len()).await?;
+                continue;
+            }
+            let (head, tail) = rest.split_at(rest.len().min(room));
             self.buffered.extend_from_slice(head);
+            self.size += head.len() as u64;
             rest = tail;
         }
         Ok(())
     }
 
-    /// Awaits `next`, which yields the client's next bytes. If the upload has borrowed a large
-    /// buffer and the loan expires first, writes the buffered whole groups to the disk to free that
-    /// memory. Fails like [`Self::write`].
+    /// Awaits `next`, which yields the client's next bytes. If the upload has borrowed memory and
+    /// its time runs out first, writes the whole groups so far to the disk to free that memory.
+    /// Fails like [`Self::write`].
     pub async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> io::Result<T> {
         let mut next = pin!(next);
-        if let Some(loan) = &self.loan {
-            if let Ok(next) = timeout_at(loan.until, &mut next).await {
+        let deadlines = [self.loan.as_ref().map(|loan| loan.until), self.staged_until];
+        if let Some(deadline) = deadlines.into_iter().flatten().min() {
+            if let Ok(next) = timeout_at(deadline, &mut next).await {
                 return Ok(next);
             }
+            self.leave_memory().await?;
             self.spill(self.buffered.len() / GROUP * GROUP).await?;
         }
         Ok(next.await)
@@ -212,124 +242,130 @@ impl Upload {
             .map_or(SMALL_BUFFER, |loan| loan.bytes.num_permits())
     }
 
-    /// Borrows a larger buffer from the shared budget. Returns false if the buffer has its greatest
-    /// size already, or if the budget is used up.
-    fn enlarge_buffer(&mut self) -> bool {
+    /// Borrows a buffer that also holds the booked bytes, or else the largest one. Does nothing if
+    /// the budget is used up.
+    fn enlarge_buffer(&mut self) {
+        let announced = usize::try_from(self.booked - self.size).unwrap_or(BUFFER);
         // A client that has filled a whole buffer before gets the largest one at once.
         let size = if self.is_fast {
             BUFFER
         } else {
-            BUFFER.min(2 * self.buffer_size())
+            let needed = self.buffered.len() + announced.min(BUFFER);
+            BUFFER.min(needed.next_power_of_two())
         };
-        if size <= self.buffer_size() {
-            return false;
+        let buffers = &self.shared.buffers;
+        let budget = match self.staging {
+            Staging::InFile => &buffers.streaming,
+            Staging::InMemory | Staging::InMemoryAndFile => &buffers.staging,
+        };
+        if size > self.buffer_size()
+            && let Ok(permits) = u32::try_from(size)
+            && let Ok(bytes) = Arc::clone(budget).try_acquire_many_owned(permits)
+        {
+            // A larger loan does not extend the time.
+            let until = match &self.loan {
+                Some(loan) => loan.until,
+                None => Instant::now() + MAX_LOAN,
+            };
+            self.loan = Some(Loan { bytes, until });
+            let mut larger = buffers.take(size);
+            larger.extend_from_slice(self.buffered.as_ref());
+            self.buffered = larger;
         }
-        let Ok(permits) = u32::try_from(size) else {
-            return false;
-        };
-        let Ok(bytes) = Arc::clone(&self.shared.buffer_budget).try_acquire_many_owned(permits)
-        else {
-            return false;
-        };
-
-        // A larger loan does not extend the time.
-        let until = match &self.loan {
-            Some(loan) => loan.until,
-            None => Instant::now() + MAX_LOAN,
-        };
-        self.loan = Some(Loan { bytes, until });
-        self.buffered.enlarge(size);
-        true
     }
 
-    /// Passes the first `length` buffered bytes to the writer of the block's file, once that has
-    /// written the previous buffer. Except at the end of the block, `length` must be a multiple of
-    /// the 16 KiB group, so that the next write begins at a page boundary.
+    /// Passes the first `length` buffered bytes on, although more will follow. `length` must be a
+    /// multiple of the 16 KiB group, so that the next write begins at a page boundary.
     async fn spill(&mut self, length: usize) -> io::Result<()> {
+        if length < BUFFER || self.staged.len() + 1 >= MAX_STAGED_BUFFERS {
+            self.leave_memory().await?;
+        }
+        self.pass_on(length).await
+    }
+
+    /// Stops keeping the block in memory, and writes the buffers that have no file yet.
+    async fn leave_memory(&mut self) -> io::Result<()> {
+        let staged = std::mem::take(&mut self.staged);
+        self.staged_until = None;
+        let lacks_file = std::mem::replace(&mut self.staging, Staging::InFile) == Staging::InMemory;
+        match &mut self.appender {
+            Some(appender) if lacks_file => appender.begin_file(staged).await,
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Passes the first `length` buffered bytes to the appender, once that has finished with the
+    /// previous buffer.
+    async fn pass_on(&mut self, length: usize) -> io::Result<()> {
         let rest = self.buffered.split_off(length);
-        let buffer = Bytes::from_owner(FullBuffer {
-            bytes: std::mem::replace(&mut self.buffered, rest),
-            _loan: self.loan.take(),
-        });
+        let full = std::mem::replace(&mut self.buffered, rest);
+        let loan = self.loan.take().map(|loan| loan.bytes);
+        let buffer = self.shared.buffers.share(full, loan);
         self.is_fast = length == BUFFER;
+        if self.staging != Staging::InFile {
+            self.staged.push(buffer.clone());
+            self.staged_until
+                .get_or_insert_with(|| Instant::now() + MAX_STAGING);
+        }
+
         if let Some(appender) = &mut self.appender {
             return appender.append(buffer).await;
         }
-        let observer = self.observer.clone();
-        self.appender = Some(Appender::start(
-            &self.shared,
-            length as u64,
-            buffer,
-            observer,
-        ));
+        self.appender = Some(if self.staging == Staging::InMemory {
+            Appender::start_without_file(&self.shared, buffer)
+        } else {
+            Appender::start(&self.shared, length as u64, buffer)
+        });
         Ok(())
     }
 
-    /// Ends the upload. A large block's file becomes durable and its row is queued. A small
-    /// block waits for its record.
-    pub async fn finish(mut self) -> io::Result<Stored> {
+    /// Ends the upload, and hashes its last bytes.
+    async fn complete(mut self) -> io::Result<Complete> {
         if self.size > INLINE_MAX as u64 {
-            self.spill(self.buffered.len()).await?;
+            self.pass_on(self.buffered.len()).await?;
         }
-        let Self {
-            shared,
-            observer,
-            buffered,
-            size,
-            appender,
-            booking,
-            ..
-        } = self;
-        if let Some(appender) = appender {
-            return run_to_end(finish_file(shared, appender, booking)).await?;
-        }
-
-        shared.require_room(size)?;
-        // This frees the spare capacity, because the bytes stay in memory until the next
-        // checkpoint.
-        let bytes = buffered.into_vec();
-        let hash = ContentHash::of(&bytes);
-        if let Some(observer) = observer {
-            observer(&bytes);
-        }
-        let guard = BlockGuard::new(&shared, hash).with(booking);
-        let generation = shared.generation();
-        // If too many small blocks are waiting for their records, this one is queued at once.
-        if let Err(bytes) = shared.guards.await_record(hash, bytes.into()) {
-            let row = BlockRow::small(&shared, hash, bytes);
-            shared
-                .queue
-                .send(Request::Block(row, None))
-                .await
-                .map_err(io::Error::other)?;
-        }
-        Ok(Stored {
-            hash,
-            size,
+        let generation = self.shared.generation();
+        let (hash, content, hashed) = match self.appender {
+            Some(appender) => {
+                let hashed = appender.hash().await?;
+                let content = match hashed.file() {
+                    Some(file) if self.staging == Staging::InFile => Content::File(file),
+                    Some(_) | None => Content::Memory(self.staged.into()),
+                };
+                (hashed.hash, content, Some(hashed))
+            }
+            None => {
+                self.shared.require_room(self.size)?;
+                // This frees the spare capacity, because the bytes stay in memory until the next
+                // checkpoint.
+                let bytes = Bytes::from(self.buffered.into_vec());
+                let hash = ContentHash::of(&bytes);
+                (hash, Content::Memory([bytes].into()), None)
+            }
+        };
+        Ok(Complete {
+            shared: self.shared,
+            block: Block {
+                hash,
+                size: self.size,
+            },
             generation,
-            guard,
+            booking: self.booking,
+            content,
+            hashed,
         })
     }
-}
 
-/// Makes the file of a large block durable, queues its row, and guards the block.
-async fn finish_file(
-    shared: Arc<Shared>,
-    appender: Appender,
-    booking: Booking,
-) -> io::Result<Stored> {
-    // If the store is reopened from now on, the file may be swept away.
-    let generation = shared.generation();
-    let row = appender.finish().await?.with(booking);
-    let stored = Stored {
-        hash: row.hash,
-        size: row.size,
-        generation,
-        guard: BlockGuard::new(&shared, row.hash),
-    };
-    let queueing = shared.queue.send(Request::Block(row, None));
-    queueing.await.map_err(io::Error::other)?;
-    Ok(stored)
+    /// Ends the upload, and stores its block. A large block's file becomes durable and its row is
+    /// queued. A small block waits for its record.
+    pub async fn finish(self) -> io::Result<Stored> {
+        self.complete().await?.store().await
+    }
+
+    /// Ends the upload, without storing its block.
+    pub async fn stage(self) -> io::Result<Staged> {
+        Ok(Staged::new(self.complete().await?))
+    }
 }
 
 #[cfg(test)]
@@ -382,25 +418,6 @@ mod tests {
         assert_eq!(fixture.files("blocks").len(), 5);
     }
 
-    #[tokio::test]
-    async fn an_observer_sees_every_byte_once_and_in_order() {
-        let fixture = Fixture::new();
-        for size in [0, 5, INLINE_MAX + 1, 3 * BUFFER + 77] {
-            let bytes = noise(size, 1);
-            let seen = Arc::new(parking_lot::Mutex::new(Vec::new()));
-            let sink = Arc::clone(&seen);
-            let mut upload = fixture
-                .store
-                .upload()
-                .observed_by(Some(Arc::new(move |bytes| {
-                    sink.lock().extend_from_slice(bytes)
-                })));
-            upload.write(bytes.clone().into()).await.unwrap();
-            upload.finish().await.unwrap();
-            assert!(*seen.lock() == bytes, "{size}");
-        }
-    }
-
     /// Finishes an upload, and checks that the store has these bytes, with a tree only if they need
     /// one.
     async fn assert_stored(fixture: &Fixture, upload: Upload, bytes: &[u8]) {
@@ -429,8 +446,9 @@ mod tests {
             fixture
                 .store
                 .shared
-                .buffer_budget
-                .forget_permits(BUFFER_BUDGET);
+                .buffers
+                .streaming
+                .forget_permits(buffers::STREAMING_BUDGET);
             let mut upload = fixture.store.upload();
             upload.write(bytes.clone().into()).await.unwrap();
             assert!(upload.buffered.capacity() <= SMALL_BUFFER);
@@ -456,9 +474,26 @@ mod tests {
                 .unwrap();
             assert!(upload.buffered.capacity() < GROUP);
             assert_eq!(
-                fixture.store.shared.buffer_budget.available_permits(),
-                BUFFER_BUDGET
+                fixture.store.shared.buffers.streaming.available_permits(),
+                buffers::STREAMING_BUDGET
             );
+            upload.write(bytes[burst..].to_vec().into()).await.unwrap();
+            assert_stored(&fixture, upload, &bytes).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_staged_upload_that_stalls_moves_to_a_file() {
+        for burst in [900_000, 2 * BUFFER + 5, 2 * BUFFER + 900_000] {
+            let fixture = Fixture::new();
+            let bytes = noise(4 * BUFFER, 1);
+            let mut upload = fixture.store.upload_with(Staging::InMemory);
+            upload.write(bytes[..burst].to_vec().into()).await.unwrap();
+            assert!(fixture.files("tmp").is_empty());
+            let stall = tokio::time::sleep(2 * MAX_STAGING);
+            upload.wait_for(stall).await.unwrap();
+            let budget = &fixture.store.shared.buffers.staging;
+            assert_eq!(budget.available_permits(), buffers::STAGING_BUDGET);
             upload.write(bytes[burst..].to_vec().into()).await.unwrap();
             assert_stored(&fixture, upload, &bytes).await;
         }

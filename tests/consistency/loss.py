@@ -62,8 +62,7 @@ def prometheus(cluster):
 def fill(cluster):
     """Uploads the objects, and waits until Prometheus hears from every node that they are safe."""
     for number, (key, content) in enumerate(OBJECTS.items()):
-        # A node caches what it receives. So the nodes that will be destroyed take the uploads.
-        node = cluster.nodes[-2:][number % min(2, len(cluster.nodes))]
+        node = cluster.nodes[number % len(cluster.nodes)]
         expect(node.client().s3("PUT", key, content).status == 200, f"the upload of {key} failed")
     wait_until("the copies are made", lambda: all(node.has_repaired() for node in cluster.nodes))
     safe = f'gossip_cdn_files{{state="replicated"}} == {len(OBJECTS)}'

@@ -201,9 +201,11 @@ class Run:
         """One node misses a write, and learns it while the victim and a bare majority are all that runs."""
         self.latecomer.stop(signal.SIGTERM)
         key = self.write(SIZES[0], "the-missed-key")
-        absent = self.others[: len(self.cluster.nodes) // 2]
         described = self.victim.ask("GET", f"/-/buckets/{BUCKET}?prefix={key}")["objects"][0]
         versions = self.victim.ask("GET", f"/blobs/{described['id']}/versions")["versions"]
+        # The victim need not have the bytes of its own write, so the nodes without them are stopped first.
+        holders = {holder["id"] for holder in self.victim.ask("GET", f"/blobs/{described['id']}/holders")["holders"]}
+        absent = sorted(self.others, key=lambda node: node.status()["id"] in holders)[: len(self.cluster.nodes) // 2]
         for node in absent:
             node.stop()
         self.restart_victim(lambda: spoil(key, {**versions[0], "id": described["id"]}), signal.SIGTERM)

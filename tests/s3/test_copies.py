@@ -12,7 +12,7 @@ LARGE = os.urandom(11 * MIB)
 
 
 def moved(node):
-    """The bytes of blocks that a node has fetched."""
+    """The bytes of blocks that a node has fetched, or that were pushed to it."""
     return node.status()["transfers"]["block_bytes_received"]
 
 

@@ -20,11 +20,12 @@ use super::MayCompress;
 use crate::compression::{self, FRAME, SeekTable};
 use crate::local::LocalBlock;
 use crate::room::RoomWait;
-use crate::{Blocks, Error};
+use crate::{Blocks, Error, Target};
 
 /// A block that is arriving.
 pub(super) struct BlockWriter<'a> {
     blocks: &'a Blocks,
+    target: Target,
     may_compress: MayCompress<'a>,
     upload: Upload,
     encoding: Encoding,
@@ -47,10 +48,11 @@ type Encoded = (Vec<u8>, Encoding);
 
 impl<'a> BlockWriter<'a> {
     /// Begins an empty block.
-    pub(super) fn new(blocks: &'a Blocks, may_compress: MayCompress<'a>) -> Self {
-        let upload = blocks.store.upload();
+    pub(super) fn new(blocks: &'a Blocks, target: Target, may_compress: MayCompress<'a>) -> Self {
+        let upload = blocks.store.upload_with(blocks.staging_for(target));
         Self {
             blocks,
+            target,
             may_compress,
             upload,
             encoding: Encoding::Undecided,
@@ -61,7 +63,7 @@ impl<'a> BlockWriter<'a> {
 
     /// Returns a writer for the next block of the same file.
     pub(super) fn successor(&self) -> Self {
-        Self::new(self.blocks, self.may_compress)
+        Self::new(self.blocks, self.target, self.may_compress)
     }
 
     pub(super) fn plain_size(&self) -> u64 {
@@ -176,7 +178,7 @@ impl<'a> BlockWriter<'a> {
     }
 
     /// Writes the last frame and, if the block is compressed, its seek table. Returns the segment
-    /// that describes the block, and the stored block.
+    /// that describes the block, and the block itself.
     pub(super) async fn finish(mut self) -> Result<(Segment, LocalBlock), Error> {
         self.end_frame().await?;
         self.store_busy_frame().await?;
@@ -188,16 +190,14 @@ impl<'a> BlockWriter<'a> {
         }
 
         let size = self.upload.size();
-        let stored = self
-            .upload
-            .finish()
-            .await
-            .map_err(|error| self.blocks.disk_error(error, size))?;
+        let disk_error = |error| self.blocks.disk_error(error, size);
+        let staged = self.upload.stage().await.map_err(disk_error)?;
         let segment = Segment {
-            block: stored.block(),
-            plain: decompressed.unwrap_or(stored.block()),
+            block: staged.block(),
+            plain: decompressed.unwrap_or(staged.block()),
         };
-        Ok((segment, LocalBlock::uploaded(self.blocks, stored)))
+        let block = LocalBlock::uploaded(self.blocks, staged, self.target).await;
+        Ok((segment, block.map_err(disk_error)?))
     }
 }
 

@@ -127,9 +127,9 @@ pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
 /// The headers Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires
 /// are stored with the object and returned with downloads.
 ///
-/// The response waits until a second node has the bytes. If no other node would keep them, it has
-/// the header `Durable-Copies: 1`. In a strong bucket, all requests with the same Idempotency-Key
-/// and body write at most once.
+/// The response waits until two nodes have the bytes, or all their shards are stored. If no other
+/// node would keep them, it has the header `Durable-Copies: 1`. In a strong bucket, all requests
+/// with the same Idempotency-Key and body write at most once.
 ///
 /// With `?share=` and the token of a link that takes uploads, it needs no key, replaces nothing,
 /// and returns a file name.

@@ -1,9 +1,9 @@
 //! Unfinished uploads, as hidden records (proposal 0061).
 //!
 //! A write brings at most one block. A longer upload is written as **parts**: records that no
-//! client sees, and that keep its blocks on two disks while the rest arrives. Its last write takes
-//! these blocks over, and the parts are removed. A multipart upload of S3 also has a record of its
-//! own, the [`Upload`].
+//! client sees, and that keep its blocks on several disks while the rest arrives. Its last write
+//! takes these blocks over, and the parts are removed. A multipart upload of S3 also has a record
+//! of its own, the [`Upload`].
 //!
 //! 1. The parts of an **ordered** upload are written and removed through the log, by any node.
 //! 2. Those of a **plain** upload are written and removed only by the node where it began, unless

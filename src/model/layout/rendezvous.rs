@@ -101,6 +101,11 @@ impl<'candidates> Ranking<'candidates> {
         Self(ranked.into_iter().map(|(_, candidate)| candidate).collect())
     }
 
+    /// Returns how many candidates rank before `node`, or `None` if it gives no space.
+    pub fn rank_of(&self, node: NodeId) -> Option<usize> {
+        self.0.iter().position(|candidate| candidate.id == node)
+    }
+
     /// Chooses at most `copies` replicas among the candidates for which `is_able` returns true.
     pub fn replicas(&self, copies: usize, is_able: impl Fn(&Candidate) -> bool) -> Vec<NodeId> {
         let able = self

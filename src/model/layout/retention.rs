@@ -10,7 +10,7 @@
 //!    version that it has lost ([`removed_versions`]) for as long as that version has to [`wait`].
 //! 2. A store deletes a block when nothing refers to it any more ([`References::is_garbage`]). It
 //!    may evict a cached copy at any time, unless a write in progress needs it.
-//! 3. An uploaded block is kept, and one that was fetched for a reader is cache
+//! 3. An uploaded or pushed block is kept, and one that was fetched for a reader is cache
 //!    ([`arrives_as_cache`]).
 //! 4. A cached copy becomes kept in the commit that stores a new version with that block
 //!    ([`newly_kept`]), or the pin of an undecided write.
@@ -138,8 +138,8 @@ impl References {
     /// for which the replicas have confirmed their pieces. It must still equal the `current` hash
     /// in this store.
     pub fn allow_handoff(self, piece: Piece, confirmed: Names, current: Option<Names>) -> bool {
-        let is_needed_whole = piece == Piece::Whole && (self.is_pinned || self.is_in_use);
-        !is_needed_whole && !self.is_deferred && current == Some(confirmed)
+        let is_needed = self.is_pinned || (piece == Piece::Whole && self.is_in_use);
+        !is_needed && !self.is_deferred && current == Some(confirmed)
     }
 }
 

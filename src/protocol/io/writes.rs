@@ -28,6 +28,10 @@ pub struct Write {
     /// If the record of the new object's multipart upload is among them, the write also deletes
     /// that record, in the same slot or the same persist. It fails if that record is not live.
     pub sources: Vec<BlobId>,
+    /// Whether the block that the write brings is only staged: this node can send it and store it,
+    /// but has not stored it. Whoever passes the write to the core sets this. A write that gets no
+    /// pins then fails with [`WriteError::NotHere`].
+    pub is_staged: bool,
     /// For the removal of a plain part, the record that may have taken over its blocks.
     pub heir: Option<Box<Heir>>,
     /// What has caused the write; `None` for a client's ordinary request.
@@ -40,7 +44,7 @@ pub struct Write {
     pub name: Option<String>,
     /// The blob's bucket, if the request names it and the change does not.
     pub bucket: Option<String>,
-    /// On how many nodes it must be durable before the reply; at least 1, this one.
+    /// On how many nodes it must be durable before the reply; at least 1.
     pub copies: usize,
     /// How long to wait for the others.
     pub timeout: Duration,
@@ -54,6 +58,7 @@ impl Write {
             blob,
             change,
             sources: Vec::new(),
+            is_staged: false,
             heir: None,
             cause: None,
             condition: Condition::default(),
@@ -115,8 +120,8 @@ pub enum WriteError {
     /// The state of the blob or its bucket forbids the write. If the write is ordered, the log may
     /// have recorded that, so that every later attempt of the same name gets this answer too.
     Rejected(Rejection),
-    /// The bytes of the version to restore are not here yet. If the node wrote the version again
-    /// now, perhaps no node would keep them.
+    /// The bytes of the version to restore, or of a plain write, are not stored here yet. If the
+    /// node wrote the version now, perhaps no node would keep them.
     NotHere(ContentHash),
     /// The bucket, key or headers break a rule, or do not belong to the GUID.
     Object(ObjectError),

@@ -143,6 +143,15 @@ impl<S: Store> Node<S> {
             // No other node can write a new GUID, so this node can judge the condition alone.
             WritePath::Plain
         };
+        // Only the pins of an ordered write store a staged block.
+        let gets_pins = matches!(path, WritePath::Ordered { .. }) && write.sources.is_empty();
+        if write.is_staged
+            && !gets_pins
+            && let Change::Put(payload) = &write.change
+            && let Some(block) = payload.only_block()
+        {
+            return Ok(Err(WriteError::NotHere(block.hash)));
+        }
         match path {
             WritePath::Plain => self.perform_plain_write(now, call, blob, &write, out),
             // The write reuses parts that were uploaded without the log. The leader cannot tell
@@ -216,6 +225,9 @@ impl<S: Store> Node<S> {
             return Ok(Err(WriteError::Busy));
         }
         self.counters.writes += 1;
+        if let Some(payload) = &written.payload {
+            self.push_plain_block(now, blob, payload, out)?;
+        }
 
         let copies = WantedCopies {
             count: write.copies,

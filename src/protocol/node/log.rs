@@ -683,6 +683,7 @@ impl<S: Store> Node<S> {
 
             let after = AfterPersist {
                 keys: persist.records.iter().map(|change| change.key).collect(),
+                blocks: persist.newly_pinned().collect(),
                 ..AfterPersist::default()
             };
             self.pending_persists.insert(persist_id, after);

@@ -118,8 +118,12 @@ impl<S: Store> Node<S> {
             Request::Pin(request) => {
                 self.with_writes(now, out, |writes, cx| {
                     writes.on_pin_request(cx, from, call, request)
-                })?;
+                });
                 return Ok(None);
+            }
+            Request::Push(request) => {
+                self.on_push(from, &request, out)?;
+                Answer::Taken(Taken {})
             }
             Request::Garbage(request) => {
                 self.with_writes(now, out, |writes, cx| {
@@ -271,6 +275,7 @@ impl<S: Store> Node<S> {
             | Request::Grants(_)
             | Request::Probe(_)
             | Request::Callback(_)
+            | Request::Push(_)
             | Request::Pin(_)
             | Request::Submit(_)
             | Request::Barrier(_)

@@ -9,6 +9,7 @@ use crate::io::{
 };
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::LedgerError;
+use crate::model::ids::ContentHash;
 use crate::model::item::RecordKey;
 use crate::model::member::Member;
 use crate::model::record::Record;
@@ -22,6 +23,8 @@ use crate::store::Store;
 pub(super) struct AfterPersist {
     /// The records that the persist changes.
     pub(super) keys: Vec<RecordKey>,
+    /// The pushed blocks that the persist pins or keeps.
+    pub(super) blocks: Vec<ContentHash>,
     /// The plain write that has changed all those records.
     pub(super) write: Option<PendingWrite>,
     /// The incarnation number that this node may announce from then on.
@@ -224,6 +227,7 @@ impl<S: Store> Node<S> {
         self.with_placement(now, out, |placement, cx| {
             placement.on_persisted(cx, persist_id, &after.keys)
         })?;
+        self.on_pushes_durable(now, &after.blocks, out)?;
         self.owed.reconsider(after.keys.iter().copied());
 
         if let Some(incarnation) = after.incarnation {

@@ -4,6 +4,8 @@
 //! This file starts the transfers that are due and handles their results, sends and counts acks,
 //! and asks peers which of them hold a block.
 
+mod pushes;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -154,6 +156,7 @@ impl<S: Store> Node<S> {
 
         let has_founded_log = self.has_founded_log();
         self.with_placement(now, out, |placement, cx| {
+            placement.advance_pushes(cx)?;
             placement.check_capacity(cx, has_founded_log)?;
             placement.repair(cx)
         })
@@ -220,8 +223,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Passes the results of a transfer to the part that has started it: the pins of ordered
-    /// writes, the queue of shards, or the queue of wanted blocks.
+    /// Passes the results of a transfer to the part that has started it: an ordered write that
+    /// stores its own piece, the queue of shards, or the queue of wanted blocks.
     pub(super) fn on_fetched(
         &mut self,
         now: Now,
@@ -229,17 +232,9 @@ impl<S: Store> Node<S> {
         results: Vec<(ContentHash, Result<(), FetchError>)>,
         out: &mut Outbox,
     ) {
-        let fetched_count = results.iter().filter(|(_, result)| result.is_ok()).count();
-        let has_fetched_any = fetched_count > 0;
+        let has_fetched_any = results.iter().any(|(_, result)| result.is_ok());
 
-        let was_for_pins = self.writes.on_fetched(transfer, &results);
-        if was_for_pins {
-            self.counters.blocks_fetched += fetched_count as u64;
-            // The write may have been decided meanwhile, and its repair round has then not seen
-            // this copy.
-            for (hash, _) in results {
-                self.placement.reconsider(hash, now.instant);
-            }
+        if self.writes.on_stored(self.id(), transfer, has_fetched_any) {
             return;
         }
         let was_for_shard = self
@@ -310,7 +305,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Wakes the acks and the readers that wait for a block which is now stored here.
-    fn on_block_stored(&mut self, hash: ContentHash, out: &mut Outbox) {
+    pub(super) fn on_block_stored(&mut self, hash: ContentHash, out: &mut Outbox) {
         self.owed.on_block(hash);
         for call in self.transfers.drop_want(hash) {
             out.push(Output::Reply(call, Reply::Want(Ok(()))));
@@ -480,7 +475,12 @@ impl<S: Store> Node<S> {
         for missing in page {
             // Skip blocks that exceed their owner's quota, and those that are queued already.
             // Queuing one again would end the pause that it is in while its holders are away.
-            if self.transfers.wants(missing.hash) || self.exceeds_quota(missing.key, 0) {
+            if self.transfers.wants(missing.hash)
+                || self.exceeds_quota(missing.key, 0)
+                || self
+                    .placement
+                    .expects_push(self.records.store(), missing.hash)
+            {
                 continue;
             }
             let writer = self.records.writer_of(&missing)?;
@@ -692,17 +692,32 @@ impl<S: Store> Node<S> {
                         // The queue tries the last candidate first: the peer, and then the
                         // version's writer.
                         let candidates = [version.writer, from];
-                        self.transfers.want(
-                            Missing::new(block, key),
-                            &candidates,
-                            None,
-                            now.instant,
-                        );
+                        let may_be_pushed = version.content.blocks().nth(1).is_none()
+                            && matches!(via, Via::Rumor | Via::Shown | Via::Given);
+                        self.want_block(now, Missing::new(block, key), candidates, may_be_pushed);
                     }
                 }
             }
         }
         Ok(())
+    }
+
+    /// Queues the fetch of a block from `holders`, after a moment if it `may_be_pushed`.
+    fn want_block(
+        &mut self,
+        now: Now,
+        missing: Missing,
+        holders: [NodeId; 2],
+        may_be_pushed: bool,
+    ) {
+        let members = &self.membership;
+        let is_awaited = may_be_pushed
+            && self
+                .placement
+                .await_push(members, missing.clone(), holders, now.instant);
+        if !is_awaited {
+            self.transfers.want(missing, &holders, None, now.instant);
+        }
     }
 
     /// Returns whether to fetch a block of a record that has just arrived. `via` says how the
@@ -731,6 +746,6 @@ impl<S: Store> Node<S> {
         if via == Via::Snapshot && self.transfers.count() >= MAX_WANTS {
             return Ok(false);
         }
-        Ok(!self.records.holds(block.hash)?)
+        Ok(!self.records.store().is_being_pushed(block.hash) && !self.records.holds(block.hash)?)
     }
 }

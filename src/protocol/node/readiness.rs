@@ -213,6 +213,7 @@ impl<S: Store> Node<S> {
     /// reconciliation ends the startup. One with a guest does so only if no trusted member answers.
     pub(super) fn on_reconciled(&mut self, peer: NodeId) {
         self.end_backlog(peer);
+        self.writes.on_reconciled(peer);
 
         let is_trusted = self.membership.trusts(peer);
         if is_trusted {

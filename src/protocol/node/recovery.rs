@@ -6,8 +6,8 @@
 //! others adopt when they meet it.
 //!
 //! 1. A slot that no survivor has applied may have been acknowledged by a lost node. So the node
-//!    merges the accepted versions of such slots, from the batch with the greatest ballot, if a
-//!    survivor keeps their bytes for a pin or names them in a record.
+//!    merges the accepted versions of such slots, from the batch with the greatest ballot, if the
+//!    survivors can read their bytes from pinned pieces, or name them in a record.
 //! 2. No node recovers by itself, because the lost majority may only be cut off. The one exception
 //!    is a node that has no vote and knows no other node, such as a single node that was restored
 //!    from a backup. It founds an unrelated log, which no other node will follow.
@@ -25,6 +25,8 @@ use crate::log::disk::Founding;
 use crate::log::ordered::Accepted;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::layout::code::Piece;
+use crate::model::layout::holdings::Holdings;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::stamp::Stamp;
@@ -402,18 +404,21 @@ impl<S: Store> Node<S> {
         self.frozen_state()
     }
 
-    /// Returns what a recovery must know of this node: the state of its log, and the blocks that it
+    /// Returns what a recovery must know of this node: the state of its log, and the pieces that it
     /// keeps although no record may name them.
     fn frozen_state(&self) -> Result<Frozen, StoreError> {
+        // Blocks whose garbage collection is deferred are safe too. They fill the rest of the list.
+        let deferred = self.records.store().deferred(None, 2 * MAX_PINS)?;
         let mut pinned = Vec::new();
-        for hash in self.writes.pinned() {
+        for hash in self.writes.pinned().into_iter().chain(deferred) {
             if self.records.holds(hash)? {
-                pinned.push(hash);
+                pinned.push((hash, Piece::Whole));
+            }
+            for local in self.records.store().shards(hash)? {
+                pinned.push((hash, Piece::Shard(local.shard)));
             }
         }
-        // Blocks whose garbage collection is deferred are safe too. They fill the rest of the list.
-        let room = (2 * MAX_PINS).saturating_sub(pinned.len());
-        pinned.extend(self.records.store().deferred(None, room)?);
+        pinned.truncate(2 * MAX_PINS);
 
         Ok(Frozen {
             founding: self.log.founding(),
@@ -640,11 +645,12 @@ fn undecided_versions(
     survivors: &BTreeMap<NodeId, Frozen>,
     records: &Records<impl Store>,
 ) -> Result<Vec<RecordEntry>, StoreError> {
-    let pinned: BTreeSet<ContentHash> = survivors
-        .values()
-        .flat_map(|survivor| &survivor.pinned)
-        .copied()
-        .collect();
+    let mut pinned = BTreeMap::<ContentHash, Holdings>::new();
+    for (id, survivor) in survivors {
+        for &(hash, piece) in &survivor.pinned {
+            pinned.entry(hash).or_default().0.insert((*id, piece));
+        }
+    }
 
     let mut recovered: BTreeMap<BlobId, Record> = BTreeMap::new();
     for accepted in undecided_batches(survivors) {
@@ -691,11 +697,11 @@ fn undecided_batches(survivors: &BTreeMap<NodeId, Frozen>) -> Vec<&Accepted> {
     batches.into_values().collect()
 }
 
-/// Returns whether the survivors of a recovery still have all blocks of an undecided version.
-/// `pinned` holds the blocks that they keep for undecided writes.
+/// Returns whether the survivors of a recovery can still read all blocks of an undecided version.
+/// `pinned` has the pieces that they keep for undecided writes.
 fn have_bytes_survived(
     version: &Version,
-    pinned: &BTreeSet<ContentHash>,
+    pinned: &BTreeMap<ContentHash, Holdings>,
     records: &Records<impl Store>,
 ) -> Result<bool, StoreError> {
     // An archived version (an earlier version of an object) reuses blocks that the object already
@@ -704,7 +710,10 @@ fn have_bytes_survived(
         return Ok(true);
     }
     for block in version.content.blocks() {
-        if pinned.contains(&block.hash) {
+        if pinned
+            .get(&block.hash)
+            .is_some_and(|pieces| pieces.copies() > 0)
+        {
             continue;
         }
         // A write that copies an object, completes an upload or edits metadata pins nothing. It

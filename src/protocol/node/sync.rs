@@ -193,6 +193,15 @@ impl<S: Store> Node<S> {
             self.notice_backlog(peer, root);
         }
         self.check_reachability(now, peer, theirs.unreached, out);
+        // The answer has the head of the peer's log only if that differs from this node's. A
+        // reconciliation under way may have begun before the peer joined this log.
+        let founding = self.log.founding();
+        let is_same_log = theirs
+            .log
+            .is_none_or(|head| Some(head.founding) == founding);
+        if is_same_log && self.sync.reconciling_with() != Some(peer) {
+            self.writes.on_follower(peer, now.instant);
+        }
         self.compare_logs(now, peer, theirs.log, out);
 
         let Some(target) = self.membership.target(peer) else {

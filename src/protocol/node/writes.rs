@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::calls::{ClientCall, PersistId, TransferId};
+use crate::calls::{ClientCall, PersistId};
 use crate::io::{
     Barrier, Outbox, Output, Persist, RecordChange, Reply, Unavailable, Write, WriteError, Written,
 };
@@ -83,11 +83,6 @@ impl<S: Store> Node<S> {
     /// The request of a client that waits for an ordered write, for the simulator's checks.
     pub fn request_of(&self, call: ClientCall) -> Option<RequestId> {
         self.writes.request_of(call)
-    }
-
-    /// Whether a transfer brings the bytes of a peer's ordered write, for the simulator's checks.
-    pub fn is_pinning(&self, transfer: TransferId) -> bool {
-        self.writes.is_fetching(transfer)
     }
 
     /// Runs one step of [`Writes`], and performs its effects.

@@ -1,8 +1,8 @@
 //! Decides which blocks are erasure-coded, and what a repair round does about one (proposal 0063).
 //!
 //! 1. Each replica gets the shard that [`Holdings::assign`] gives it. When all have theirs, every
-//!    other piece is handed off. That covers new uploads, changes of the code, and nodes that join
-//!    or leave.
+//!    other piece is handed off. That covers uploads that began as whole copies, changes of the
+//!    code, and nodes that join or leave.
 //! 2. While the replicas are too few or one of them is down, no shard is given up and no change of
 //!    the code begins. Lost shards are still rebuilt, and a new block gets one whole copy more than
 //!    the code has parity shards.
@@ -227,7 +227,7 @@ impl Placement {
     ///
     /// This looks at the candidates instead of the membership list, because only a change of the
     /// candidates causes another repair round.
-    fn are_all_live(&self, nodes: &[NodeId]) -> bool {
+    pub(super) fn are_all_live(&self, nodes: &[NodeId]) -> bool {
         self.candidates
             .iter()
             .filter(|candidate| nodes.contains(&candidate.id))

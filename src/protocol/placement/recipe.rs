@@ -8,6 +8,8 @@
 //! 3. The sources are tried from the cheapest on: a node that has the shard, a node that has the
 //!    block, and other shards. A witness has the block afterwards, so a replica with a faulty
 //!    encoder still gets its shard.
+//! 4. Shards that were pushed during an upload have only the uploading node as their witness. They
+//!    may be copied. A lost one may be computed by any other node, which is its second witness.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,7 +17,7 @@ use crate::model::ids::{ContentHash, NodeId};
 use crate::model::layout::code::{Code, Piece, Shard};
 use crate::model::layout::holdings::Holdings;
 use crate::planted::{Bug, is_planted};
-use crate::wire::Inventory;
+use crate::wire::{Inventory, ShardHashes};
 
 /// Most witnesses that are asked, because each may have to fetch the block.
 const MAX_WITNESSES: usize = 5;
@@ -23,14 +25,15 @@ const MAX_WITNESSES: usize = 5;
 /// The state of one attempt to get a shard.
 #[derive(Debug)]
 pub struct Recipe {
+    me: NodeId,
     shard: Shard,
     holdings: Holdings,
     /// The witnesses that were not asked yet.
     witnesses: VecDeque<NodeId>,
     /// The hashes that each witness has computed, while no other witness confirms them.
     unconfirmed: BTreeMap<NodeId, Vec<ContentHash>>,
-    /// The hashes of all shards, once they are confirmed.
-    agreed: Option<Vec<ContentHash>>,
+    /// The hashes that the shard is checked against, once there are any.
+    agreed: Option<ShardHashes>,
     /// The sources that were not tried yet, the cheapest first.
     sources: VecDeque<ShardSource>,
 }
@@ -53,7 +56,7 @@ pub enum RecipeStep {
     Ask(NodeId),
     /// Get the shard from that source, and check it against its entry in these hashes. If it
     /// matches, keep it; the recipe has then succeeded.
-    Fetch(ShardSource, Vec<ContentHash>),
+    Fetch(ShardSource, ShardHashes),
 }
 
 impl Recipe {
@@ -67,11 +70,19 @@ impl Recipe {
                 .extend(inventory.pieces().map(|piece| (*node, piece)));
         }
         let nodes: Vec<NodeId> = inventories.iter().map(|(node, _)| *node).collect();
+        let stored = stored_hashes(shard.code(), inventories);
+        let mut unconfirmed = BTreeMap::new();
+        if let Some(stored) = &stored
+            && let Some(witness) = stored.only_witness
+        {
+            unconfirmed.insert(witness, stored.hashes.clone());
+        }
         Self {
+            me,
             shard,
             witnesses: choose_witnesses(me, &nodes, &holdings),
-            unconfirmed: BTreeMap::new(),
-            agreed: stored_hashes(shard.code(), inventories),
+            unconfirmed,
+            agreed: stored,
             sources: rank_sources(me, shard, &nodes, &holdings),
             holdings,
         }
@@ -82,11 +93,22 @@ impl Recipe {
     /// `None` if no step is left, so that this attempt has failed.
     pub fn next_step(&mut self) -> Option<RecipeStep> {
         if let Some(hashes) = &self.agreed
-            && let Some(source) = self.sources.pop_front()
+            && let Some(index) = self.first_source_beside(hashes.only_witness)
+            && let Some(source) = self.sources.remove(index)
         {
             return Some(RecipeStep::Fetch(source, hashes.clone()));
         }
         self.witnesses.pop_front().map(RecipeStep::Ask)
+    }
+
+    /// Returns the position of the cheapest source at which `only_witness` does not compute the
+    /// shard. That node would only confirm itself.
+    fn first_source_beside(&self, only_witness: Option<NodeId>) -> Option<usize> {
+        self.sources.iter().position(|source| match *source {
+            ShardSource::Copy(_) => true,
+            ShardSource::Whole(node) => only_witness != Some(node),
+            ShardSource::OtherShards => only_witness != Some(self.me),
+        })
     }
 
     /// Records the hashes of all shards, as a witness has computed them.
@@ -109,7 +131,7 @@ impl Recipe {
             .iter()
             .any(|(other, their_hashes)| *other != witness && *their_hashes == hashes);
         if is_confirmed || is_planted(Bug::ShardUnchecked) {
-            self.agreed = Some(hashes);
+            self.agreed = Some(ShardHashes::confirmed(hashes));
         } else {
             self.unconfirmed.insert(witness, hashes);
         }
@@ -162,13 +184,12 @@ fn rank_sources(
 }
 
 /// Returns the hashes of all shards of `code`, if some node has stored them with its own shard.
-fn stored_hashes(code: Code, inventories: &[(NodeId, Inventory)]) -> Option<Vec<ContentHash>> {
-    for (_, inventory) in inventories {
-        for (shard, hashes) in &inventory.shards {
-            if shard.code() == code && hashes.len() == code.width() {
-                return Some(hashes.clone());
-            }
-        }
-    }
-    None
+/// Prefers those that two witnesses have confirmed.
+fn stored_hashes(code: Code, inventories: &[(NodeId, Inventory)]) -> Option<ShardHashes> {
+    inventories
+        .iter()
+        .flat_map(|(_, inventory)| &inventory.shards)
+        .filter(|(shard, stored)| shard.code() == code && stored.hashes.len() == code.width())
+        .map(|(_, stored)| stored.clone())
+        .min_by_key(|stored| stored.only_witness.is_some())
 }

@@ -5,8 +5,11 @@
 //! may have to store, it asks the likely holders whether they have a copy. If placement assigns
 //! the block to this node, the node fetches it. If placement assigns it to other nodes (its
 //! replicas) and they already have it, the node starts a handoff, which turns its surplus copy
-//! into cache. The same procedure handles new uploads, failed nodes and nodes that are being
+//! into cache. The same procedure handles missed pushes, failed nodes and nodes that are being
 //! drained. `coding` has the same decision for blocks with an erasure code.
+//!
+//! A new block is normally pushed to all its replicas. So a node that has just what it should of a
+//! new block asks nobody. A node that lacks its piece, or has a surplus one, starts the round.
 //!
 //! Fetches are throttled to the configured repair rate. If no trusted peer has a copy, the
 //! block is at risk, so its fetch is not throttled.
@@ -23,10 +26,11 @@ use super::replica_count::ReplicaCount;
 use super::shard_queue::WantedShard;
 use super::{Context, PendingPersist, Placement, REPAIR_ROUND};
 use crate::io::{Counting, Persist};
+use crate::model::blocks::Block;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::{KeyHash, RecordKey};
-use crate::model::layout::code::Piece;
+use crate::model::layout::code::{Piece, Shard};
 use crate::model::layout::holdings::Holdings;
 use crate::model::layout::rendezvous::{Candidate, Ranking};
 use crate::model::layout::retention::KeepingChange;
@@ -95,7 +99,11 @@ impl Placement {
 
         let mut blocks = Vec::new();
         for hash in self.take_blocks_to_check(cx)? {
+            let is_new = self.repair_queue.take_new(hash);
             match self.referenced_block(cx, hash)? {
+                Some(block) if is_new && self.is_in_place(cx, block.block())? => {
+                    self.finish_repair(cx, hash)
+                }
                 Some(block) if self.concerns_me(cx, &block)? => blocks.push(block),
                 // The record that was picked has just dropped the block, but the store still lists
                 // references to it. Check again soon.
@@ -242,6 +250,37 @@ impl Placement {
         }
         let keeps_piece = !cx.records.pieces(block.hash)?.is_empty();
         Ok(keeps_piece || cx.records.store().awaits(block.hash)?)
+    }
+
+    /// Returns whether this node keeps exactly what it should of a block, and can rely on all
+    /// replicas to get their own pieces. With a full node, the replicas depend on who has a piece.
+    fn is_in_place(&self, cx: &Context<'_, impl Store>, block: Block) -> Result<bool, StoreError> {
+        let is_full = |node: &Candidate| node.offer.gives() && !node.offer.fits(block.size);
+        let Some(copies) = self.copies.filter(|_| !self.candidates.iter().any(is_full)) else {
+            return Ok(false);
+        };
+        let ranking = Ranking::new(block.hash, &self.candidates);
+        let code = self.code_of(cx.records, block)?;
+        let (replicas, are_enough) = match code {
+            Some(code) => ranking.shard_replicas(code, |_| true),
+            None => {
+                let replicas = ranking.replicas(copies, |_| true);
+                let are_enough = replicas.len() == copies;
+                (replicas, are_enough)
+            }
+        };
+        let is_trusted = |id: &NodeId| *id == cx.me() || cx.members.trusts(*id);
+        if !are_enough || !self.are_all_live(&replicas) || !replicas.iter().all(is_trusted) {
+            return Ok(false);
+        }
+
+        let is_replica = replicas.contains(&cx.me());
+        let has_right_pieces = match cx.records.pieces(block.hash)?[..] {
+            [] => !is_replica,
+            [piece] => is_replica && piece.shard().map(Shard::code) == code,
+            _ => false,
+        };
+        Ok(has_right_pieces && !cx.records.store().awaits(block.hash)?)
     }
 
     /// Removes a block from the repair queue, and cancels the fetches that were planned for it.
@@ -464,8 +503,8 @@ fn has_trusted_copy(cx: &Context<'_, impl Store>, holdings: &Holdings) -> bool {
     holdings.wholes().any(is_trusted) || holdings.readable_code().is_some()
 }
 
-/// Corrects an action for two things that only the store knows: whether the block is also the file
-/// of a shard, and whether the store waits for the block.
+/// Corrects an action for what only the store knows: whether a piece is being pushed, whether the
+/// block is also the file of a shard, and whether the store waits for the block.
 fn adjust_for_store(
     cx: &Context<'_, impl Store>,
     hash: ContentHash,
@@ -473,6 +512,13 @@ fn adjust_for_store(
     action: RepairAction,
 ) -> Result<RepairAction, StoreError> {
     let store = cx.records.store();
+    let needs_piece = matches!(
+        action,
+        RepairAction::KeepWhole | RepairAction::FetchShard(_)
+    );
+    if needs_piece && store.is_being_pushed(hash) {
+        return Ok(RepairAction::Wait);
+    }
     if let RepairAction::HandOff(surplus) = &action
         && surplus.pieces == [Piece::Whole]
         && store.is_shard(hash)?

@@ -34,6 +34,8 @@ pub(super) struct RepairQueue {
     due: Schedule<ContentHash>,
     /// The queued blocks that had too few copies at their last repair round.
     under_replicated: BTreeSet<ContentHash>,
+    /// The blocks that are queued only because they are new.
+    new: BTreeSet<ContentHash>,
     /// The sweep under way continues after this block.
     sweep_cursor: Option<ContentHash>,
     next_sweep: Option<Instant>,
@@ -50,6 +52,21 @@ impl RepairQueue {
         self.enqueue(hash, 0, at);
     }
 
+    /// Schedules a block that a write has just brought, like [`Self::check_soon`]. Unless there is
+    /// another reason to check it, [`Self::take_new`] says so.
+    pub(super) fn check_new(&mut self, hash: ContentHash, now: Instant) {
+        let has_other_reason = self.attempts.contains_key(&hash) && !self.new.contains(&hash);
+        self.check_soon(hash, now);
+        if !has_other_reason && self.attempts.contains_key(&hash) {
+            self.new.insert(hash);
+        }
+    }
+
+    /// Returns whether a block was queued only because it is new, and forgets that.
+    pub(super) fn take_new(&mut self, hash: ContentHash) -> bool {
+        self.new.remove(&hash)
+    }
+
     /// Schedules a block for the next repair round, and resets its backoff.
     pub(super) fn check_now(&mut self, hash: ContentHash, now: Instant) {
         self.enqueue(hash, 0, now);
@@ -57,6 +74,7 @@ impl RepairQueue {
 
     /// Queues a block. If it is queued already, its backoff stays as it is.
     pub(super) fn ensure_queued(&mut self, hash: ContentHash, now: Instant) {
+        self.new.remove(&hash);
         if !self.attempts.contains_key(&hash) {
             self.check_soon(hash, now);
         }
@@ -88,6 +106,7 @@ impl RepairQueue {
     /// Schedules a block for the time `at`. If the queue is full, schedules a sweep instead, and
     /// returns false.
     fn enqueue(&mut self, hash: ContentHash, attempts: u32, at: Instant) -> bool {
+        self.new.remove(&hash);
         let fits = self.attempts.len() < MAX_QUEUED || self.attempts.contains_key(&hash);
         if fits {
             self.attempts.insert(hash, attempts);
@@ -150,6 +169,7 @@ impl RepairQueue {
         };
         for hash in &page {
             self.due.remove(*hash);
+            self.new.remove(hash);
         }
         Ok(page)
     }

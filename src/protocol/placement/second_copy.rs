@@ -28,8 +28,9 @@ use crate::calls::ClientCall;
 use crate::io::{Outbox, Output, Reply};
 use crate::membership::Membership;
 use crate::membership::pings::MAX_WATCHED;
+use crate::model::blocks::Block;
 use crate::model::error::StoreError;
-use crate::model::ids::{ContentHash, NodeId};
+use crate::model::ids::NodeId;
 use crate::model::layout::Offer;
 use crate::model::layout::rendezvous::Candidate;
 use crate::model::time::Instant;
@@ -73,15 +74,6 @@ impl SecondCopies {
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.waits.values().map(|wait| wait.ask_at).min()
     }
-}
-
-/// A live node that could hold the second copy of an ordered write.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SecondNode {
-    pub(crate) id: NodeId,
-    pub(crate) has_room: bool,
-    pub(crate) is_replica: bool,
-    pub(crate) shares_zone: bool,
 }
 
 /// Returns the reply that ends a wait with that many durable copies. `None` means that it failed.
@@ -208,7 +200,8 @@ impl Placement {
 
         let key = cx.records.key(wait.ack.id);
         let block = cx.records.promised_block(wait.ack)?;
-        let mut peers = self.peers_to_ask(cx, eligible, block);
+        let mut peers =
+            self.peers_to_ask(cx, eligible, block.as_ref().map(Missing::block), is_retry);
         // A third whole copy would be wasted on a block that will get shards.
         if self.code.is_some()
             && now < wait.began + ONE_REPLICA_FOR
@@ -230,7 +223,7 @@ impl Placement {
 
     /// Returns a node's offer, if it is known. Nodes make no offers while all of them keep
     /// everything, and a newcomer's offer may not have arrived.
-    fn offer_of(&self, id: NodeId) -> Option<&Offer> {
+    pub(super) fn offer_of(&self, id: NodeId) -> Option<&Offer> {
         self.candidates
             .iter()
             .find(|candidate| candidate.id == id)
@@ -238,46 +231,9 @@ impl Placement {
     }
 
     /// Returns whether a node can take `size` more bytes. A node without an offer is assumed to.
-    fn has_room_at(&self, id: NodeId, size: u64) -> bool {
+    pub(super) fn has_room_at(&self, id: NodeId, size: u64) -> bool {
         self.offer_of(id)
             .is_none_or(|offer| offer.gives() && offer.fits(size))
-    }
-
-    /// Describes the live trusted nodes, which could hold the second copy of an ordered write.
-    pub(crate) fn second_nodes(
-        &self,
-        members: &Membership,
-        hash: ContentHash,
-        size: u64,
-    ) -> Vec<SecondNode> {
-        let replicas = self.other_replicas(members, hash, |candidate| {
-            members.is_live(candidate.id) && candidate.offer.fits(size)
-        });
-        let my_zone = self.zone_of(members.me().id);
-
-        let mut nodes = Vec::new();
-        for (member, _) in members.others() {
-            let id = member.id;
-            if !members.is_live(id) || !members.trusts(id) {
-                continue;
-            }
-            let is_replica = match &replicas {
-                Some(replicas) => replicas.contains(&id),
-                // Every node keeps everything.
-                None => true,
-            };
-            nodes.push(SecondNode {
-                id,
-                has_room: self.has_room_at(id, size),
-                is_replica,
-                shares_zone: my_zone.is_some() && self.zone_of(id) == my_zone,
-            });
-        }
-        nodes
-    }
-
-    fn zone_of(&self, id: NodeId) -> Option<&str> {
-        self.offer_of(id)?.zone.as_deref()
     }
 
     /// Returns the peers that could take the second copy of a block of `size` bytes. If there are
@@ -295,12 +251,14 @@ impl Placement {
     }
 
     /// Chooses which of the eligible `peers` to ask for a second copy: the replicas of the block,
-    /// or random peers if it has no particular replicas.
-    fn peers_to_ask(
+    /// or any peers if it has no particular replicas. Those are the peers that got the block's
+    /// push, and random ones if this `is_retry`.
+    pub(super) fn peers_to_ask(
         &self,
         cx: &mut Context<'_, impl Store>,
         mut peers: Vec<NodeId>,
-        block: Option<Missing>,
+        block: Option<Block>,
+        is_retry: bool,
     ) -> Vec<NodeId> {
         // Prefer the peers that have not failed a probe of this node, which is what `is_probed`
         // means.
@@ -318,7 +276,13 @@ impl Placement {
             }
         }
 
-        peers.shuffle(cx.rng);
+        match block {
+            Some(block) if !is_retry => {
+                let first = usize::from(block.hash.0[0]).checked_rem(peers.len());
+                peers.rotate_left(first.unwrap_or(0));
+            }
+            Some(_) | None => peers.shuffle(cx.rng),
+        }
         peers.truncate(PEERS_ASKED);
         peers
     }

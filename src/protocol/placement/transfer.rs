@@ -1,10 +1,10 @@
 //! The transfer scheduler: decides which block to fetch from which peer, and when.
 //!
-//! Gossip carries only records (metadata), never blocks (file contents). When a node needs a
-//! block that it lacks, it queues a pending download, called a **want**. There is one want per
-//! block, so concurrent cache misses share one download (request coalescing, or single flight). A
-//! **holder** is a peer that has the block. A **transfer** fetches from one holder. A **repair**
-//! is a download that restores or moves a copy in the background.
+//! Gossip carries only records (metadata), never blocks (file contents). When a node needs a block
+//! that no upload has pushed to it, it queues a pending download, called a **want**. There is one
+//! want per block, so concurrent cache misses share one download (request coalescing, or single
+//! flight). A **holder** is a peer that has the block. A **transfer** fetches from one holder. A
+//! **repair** is a download that restores or moves a copy in the background.
 //!
 //! 1. A block is fetched from one holder at a time. The blocks of a large file are spread over
 //!    its holders.
@@ -587,7 +587,6 @@ impl Transfers {
             cache,
             rate: rate.filter(|_| lane == Lane::Throttled),
             shard_holders: vec![],
-            enclosed: None,
         })
     }
 

@@ -15,8 +15,8 @@ use super::{
     SnapshotAnswer, SnapshotRequest, Taken,
 };
 use super::{
-    Freeze, Frozen, Garbage, LastVote, LastVoteRequest, PinAnswer, PinRequest, Submission,
-    Submitted,
+    Freeze, Frozen, Garbage, LastVote, LastVoteRequest, PinAnswer, PinRequest, PushRequest,
+    Submission, Submitted,
 };
 use crate::log::rpc::{LogAnswer, LogCall};
 use crate::model::horizon::Horizon;
@@ -169,7 +169,9 @@ calls! {
         Callback(Probe) -> Probe, "callback", CALLBACK, "probe";
         /// A call of the replicated log.
         Log(Box<LogCall>) -> Log, "history", SMALL_CALL, "messages";
-        /// Asks the receiver to fetch and keep the bytes of writes that are about to be ordered.
+        /// The blocks of plain writes, ahead of their records.
+        Push(PushRequest) -> Taken, "push", SMALL_CALL, "block";
+        /// The pieces of writes that are about to be ordered, which the receiver is to pin.
         Pin(PinRequest) -> Pin, "pin", SMALL_CALL, "block";
         /// Writes for the leader to order.
         Submit(Submission) -> Submitted, "submit", SMALL_CALL, "messages";
@@ -198,7 +200,8 @@ calls! {
         Records(RecordsAnswer);
         /// To [`Request::Members`].
         Members(MemberList);
-        /// To [`Request::Rumors`], [`Request::Show`] and [`Request::Acks`]: accepted.
+        /// To [`Request::Rumors`], [`Request::Show`], [`Request::Acks`] and [`Request::Push`]:
+        /// accepted.
         Taken(Taken);
         /// To [`Request::Holds`].
         Holds(HoldsAnswer);

@@ -17,12 +17,31 @@ pub const MAX_STRIPES: u64 = 16;
 pub struct Inventory {
     /// Whether it has a whole copy, kept or cached.
     pub is_whole: bool,
-    /// Its shards, each with the hashes of all shards of that code. A shard that was found on a
-    /// disk has none.
-    pub shards: BTreeMap<Shard, Vec<ContentHash>>,
+    /// Its shards, each with the hashes of all shards of that code.
+    pub shards: BTreeMap<Shard, ShardHashes>,
     /// Its suspect pieces, which only an [`UnverifiedRequest`] reads.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub suspects: BTreeSet<Piece>,
+}
+
+/// The hashes of all shards of one code of a block.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardHashes {
+    /// The hashes, by the index of the shard. A shard that was found on a disk has none.
+    pub hashes: Vec<ContentHash>,
+    /// The node that has computed them during the upload, if no second node has confirmed them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_witness: Option<NodeId>,
+}
+
+impl ShardHashes {
+    /// Describes hashes on which two nodes agree.
+    pub fn confirmed(hashes: Vec<ContentHash>) -> Self {
+        Self {
+            hashes,
+            only_witness: None,
+        }
+    }
 }
 
 /// Asks for the bytes that a piece has of one stripe, whether they are intact or not. Answered by

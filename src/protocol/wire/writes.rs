@@ -15,22 +15,15 @@ use crate::model::blocks::MAX_BLOCKS;
 use crate::model::condition::{Cause, Condition};
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::layout::code::Piece;
 use crate::model::object::edit::Edit;
 use crate::model::record::{content_size, list_size, record_size};
 use crate::model::stamp::Stamp;
 use crate::model::time::WallTime;
-use crate::model::version::{Content, MAX_SIZE, Malformed};
+use crate::model::version::{Content, Malformed};
 
 /// Most pins that a node holds for others.
 pub const MAX_PINS: usize = 16_384;
-/// Most pins in one call: as many small blocks as one transfer carries.
-pub const MAX_PINS_ASKED: usize = 128;
-/// Most bytes of a block that travels with its pin. The thread of the core encodes them, so they
-/// must be few.
-const MAX_ENCLOSURE: usize = 16 << 10;
-/// Most bytes of such blocks in one call. The slowest link that nodes accept carries them within
-/// the time of a call.
-const MAX_ENCLOSED: u64 = 128 << 10;
 /// Largest request for an ordered write without its lists, in bytes of JSON. A usual one has about
 /// a thousand.
 pub const MAX_REQUEST_BYTES: usize = 1 << 20;
@@ -134,80 +127,6 @@ pub struct Submitted {
     pub leader: Option<NodeId>,
 }
 
-/// Asks a node to fetch blocks from the sender, and to pin them. The answer comes when all are
-/// durable or have failed, and after a second at the latest.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PinRequest {
-    /// The log that is to decide the writes.
-    #[serde(rename = "h")]
-    pub log: Uuid,
-    /// The pins.
-    pub pins: Vec<WantedPin>,
-    /// The bytes of all pins in their order, or of none. They save the receiver the round trip of a
-    /// transfer. The core has no bytes, so whoever makes the call adds them, with
-    /// [`Self::enclose`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub enclosed: Vec<Enclosure>,
-}
-
-/// The bytes of a small block within a call, in base64. Nobody has verified them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Enclosure(#[serde(with = "super::packed")] pub Vec<u8>);
-
-impl PinRequest {
-    /// Encloses the blocks of all pins in the request, if they are small enough and `read` finds
-    /// every one of them.
-    pub fn enclose(&mut self, mut read: impl FnMut(ContentHash) -> Option<Vec<u8>>) {
-        if self.pins.iter().any(|pin| pin.size > MAX_ENCLOSURE as u64) {
-            return;
-        }
-        let total_size: u64 = self.pins.iter().map(|pin| pin.size).sum();
-        if total_size > MAX_ENCLOSED {
-            return;
-        }
-        let all_blocks: Option<Vec<Enclosure>> = self
-            .pins
-            .iter()
-            .map(|pin| read(pin.hash).map(Enclosure))
-            .collect();
-        self.enclosed = all_blocks.unwrap_or_default();
-    }
-}
-
-/// One pin of a [`PinRequest`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WantedPin {
-    /// The request that will name the block.
-    pub request: RequestId,
-    /// The period of that request.
-    pub period: u64,
-    /// The block.
-    pub hash: ContentHash,
-    /// Its length in bytes.
-    pub size: u64,
-}
-
-/// The answer to a [`PinRequest`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PinAnswer {
-    /// One for each pin, in the same order.
-    pub states: Vec<PinState>,
-}
-
-/// The state of a requested pin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PinState {
-    /// The pin and the bytes are durable.
-    Held,
-    /// They are on their way. Ask again.
-    Pending,
-    /// The receiver has no room for the bytes.
-    NoRoom,
-    /// The transfer failed, or the receiver cannot take this pin now.
-    Failed,
-}
-
 /// A read barrier's request for the last slot that the receiver has voted on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastVoteRequest {
@@ -259,8 +178,8 @@ pub struct Frozen {
     pub decided: u64,
     /// What it has accepted for later slots.
     pub accepted: BTreeMap<u64, Accepted>,
-    /// The blocks that it holds for a pin, or because their garbage collection is deferred.
-    pub pinned: Vec<ContentHash>,
+    /// The pieces that it holds for a pin, or because their garbage collection is deferred.
+    pub pinned: Vec<(ContentHash, Piece)>,
     /// Whether it wants a vote.
     pub votes: bool,
     /// Its greatest floor; zero if it has none.
@@ -290,22 +209,6 @@ impl Rules for Submission {
     }
 }
 
-impl Rules for PinRequest {
-    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
-        at_most(self.pins.len(), MAX_PINS_ASKED)?;
-        at_most(self.enclosed.len(), self.pins.len())?;
-        for Enclosure(bytes) in &self.enclosed {
-            at_most(bytes.len(), MAX_ENCLOSURE)?;
-        }
-        horizon.counts(self.pins.iter().map(|pin| pin.period))?;
-        if self.pins.iter().any(|pin| pin.size > MAX_SIZE) {
-            Err(Malformed::TooLarge.into())
-        } else {
-            Ok(())
-        }
-    }
-}
-
 impl Rules for LastVote {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         Ok(horizon.counts(self.slot)?)
@@ -329,50 +232,5 @@ impl Rules for Box<Frozen> {
 }
 
 impl Rules for Submitted {}
-impl Rules for PinAnswer {}
 impl Rules for LastVoteRequest {}
 impl Rules for Freeze {}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// How many blocks of these sizes travel with their pins, if the sender has lost those of
-    /// `lost` bytes.
-    fn enclosed(sizes: &[u64], lost: Option<u64>) -> usize {
-        let hash = |size: u64| ContentHash::of(&size.to_le_bytes());
-        let request = RequestId {
-            blob: BlobId(Uuid::nil()),
-            name: Uuid::nil(),
-        };
-        let pins = sizes
-            .iter()
-            .map(|&size| WantedPin {
-                request,
-                period: 0,
-                hash: hash(size),
-                size,
-            })
-            .collect();
-        let mut call = PinRequest {
-            log: Uuid::nil(),
-            pins,
-            enclosed: Vec::new(),
-        };
-        call.enclose(|asked| (Some(asked) != lost.map(hash)).then(|| asked.0.to_vec()));
-        assert_eq!(
-            serde_json::from_slice::<PinRequest>(&serde_json::to_vec(&call).unwrap()).unwrap(),
-            call
-        );
-        call.enclosed.len()
-    }
-
-    #[test]
-    fn a_call_encloses_all_its_blocks_or_none() {
-        assert_eq!(enclosed(&[0, 1, 16 << 10], None), 3);
-        assert_eq!(enclosed(&[0, 1, 16 << 10], Some(1)), 0);
-        assert_eq!(enclosed(&[1, (16 << 10) + 1], None), 0);
-        assert_eq!(enclosed(&[4096; 32], None), 32);
-        assert_eq!(enclosed(&[4096; 33], None), 0);
-    }
-}

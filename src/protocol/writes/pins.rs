@@ -1,13 +1,16 @@
-//! Pins keep the bytes of an ordered write on two disks, the requester's and a second node's, from
-//! before the write is requested until the log has decided it.
+//! Pins keep the pieces of an ordered write on several disks, from before the write is requested
+//! until the log has decided it.
 //!
 //! 1. A pin ends by the log, never by a timer, because a batch that one voter accepted can be
 //!    decided hours later. It ends when this node applies an outcome of its request, or reaches the
 //!    period in which the request has expired.
 //! 2. While this node is incomplete, it may have missed that outcome. So its pins expire only after
-//!    it has caught up. That also holds for the pins of a log that it has left.
-//! 3. A node with an old pin asks for empty slots, which move the period on.
-//! 4. A node takes no pin that is more than one period ahead, since it could not tell when that
+//!    it has caught up.
+//! 3. The log that this node has left may have decided the write at nodes that were cut off, and
+//!    those need not have its bytes. So the pins of such a log stay until every trusted member has
+//!    left it too and has given this node its records, or is forgotten.
+//! 4. A node with an old pin asks for empty slots, which move the period on.
+//! 5. A node takes no pin that is more than one period ahead, since it could not tell when that
 //!    ends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,31 +20,31 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::queue::Queue;
-use super::{Context, Effect, may_write};
-use crate::calls::{PeerCall, PersistId, Target, TransferId};
-use crate::io::{Fetch, FetchError, Outbox, Output};
+use super::{Context, Effect, PinCall, may_write};
+use crate::calls::{PeerCall, PersistId};
+use crate::io::{Outbox, Output};
 use crate::log::outcome::{Outcomes, Pin, PinChange, RequestId};
+use crate::membership::Membership;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
+use crate::model::layout::code::Piece;
+use crate::model::layout::retention::LocalCopy;
+use crate::model::member::MemberState;
 use crate::model::time::Instant;
-use crate::placement::transfer::{MAX_BATCH_BYTES, SMALL};
+use crate::placement::Placement;
 use crate::planted::{Bug, is_planted};
-use crate::store::{Missing, Store};
+use crate::store::Store;
 use crate::sync::reconciliation::BUSY;
-use crate::wire::{Answer, Enclosure, MAX_PINS, PinAnswer, PinRequest, PinState, WantedPin};
+use crate::sync::records::Records;
+use crate::wire::{
+    Answer, MAX_PINS, PinAnswer, PinRequest, PinState, PushedPiece, SMALL_CALL, WantedPin,
+};
 
-const _: () = assert!(
-    crate::wire::MAX_PINS_ASKED <= crate::placement::transfer::MAX_BATCH,
-    "the small pins of a call share a transfer"
-);
-
-/// How long a peer's call waits for the bytes before it is told to ask again.
-pub(super) const LONGEST_CALL: Duration = Duration::from_secs(1);
 /// How often the pins are checked against the period.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Most transfers for pins, and most calls that wait for them.
-const MAX_UNDER_WAY: usize = 128;
-/// A guest gets [`MAX_UNDER_WAY`] and [`MAX_PINS`] divided by this.
+/// Most calls of peers that wait for the disk.
+const MAX_WAITING: usize = 256;
+/// A guest gets [`MAX_WAITING`] and [`MAX_PINS`] divided by this.
 const GUEST_DIVISOR: usize = 8;
 
 /// Identifies a pin. The pins of one request sort next to each other.
@@ -52,10 +55,10 @@ struct PinKey {
 }
 
 impl PinKey {
-    fn of(pin: &Pin) -> Self {
+    fn of(wanted: &WantedPin) -> Self {
         Self {
-            request: pin.request,
-            hash: pin.hash,
+            request: wanted.request,
+            hash: wanted.piece.hash,
         }
     }
 
@@ -79,62 +82,24 @@ struct Held {
     account: NodeId,
     /// The size of the block, as that account has stated it.
     size: u64,
-    /// The number of the flush that writes the pin.
-    flush: u64,
 }
 
-/// A peer's call that waits for its pins.
+/// A call that is answered when its pins are durable.
 #[derive(Debug)]
-struct PinCall {
-    call: PeerCall,
-    account: NodeId,
-    pins: Vec<(PinKey, PinState)>,
-    /// When the call is answered even if pins are still pending.
-    until: Instant,
+struct WaitingCall {
+    asker: Asker,
+    /// The number of the flush that writes its pins.
+    flush: u64,
+    /// Each piece, with the state that refuses its pin, if any.
+    pieces: Vec<(PushedPiece, Option<PinState>)>,
 }
 
-impl PinCall {
-    /// Returns whether the call can be answered: none of its pins is pending, or its time is up.
-    fn is_ready(&self, now: Instant) -> bool {
-        let is_any_pending = self
-            .pins
-            .iter()
-            .any(|(_, state)| *state == PinState::Pending);
-        !is_any_pending || self.until <= now
-    }
-}
-
-/// A peer that asks for pins. Trusted peers share the whole limits; a guest has smaller ones.
-#[derive(Clone, Copy)]
-struct Caller {
-    id: NodeId,
-    account: NodeId,
-    is_trusted: bool,
-}
-
-impl Caller {
-    /// Returns how much of a limit the caller may use.
-    fn share_of(self, limit: usize) -> usize {
-        if self.is_trusted {
-            limit
-        } else {
-            limit / GUEST_DIVISOR
-        }
-    }
-
-    /// Returns how many more calls or transfers the caller may have, given the accounts of those
-    /// that are under way.
-    fn room_beside(self, accounts: impl Iterator<Item = NodeId>) -> usize {
-        let counted = accounts.filter(|account| self.is_trusted || *account == self.account);
-        self.share_of(MAX_UNDER_WAY).saturating_sub(counted.count())
-    }
-}
-
-/// The pins that count against a caller's limits.
-#[derive(Default)]
-struct Usage {
-    pins: usize,
-    bytes: u64,
+/// Who has asked for pins.
+#[derive(Debug)]
+enum Asker {
+    /// A peer, with its account.
+    Peer(PeerCall, NodeId),
+    Own(PinCall),
 }
 
 /// This node's pins: at most [`MAX_PINS`] for others, and as many of its own.
@@ -149,18 +114,25 @@ pub(super) struct Pins {
     last_durable_flush: u64,
     /// The persists of the flushes that are not durable yet, the oldest first.
     flushes_under_way: VecDeque<PersistId>,
-    /// The oldest first.
-    calls: Vec<PinCall>,
-    /// The transfers under way, each with the account that it runs for.
-    transfers: BTreeMap<TransferId, NodeId>,
-    /// The blocks of those transfers.
-    fetching: BTreeSet<ContentHash>,
-    /// Whether a call may be ready for its answer.
-    has_news: bool,
+    calls: Vec<WaitingCall>,
+    /// The members that were seen in this node's present log, each with whether this node has got
+    /// its records since.
+    followers: BTreeMap<NodeId, bool>,
+    /// An answer before this time may compare its sender with the log that this node has left.
+    trust_answers_at: Instant,
     /// When to look for expired pins next.
     check_at: Instant,
     /// When an old pin may cause the next request for an empty slot.
     ask_at: Instant,
+}
+
+/// Returns how much of a limit a peer may use. Trusted peers share the whole limit.
+fn share_of(limit: usize, is_trusted: bool) -> usize {
+    if is_trusted {
+        limit
+    } else {
+        limit / GUEST_DIVISOR
+    }
 }
 
 impl Pins {
@@ -168,15 +140,18 @@ impl Pins {
     pub(super) fn new(stored_pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
         let mut pins = Self::default();
         for pin in stored_pins {
+            let key = PinKey {
+                request: pin.request,
+                hash: pin.hash,
+            };
             let held = Held {
                 log: pin.log,
                 period: pin.period,
                 since: now,
                 account: me,
                 size: 0,
-                flush: 0,
             };
-            pins.held.insert(PinKey::of(&pin), held);
+            pins.held.insert(key, held);
         }
         pins
     }
@@ -185,60 +160,70 @@ impl Pins {
         self.held.len()
     }
 
-    /// Returns the pinned blocks, including those that have not arrived yet.
+    /// Returns the pinned blocks, including those of which no piece is here.
     pub(super) fn hashes(&self) -> BTreeSet<ContentHash> {
         self.held.keys().map(|key| key.hash).collect()
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let oldest_call_timeout = self.calls.first().map(|call| call.until);
-        let next_check = (!self.held.is_empty()).then_some(self.check_at);
-        let deadlines = [oldest_call_timeout, next_check];
-        deadlines.into_iter().flatten().min()
+        (!self.held.is_empty()).then_some(self.check_at)
     }
 
-    /// Adds or renews a pin of a block of `size` bytes for `account`. Returns the number of the
-    /// flush that makes the pin durable.
-    fn add(&mut self, pin: Pin, account: NodeId, size: u64, now: Instant) -> u64 {
-        let key = PinKey::of(&pin);
-        if let Some(held) = self.held.get_mut(&key)
-            && held.log == pin.log
-            && held.period >= pin.period
-        {
-            held.size = held.size.max(size);
-            return held.flush;
-        }
-
-        let flush = self.last_flush + 1;
-        let held = Held {
-            log: pin.log,
-            period: pin.period,
-            since: now,
-            account,
-            size,
-            flush,
-        };
-        self.held.insert(key, held);
-        self.changes.push(PinChange::Add(pin));
-        flush
-    }
-
-    /// Adds a pin for an upload at this node. Returns the number of the flush that makes it
-    /// durable.
+    /// Adds or renews a pin for `account`, with the next flush.
     ///
-    /// The upload's bytes are durable only with the next flush. So the pin is written again even if
-    /// an earlier attempt of the request has left one.
-    pub(super) fn add_own(&mut self, mut pin: Pin, me: NodeId, size: u64, now: Instant) -> u64 {
-        if let Some(earlier) = self.held.remove(&PinKey::of(&pin))
-            && earlier.log == pin.log
-        {
-            pin.period = pin.period.max(earlier.period);
+    /// The bytes that came with the request may become durable only with that flush. So the pin is
+    /// written again even if an earlier attempt of the request has left one.
+    fn add(&mut self, cx: &Context<'_, impl Store>, log: Uuid, wanted: WantedPin, account: NodeId) {
+        let key = PinKey::of(&wanted);
+        let tail = cx.log.tail();
+        // A long push may outlast its request. Its bytes stay until the requester has asked again.
+        let has_expired = wanted.period + 2 <= tail.period();
+        let mut held = Held {
+            log,
+            period: if has_expired {
+                tail.period()
+            } else {
+                wanted.period
+            },
+            since: cx.now.instant,
+            account,
+            size: wanted.piece.size,
+        };
+        match self.held.remove(&key) {
+            Some(earlier) if earlier.log == log => {
+                held.period = held.period.max(earlier.period);
+                held.size = held.size.max(earlier.size);
+            }
+            Some(earlier) => self.set_aside(key, earlier),
+            None => {}
         }
-        self.add(pin, me, size, now)
+        self.changes.push(PinChange::Add(Pin {
+            hash: key.hash,
+            request: key.request,
+            log,
+            period: held.period,
+        }));
+
+        // The write need not have waited for this node, so it may be decided already.
+        let outcome = tail.outcome_of(key.request);
+        if outcome.is_some_and(|outcome| held.period <= outcome.period) {
+            self.changes.push(PinChange::Remove(key.hash, key.request));
+        } else {
+            self.held.insert(key, held);
+        }
     }
 
-    pub(super) fn is_durable(&self, flush: u64) -> bool {
-        flush <= self.last_durable_flush
+    /// Gives a pin of an earlier log another key, because its request is repeated in the present
+    /// log. That log may reject the request, although the earlier one has accepted it.
+    fn set_aside(&mut self, mut key: PinKey, held: Held) {
+        key.request.name = Uuid::from_u128(key.request.name.as_u128() ^ held.log.as_u128());
+        self.changes.push(PinChange::Add(Pin {
+            hash: key.hash,
+            request: key.request,
+            log: held.log,
+            period: held.period,
+        }));
+        self.held.insert(key, held);
     }
 
     pub(super) fn has_changes(&self) -> bool {
@@ -260,7 +245,6 @@ impl Pins {
         let is_durable = |flush: &mut PersistId| *flush <= persist;
         while self.flushes_under_way.pop_front_if(is_durable).is_some() {
             self.last_durable_flush += 1;
-            self.has_news = true;
         }
     }
 
@@ -278,279 +262,225 @@ impl Pins {
         }
     }
 
-    /// Handles a peer's request to fetch and pin blocks. [`Self::advance`] answers it later, unless
-    /// it is refused at once.
+    /// Pins pieces for this node's own writes. [`Self::answer_calls`] returns the answer later.
+    pub(super) fn on_own_call(&mut self, cx: &Context<'_, impl Store>, log: Uuid, call: PinCall) {
+        let mut pieces = Vec::new();
+        for (_, wanted) in &call.pins {
+            self.add(cx, log, *wanted, cx.me());
+            pieces.push((wanted.piece, None));
+        }
+        self.wait_for_flush(Asker::Own(call), pieces);
+    }
+
+    /// Handles a peer's request for pins. [`Self::answer_calls`] answers it later, unless it is
+    /// refused at once.
     pub(super) fn on_request(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         from: NodeId,
         call: PeerCall,
         request: PinRequest,
-    ) -> Result<(), StoreError> {
-        let caller = Caller {
-            id: from,
-            account: cx.members.account(from),
-            is_trusted: cx.members.trusts(from),
-        };
-        // The number of waiting calls is limited, and a guest gets only a share of them.
-        let has_room = caller.room_beside(self.calls.iter().map(|call| call.account)) > 0;
-        let is_same_log = cx.log_id() == Some(request.log);
-        let target = match cx.members.target(from) {
-            Some(target) if has_room && is_same_log => target,
-            Some(_) | None => {
-                cx.output(Output::Answer(call, Err(BUSY)));
-                return Ok(());
-            }
-        };
-
-        let mut usage = self.usage_of(caller);
-        let mut pins = Vec::new();
-        let mut to_fetch = Vec::<Missing>::new();
-        for &wanted in &request.pins {
-            let WantedPin { hash, size, .. } = wanted;
-            let state = self.try_add(cx, caller, request.log, wanted, &mut usage);
-            if state == PinState::Pending
-                && !self.fetching.contains(&hash)
-                && !cx.records.holds(hash)?
-                && to_fetch.iter().all(|other| other.hash != hash)
-            {
-                let key = cx.records.key(wanted.request.blob);
-                to_fetch.push(Missing { hash, size, key });
-            }
-            pins.push((
-                PinKey {
-                    request: wanted.request,
-                    hash,
-                },
-                state,
-            ));
-        }
-
-        let hashes = request.pins.iter().map(|pin| pin.hash);
-        let enclosed = hashes.zip(request.enclosed).collect();
-        self.fetch(cx, caller, &target, to_fetch, enclosed);
-        self.calls.push(PinCall {
-            call,
-            account: caller.account,
-            pins,
-            until: cx.now.instant + LONGEST_CALL,
+    ) {
+        let account = cx.members.account(from);
+        let is_trusted = cx.members.trusts(from);
+        let waiting = self.calls.iter().filter(|waiting| {
+            matches!(waiting.asker, Asker::Peer(_, other) if is_trusted || other == account)
         });
-        self.has_news = true;
-        Ok(())
+        if waiting.count() >= share_of(MAX_WAITING, is_trusted) || cx.log_id() != Some(request.log)
+        {
+            cx.output(Output::Answer(call, Err(BUSY)));
+            return;
+        }
+
+        let refusals = self.refusals(cx.members, cx.records, cx.placement, from, &request.pins);
+        let mut pieces = Vec::new();
+        for (wanted, mut refusal) in request.pins.into_iter().zip(refusals) {
+            if wanted.period > cx.log.tail().period() + 1 {
+                refusal = Some(PinState::Failed);
+            }
+            if refusal.is_none() {
+                self.add(cx, request.log, wanted, account);
+            }
+            pieces.push((wanted.piece, refusal));
+        }
+        self.wait_for_flush(Asker::Peer(call, account), pieces);
     }
 
-    /// Returns what counts against a caller's limits: for a trusted peer the number of all pins,
-    /// and for a guest its own pins and their bytes.
-    fn usage_of(&self, caller: Caller) -> Usage {
-        if caller.is_trusted {
-            return Usage {
-                pins: self.held.len(),
-                bytes: 0,
-            };
-        }
-        let mut usage = Usage::default();
-        for held in self.held.values() {
-            if held.account == caller.account {
-                usage.pins += 1;
-                usage.bytes = usage.bytes.saturating_add(held.size);
+    /// Lets a call wait for the flush that has its pins, if it has got any.
+    fn wait_for_flush(&mut self, asker: Asker, pieces: Vec<(PushedPiece, Option<PinState>)>) {
+        let has_pins = pieces.iter().any(|(_, refusal)| refusal.is_none());
+        let flush = if has_pins { self.last_flush + 1 } else { 0 };
+        self.calls.push(WaitingCall {
+            asker,
+            flush,
+            pieces,
+        });
+    }
+
+    /// Checks the `pins` of one call against the rights and the limits of the peer `from`. Returns
+    /// for each the state that refuses it, or `None` if the peer may have it.
+    pub(super) fn refusals(
+        &self,
+        members: &Membership,
+        records: &Records<impl Store>,
+        placement: &Placement,
+        from: NodeId,
+        pins: &[WantedPin],
+    ) -> Vec<Option<PinState>> {
+        let is_trusted = members.trusts(from);
+        let usage = if is_trusted {
+            Ok((self.held.len(), 0))
+        } else {
+            self.usage_of(members.account(from), |hash| records.store().copy(hash))
+        };
+        let Ok((mut count, mut bytes)) = usage else {
+            return vec![Some(PinState::Failed); pins.len()];
+        };
+
+        let mut refusals = Vec::new();
+        for wanted in pins {
+            let blob = wanted.request.blob;
+            let size = wanted.piece.size;
+            // A pin with a greater size counts again, because the bytes would have that size.
+            let held = self.held.get(&PinKey::of(wanted));
+            let is_new = held.is_none_or(|held| held.size < size);
+            let bytes_after = bytes.saturating_add(if is_new { size } else { 0 });
+
+            let is_over_limit = is_new && count >= share_of(MAX_PINS, is_trusted);
+            let is_allowed = is_trusted
+                || members
+                    .member(from)
+                    .is_some_and(|peer| may_write(peer, blob));
+            let has_room = records.has_room_on_disk(0)
+                && !placement.is_over_quota(
+                    members,
+                    records.store(),
+                    records.key(blob),
+                    bytes_after,
+                );
+            if is_over_limit || !is_allowed {
+                refusals.push(Some(PinState::Failed));
+            } else if has_room {
+                count += usize::from(is_new);
+                bytes = bytes_after;
+                refusals.push(None);
+            } else {
+                refusals.push(Some(PinState::NoRoom));
             }
         }
-        usage
+        refusals
     }
 
-    /// Adds a pin for a peer and counts it in `usage`, if the peer may have it. Returns
-    /// [`PinState::Pending`] if the pin was added, and otherwise the state that refuses it.
-    fn try_add(
-        &mut self,
-        cx: &Context<'_, impl Store>,
-        caller: Caller,
-        log: Uuid,
-        wanted: WantedPin,
-        usage: &mut Usage,
-    ) -> PinState {
-        let WantedPin {
-            request,
-            period,
-            hash,
-            size,
-        } = wanted;
-        let pin = Pin {
-            hash,
-            request,
-            log,
-            period,
-        };
-
-        // A pin with a greater size counts again, because the transfer would have that size.
-        let is_new = self
-            .held
-            .get(&PinKey::of(&pin))
-            .is_none_or(|held| held.size < size);
-        let is_over_limit = is_new && usage.pins >= caller.share_of(MAX_PINS);
-        // The request's period may differ from this node's by at most one.
-        let is_timely = period.abs_diff(cx.log.tail().period()) <= 1;
-        let is_allowed = caller.is_trusted
-            || cx
-                .members
-                .member(caller.id)
-                .is_some_and(|member| may_write(member, request.blob));
-        if is_over_limit || !is_timely || !is_allowed {
-            return PinState::Failed;
+    /// Returns the number of a guest's pins, and the bytes that they keep. `copy_of` looks up a
+    /// stored block, whose size counts if the guest has stated a smaller one.
+    fn usage_of(
+        &self,
+        account: NodeId,
+        copy_of: impl Fn(ContentHash) -> Result<Option<LocalCopy>, StoreError>,
+    ) -> Result<(usize, u64), StoreError> {
+        let mut count = 0;
+        let mut bytes: u64 = 0;
+        for (key, held) in &self.held {
+            if held.account == account {
+                let stored_size = copy_of(key.hash)?.map_or(0, |copy| copy.size);
+                count += 1;
+                bytes = bytes.saturating_add(held.size.max(stored_size));
+            }
         }
-
-        let bytes = if is_new {
-            usage.bytes.saturating_add(size)
-        } else {
-            usage.bytes
-        };
-        let key = cx.records.key(request.blob);
-        let store = cx.records.store();
-        if !cx.records.has_room_on_disk(0)
-            || cx.placement.is_over_quota(cx.members, store, key, bytes)
-        {
-            return PinState::NoRoom;
-        }
-
-        if is_new {
-            usage.pins += 1;
-            usage.bytes = bytes;
-        }
-        self.add(pin, caller.account, size, cx.now.instant);
-        PinState::Pending
+        Ok((count, bytes))
     }
 
-    /// Begins to fetch `blocks` from a caller, with as many transfers as its limit allows.
-    /// `enclosed` has the bytes of the blocks that came within its call.
-    fn fetch(
+    /// Answers the peers whose pins are durable. Returns the answers to this node's own calls.
+    pub(super) fn answer_calls(
         &mut self,
         cx: &mut Context<'_, impl Store>,
-        caller: Caller,
-        from: &Target,
-        blocks: Vec<Missing>,
-        mut enclosed: BTreeMap<ContentHash, Enclosure>,
-    ) {
-        let max_transfers = caller.room_beside(self.transfers.values().copied());
-        for batch in into_batches(blocks).into_iter().take(max_transfers) {
-            let transfer = cx.transfers.next_id();
-            self.transfers.insert(transfer, caller.account);
-            self.fetching.extend(batch.iter().map(|block| block.hash));
-            cx.counters.fetches += 1;
+    ) -> Result<Vec<(PinCall, Vec<PinState>)>, StoreError> {
+        let is_early = |call: &WaitingCall| {
+            is_planted(Bug::PinNotDurable) && matches!(call.asker, Asker::Peer(..))
+        };
+        let durable_flush = self.last_durable_flush;
+        let is_ready = |call: &WaitingCall| call.flush <= durable_flush || is_early(call);
 
-            // This is `None` unless all blocks of the batch were enclosed.
-            let enclosures: Option<Vec<Enclosure>> = batch
-                .iter()
-                .map(|block| enclosed.remove(&block.hash))
-                .collect();
-            cx.output(Output::Fetch(Fetch {
-                transfer,
-                from: from.clone(),
-                wants: batch,
-                cache: vec![],
-                rate: None,
-                shard_holders: vec![],
-                enclosed: enclosures,
-            }));
-        }
-    }
-
-    pub(super) fn is_running(&self, transfer: TransferId) -> bool {
-        self.transfers.contains_key(&transfer)
-    }
-
-    /// Handles the end of a transfer. Returns false if the transfer was not one for pins.
-    pub(super) fn on_fetched(
-        &mut self,
-        transfer: TransferId,
-        results: &[(ContentHash, Result<(), FetchError>)],
-    ) -> bool {
-        if self.transfers.remove(&transfer).is_none() {
-            return false;
-        }
-        for (hash, result) in results {
-            self.fetching.remove(hash);
-            if *result == Err(FetchError::Local) {
-                self.report_no_room(*hash);
+        let mut own_answers = Vec::new();
+        // A call is removed only when its answer is known, so that a failing store can refuse it.
+        while let Some(index) = self.calls.iter().position(is_ready) {
+            let mut states = Vec::new();
+            for &(piece, refusal) in &self.calls[index].pieces {
+                states.push(match refusal {
+                    Some(refusal) => refusal,
+                    None if is_early(&self.calls[index]) => PinState::Held(piece.piece),
+                    None => state_of(cx.records, piece)?,
+                });
             }
-        }
-        self.has_news = true;
-        true
-    }
-
-    /// Makes the waiting calls report that this node could not store a block.
-    fn report_no_room(&mut self, hash: ContentHash) {
-        for call in &mut self.calls {
-            for (key, state) in &mut call.pins {
-                if key.hash == hash {
-                    *state = PinState::NoRoom;
+            match self.calls.remove(index).asker {
+                Asker::Own(call) => own_answers.push((call, states)),
+                Asker::Peer(call, _) => {
+                    let answer = Answer::Pin(PinAnswer { states });
+                    cx.effects.push(Effect::Answer(call, answer));
                 }
             }
         }
+        Ok(own_answers)
     }
 
-    /// Answers the calls that are ready, and periodically ends the pins that have expired.
-    pub(super) fn advance(
-        &mut self,
-        cx: &mut Context<'_, impl Store>,
-        queue: &mut Queue,
-    ) -> Result<(), StoreError> {
+    /// Notes that a member was seen in this node's present log, so that an earlier log brings it no
+    /// more versions.
+    pub(super) fn on_follower(&mut self, member: NodeId, now: Instant) {
+        if self.trust_answers_at <= now {
+            self.followers.entry(member).or_insert(false);
+        }
+    }
+
+    /// Notes that this node has every record that a member had a moment ago.
+    pub(super) fn on_reconciled(&mut self, member: NodeId) {
+        if let Some(is_compared) = self.followers.get_mut(&member) {
+            *is_compared = true;
+        }
+    }
+
+    /// Starts again after this node has joined another log. Its own calls get no answers.
+    pub(super) fn on_joined(&mut self, now: Instant) {
+        self.trust_answers_at = now + 2 * SMALL_CALL;
+        self.followers.clear();
+        self.calls
+            .retain(|call| matches!(call.asker, Asker::Peer(..)));
+    }
+
+    /// Returns whether this node has all versions that earlier logs have decided at any trusted
+    /// member that may still return.
+    fn knows_earlier_logs(&self, members: &Membership) -> bool {
+        let mut others = members.others().map(|(member, _)| member);
+        is_planted(Bug::OldPinsDropped)
+            || others.all(|member| {
+                member.state == MemberState::Forgotten
+                    || !members.trusts(member.id)
+                    || self.followers.get(&member.id) == Some(&true)
+            })
+    }
+
+    /// Periodically ends the pins whose requests have expired. If other pins are old, asks for a
+    /// slot, because only slots move the period on.
+    pub(super) fn expire(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let now = cx.now.instant;
-        if std::mem::take(&mut self.has_news) {
-            self.update_pending_pins(cx)?;
+        if self.held.is_empty() || now < self.check_at {
+            return;
         }
-        for ready in self.calls.extract_if(.., |call| call.is_ready(now)) {
-            let states = ready.pins.into_iter().map(|(_, state)| state).collect();
-            let answer = Answer::Pin(PinAnswer { states });
-            cx.effects.push(Effect::Answer(ready.call, answer));
-        }
-        if !self.held.is_empty() && self.check_at <= now {
-            self.check_at = now + CHECK_INTERVAL;
-            self.expire(cx, queue);
-        }
-        Ok(())
-    }
-
-    /// Updates the states of the pending pins in the waiting calls. A pin stays pending until it is
-    /// durable and its transfer has ended.
-    fn update_pending_pins(&mut self, cx: &Context<'_, impl Store>) -> Result<(), StoreError> {
-        for (key, state) in self.calls.iter_mut().flat_map(|call| &mut call.pins) {
-            if *state != PinState::Pending {
-                continue;
-            }
-            *state = match self.held.get(key) {
-                None => PinState::Failed,
-                Some(_) if is_planted(Bug::PinNotDurable) => PinState::Held,
-                Some(held) if held.flush > self.last_durable_flush => PinState::Pending,
-                Some(_) if self.fetching.contains(&key.hash) => PinState::Pending,
-                Some(_) if cx.records.holds(key.hash)? => PinState::Held,
-                Some(_) => PinState::Failed,
-            };
-        }
-        Ok(())
-    }
-
-    /// Ends the pins whose requests have expired. If other pins are old, asks for a slot, because
-    /// only slots move the period on.
-    fn expire(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let Some(log) = cx.log_id() else {
+        self.check_at = now + CHECK_INTERVAL;
+        // An incomplete node may have missed the outcome of a request.
+        let Some(log) = cx.log_id().filter(|_| cx.log.is_complete()) else {
             return;
         };
-        // An incomplete node may have missed the outcome of a request.
-        if !cx.log.is_complete() {
-            return;
-        }
-        let now = cx.now.instant;
         let period = cx.log.tail().period();
         let period_length = cx.log.tail().retention().period;
-        let is_old = |held: &Held| now.since(held.since) >= period_length;
+        let is_old = |held: &Held| held.log == log && now.since(held.since) >= period_length;
 
-        let expired = self.held.extract_if(.., |key, held| {
-            if is_planted(Bug::PinByTimer) && is_old(held) {
-                return true;
+        let knows_earlier_logs = self.knows_earlier_logs(cx.members);
+        let expired = self.held.extract_if(.., |_, held| {
+            if held.log != log {
+                return knows_earlier_logs;
             }
             // A request is valid in its own period and the next one.
-            let has_expired = held.log != log || held.period + 2 <= period;
-            // The requester renews the pin of a long transfer with its next call.
-            has_expired && !self.fetching.contains(&key.hash)
+            held.period + 2 <= period || (is_planted(Bug::PinByTimer) && is_old(held))
         });
         for (key, _) in expired {
             self.changes.push(PinChange::Remove(key.hash, key.request));
@@ -565,32 +495,58 @@ impl Pins {
     /// Refuses all waiting calls, because the node stops.
     pub(super) fn stop(&mut self, out: &mut Outbox) {
         for waiting in self.calls.drain(..) {
-            out.push(Output::Answer(waiting.call, Err(BUSY)));
+            if let Asker::Peer(call, _) = waiting.asker {
+                out.push(Output::Answer(call, Err(BUSY)));
+            }
         }
     }
 }
 
-/// Groups blocks into transfers, in their order. Small blocks share a transfer, and each large
-/// block gets its own.
-fn into_batches(blocks: Vec<Missing>) -> Vec<Vec<Missing>> {
-    let mut batches: Vec<Vec<Missing>> = Vec::new();
-    let mut last_batch_weight = 0;
-    for block in blocks {
-        // A large block fills a batch, and not even an empty block may join it.
-        let weight = if block.size > SMALL {
-            MAX_BATCH_BYTES
-        } else {
-            block.size.max(1)
-        };
-        if let Some(batch) = batches.last_mut()
-            && last_batch_weight + weight <= MAX_BATCH_BYTES
-        {
-            batch.push(block);
-            last_batch_weight += weight;
-        } else {
-            batches.push(vec![block]);
-            last_batch_weight = weight;
+/// Returns the state of a durable pin: which piece this node has that can stand for the `wanted`
+/// one.
+fn state_of(records: &Records<impl Store>, wanted: PushedPiece) -> Result<PinState, StoreError> {
+    if let Piece::Shard(shard) = wanted.piece {
+        let local_shards = records.store().shards(wanted.hash)?;
+        let best = local_shards
+            .iter()
+            .map(|local| local.shard)
+            .filter(|local| local.code() == shard.code())
+            .max_by_key(|local| *local == shard);
+        if let Some(local) = best {
+            return Ok(PinState::Held(Piece::Shard(local)));
         }
     }
-    batches
+    Ok(if records.holds(wanted.hash)? {
+        PinState::Held(Piece::Whole)
+    } else {
+        PinState::Absent
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::ids::BlobId;
+
+    #[test]
+    fn a_pin_counts_with_the_size_of_its_stored_block_if_a_smaller_one_was_stated() {
+        let guest = NodeId::from_public_key(&[1; 32]);
+        let pin_of = |byte| Pin {
+            hash: ContentHash([byte; 32]),
+            request: RequestId {
+                blob: BlobId(Uuid::nil()),
+                name: Uuid::nil(),
+            },
+            log: Uuid::nil(),
+            period: 0,
+        };
+        // These pins state no size.
+        let pins = Pins::new(vec![pin_of(1), pin_of(2)], guest, Instant(0));
+        let copy = LocalCopy {
+            size: 5000,
+            is_kept: true,
+        };
+        let copy_of = |hash: ContentHash| Ok((hash == pin_of(1).hash).then_some(copy));
+        assert_eq!(pins.usage_of(guest, copy_of).unwrap(), (2, 5000));
+    }
 }

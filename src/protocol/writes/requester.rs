@@ -1,14 +1,16 @@
-//! The requester's part of an ordered write: pins the bytes here and at a second node, submits the
-//! request, and answers the client when the outcome is in this node's store.
+//! The requester's part of an ordered write: pushes the bytes to the nodes that are to keep them,
+//! submits the request, and answers the client when the outcome is in this node's store.
 //!
-//! 1. A request leaves only when both pins are durable. One disk is enough if the network keeps one
-//!    copy, or if this node is the only voter and no trusted node takes the bytes.
+//! 1. A request leaves only when enough nodes have pinned its bytes (`plan`). One disk is enough if
+//!    the network keeps one copy, or if this node is the only voter and no trusted node takes them.
 //! 2. A request leaves only while a majority of the voters seems alive. A failure before that has
 //!    changed nothing; afterwards the only possible failure is [`WriteError::Undecided`].
 //! 3. If this node has applied every slot until the request has expired, and found no outcome, it
 //!    begins again with the new period. The client's upload keeps the bytes here meanwhile.
 
-mod second_node;
+mod health;
+mod plan;
+mod pushing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -17,26 +19,26 @@ use std::time::Duration;
 use rand::RngExt;
 use uuid::Uuid;
 
-use self::second_node::Attempt;
+use self::health::PeerHealth;
+use self::plan::Plan;
 use super::pins::Pins;
 use super::queue::Queue;
-use super::round_trips::RoundTrips;
 use super::{Context, Effect};
-use crate::calls::ClientCall;
+use crate::batches::Batches;
+use crate::calls::{ClientCall, TransferId};
 use crate::io::{Outbox, Output, Reply, Unavailable, Write, WriteError, Written};
-use crate::log::outcome::{Outcomes, Pin, RequestId, Verdict};
-use crate::model::blocks::Block;
+use crate::log::outcome::{Outcomes, RequestId, Verdict};
 use crate::model::condition::{Change, Precondition};
 use crate::model::error::{Rejection, StoreError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::member::MemberState;
 use crate::model::record::Record;
 use crate::model::time::Instant;
-use crate::model::version::{Content, Payload};
-use crate::placement::transfer::{MIN_IN_FLIGHT, SMALL};
+use crate::model::version::Content;
+use crate::placement::transfer::MIN_IN_FLIGHT;
 use crate::store::Store;
 use crate::sync::write::new_content;
-use crate::wire::{MAX_PINS, MAX_REQUEST_BYTES, RecordEntry, WriteRequest};
+use crate::wire::{MAX_PINS, MAX_REQUEST_BYTES, RecordEntry, WantedPin, WriteRequest};
 
 /// How long a client waits for its pins, and then for its outcome. A new leader needs up to
 /// two seconds, a start up to three.
@@ -47,8 +49,7 @@ const LAST_CHANCE: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Most clients that wait.
 const MAX_CLIENTS: usize = 4096;
-/// A large block goes to its second node only while fewer bytes are on their way: half of what a
-/// node sends to its peers at once.
+/// The pushes of a large block begin only while fewer bytes are on their way.
 const MAX_SENDING: u64 = 16 << 20;
 /// A block counts as at most this many of these bytes, because the node buffers no more of it.
 const MAX_BUFFERED: u64 = 1 << 20;
@@ -60,9 +61,7 @@ const REQUEST_MARGIN: usize = 256;
 enum Stage {
     /// It waits for a log, a majority, or its turn.
     Waiting,
-    /// It waits until its pin on this node is durable.
-    Saving,
-    /// It waits for the pin of a second node.
+    /// It waits for its pins.
     Pinning,
     /// It waits for its outcome. `skips` is how often this node had passed over slots when it
     /// submitted the request.
@@ -91,12 +90,12 @@ struct Client {
     stage: Stage,
     /// When it times out.
     until: Instant,
-    /// How much longer a large transfer may make it wait.
-    extension: Duration,
     /// Whether another node may have its request, so that the write may take effect.
     has_left: bool,
-    /// The second nodes that were asked.
-    attempts: BTreeMap<NodeId, Attempt>,
+    /// Its pins; `None` if it brings no block.
+    plan: Option<Plan>,
+    /// The longest time that a peer has needed to receive and pin its large piece.
+    slowest_push: Option<Duration>,
 }
 
 /// A client whose write is decided. It gets its answer when `slot` is applied.
@@ -106,14 +105,6 @@ struct DecidedWrite {
     call: ClientCall,
     client: Client,
     verdict: Verdict,
-}
-
-/// The clients whose pins on this node are on their way to the disk.
-#[derive(Debug, Default)]
-struct Saving {
-    /// The number of the flush that carries the pins.
-    flush: u64,
-    calls: Vec<ClientCall>,
 }
 
 /// The clients of this node's ordered writes.
@@ -127,33 +118,26 @@ pub(super) struct Requester {
     waiting: Vec<ClientCall>,
     /// Whether a waiting client may be able to begin.
     has_news: bool,
-    /// Clients that come meanwhile share the next flush, and so the next call to a second node.
-    saving: Option<Saving>,
-    /// The clients that need a call to a second node.
-    to_ask: Vec<ClientCall>,
+    /// The clients that have news of their pins.
+    to_advance: BTreeSet<ClientCall>,
+    /// The pins that share their calls.
+    batches: Batches<(ClientCall, WantedPin)>,
+    /// The pins that are about to get calls of their own.
+    large_calls: Vec<(NodeId, (ClientCall, WantedPin))>,
+    /// The pins of this node that wait for their files.
+    storing: BTreeMap<TransferId, (ClientCall, WantedPin)>,
     /// The clients whose large blocks are on their way, and the bytes that each counts as.
     large: BTreeMap<ClientCall, u64>,
     decided: VecDeque<DecidedWrite>,
-    round_trips: RoundTrips,
+    health: PeerHealth,
     check_at: Instant,
     /// No client waits beyond this time, because the node is about to stop.
     stop_at: Option<Instant>,
 }
 
 impl Client {
-    /// Returns the block that needs a pin, if there is one.
-    ///
-    /// The settings of a bucket have none, so they are writable when the disks are full.
-    fn block_to_pin(&self) -> Option<Block> {
-        if !self.request.sources.is_empty() {
-            // The sources keep the bytes.
-            return None;
-        }
-        self.request.content.payload().and_then(Payload::only_block)
-    }
-
     fn is_large(&self) -> bool {
-        self.block_to_pin().is_some_and(|block| block.size > SMALL)
+        self.plan.as_ref().is_some_and(Plan::is_large)
     }
 
     /// Returns the reply that reports `error`. If the request has left this node, the write may
@@ -190,7 +174,13 @@ impl Requester {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.has_clients().then_some(self.check_at)
+        let has_work = !self.to_advance.is_empty();
+        let deadlines = [
+            has_work.then_some(Instant(0)),
+            self.has_clients().then_some(self.check_at),
+            self.batches.deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Returns the id of the request of a client that has no answer yet.
@@ -226,19 +216,20 @@ impl Requester {
         });
         let copies = write.copies;
         let copies_timeout = write.timeout;
+        let is_staged = write.is_staged;
         let request = match new_request(cx, id, bucket, write)? {
             Ok(request) => request,
             Err(error) => return Ok(Err(error)),
         };
         let client = Client {
-            extension: second_node::extension(&request.content),
+            plan: new_plan(cx, &request, is_staged, copies),
+            slowest_push: None,
             request,
             copies,
             copies_timeout,
             stage: Stage::Waiting,
             until: cx.now.instant + TIMEOUT,
             has_left: false,
-            attempts: BTreeMap::new(),
         };
 
         if let Some(earlier) = cx.log.tail().answer_to(id, cx.log.tail().period()) {
@@ -257,21 +248,17 @@ impl Requester {
         Ok(Ok(()))
     }
 
-    /// Returns whether so many bytes are on their way to second nodes that large blocks must wait.
+    /// Returns whether so many bytes are on their way to other nodes that large blocks must wait.
     fn is_crowded(&self) -> bool {
         self.large.values().sum::<u64>() >= MAX_SENDING
     }
 
-    /// Puts a client back into the first stage. It remembers only the second nodes that are still
-    /// fetching its block.
+    /// Puts a client back into the first stage. Its pushes go on meanwhile.
     fn begin_again(&mut self, call: ClientCall) {
         let Some(client) = self.clients.get_mut(&call) else {
             return;
         };
         client.stage = Stage::Waiting;
-        client
-            .attempts
-            .retain(|_, attempt| *attempt == Attempt::Pending);
         self.waiting.push(call);
         self.has_news = true;
     }
@@ -344,35 +331,24 @@ impl Requester {
             answer(cx, decided);
         }
 
+        // A write that has just got its pins must not time out.
+        self.advance_plans(cx, queue);
         if self.has_clients() && self.check_at <= cx.now.instant {
             self.check_at = cx.now.instant + CHECK_INTERVAL;
             self.check_clients(cx, queue);
+            self.advance_plans(cx, queue);
         }
-
-        // Once their pins are durable on this node, the writes look for a second node.
-        if let Some(saved) = self.saving.take_if(|saving| pins.is_durable(saving.flush)) {
-            for call in saved.calls {
-                if let Some(client) = self.clients.get_mut(&call) {
-                    client.stage = Stage::Pinning;
-                }
-                self.to_ask.push(call);
-            }
-        }
-        self.ask_second_nodes(cx, queue);
-
-        // Waiting writes begin in batches, and only one batch is being saved at a time.
-        if self.saving.is_none() && self.has_news {
-            self.has_news = false;
+        if take(&mut self.has_news) {
             self.begin_waiting(cx, pins, queue)?;
+            self.advance_plans(cx, queue);
         }
+        self.send_calls(cx, pins);
         Ok(())
     }
 
     /// Fails the clients that have timed out, and retries for the others where that is due.
     fn check_clients(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let now = cx.now.instant;
-        // Whether so many bytes are on their way to second nodes that further large blocks must
-        // wait.
         let is_crowded = self.is_crowded();
         let must_stop = self.stop_at.is_some_and(|at| at <= now);
         self.has_news = true;
@@ -390,7 +366,9 @@ impl Requester {
                 client.until = now + TIMEOUT;
             }
 
-            if must_stop || client.until <= now {
+            let is_pushing = client.stage == Stage::Pinning
+                && client.plan.as_ref().is_some_and(|plan| plan.is_pushing(cx));
+            if must_stop || (client.until <= now && !is_pushing) {
                 let error = if client.stage == Stage::Pinning {
                     WriteError::NoSecondCopy
                 } else {
@@ -403,8 +381,8 @@ impl Requester {
         }
     }
 
-    /// Retries a client's write where that is due. A client that waits for a second node to pin its
-    /// block tries further nodes. A submitted request that the leader can no longer accept begins
+    /// Retries a client's write where that is due. A client that waits for its
+    /// pins tries further nodes. A submitted request that the leader can no longer accept begins
     /// again, or fails if its outcome may have been missed.
     fn retry_if_due(
         &mut self,
@@ -418,12 +396,7 @@ impl Requester {
         // A request is valid in its own period and the next one.
         let has_expired = client.request.period + 2 <= cx.log.tail().period();
         match client.stage {
-            Stage::Pinning => {
-                client
-                    .attempts
-                    .retain(|_, attempt| !attempt.may_be_repeated(cx.now.instant));
-                self.to_ask.push(call);
-            }
+            Stage::Pinning => self.review_attempts(cx, call),
             // The outcome may have been in a slot that this node has passed over.
             Stage::Submitted { skips } if has_expired && skips != cx.log.skips() => {
                 self.fail(cx, queue, call, WriteError::Undecided);
@@ -437,7 +410,7 @@ impl Requester {
                 self.begin_again(call);
             }
             // The write is still on its way, so there is nothing to retry.
-            Stage::Waiting | Stage::Saving | Stage::Submitted { .. } | Stage::SubmittedLocally => {}
+            Stage::Waiting | Stage::Submitted { .. } | Stage::SubmittedLocally => {}
         }
     }
 
@@ -446,7 +419,7 @@ impl Requester {
     fn begin_waiting(
         &mut self,
         cx: &mut Context<'_, impl Store>,
-        pins: &mut Pins,
+        pins: &Pins,
         queue: &mut Queue,
     ) -> Result<(), StoreError> {
         let majority = cx.log.voters().voters.len() / 2 + 1;
@@ -456,72 +429,55 @@ impl Requester {
             }
         }
         self.waiting.retain(|call| self.clients.contains_key(call));
-        let Some(log) = cx.log_id() else {
-            return Ok(());
-        };
-        if !is_ready(cx) {
+        if cx.log_id().is_none() || !is_ready(cx) {
             return Ok(());
         }
 
-        let mut saving = Saving::default();
         for call in take(&mut self.waiting) {
-            if let Some(flush) = self.begin_write(cx, pins, queue, log, call)? {
-                saving.flush = saving.flush.max(flush);
-                saving.calls.push(call);
-            }
+            self.begin_write(cx, pins, queue, call)?;
         }
-        self.saving = (!saving.calls.is_empty()).then_some(saving);
         Ok(())
     }
 
-    /// Begins a waiting client's write: pins its block on this node, or submits its request if it
-    /// needs no pin. If there is no capacity for the pin, the client keeps waiting.
-    ///
-    /// Returns the number of the flush that makes the pin durable, or `None` if no pin was added.
+    /// Begins a waiting client's write: lets it get its pins, or submits its request if it needs
+    /// none. If there is no capacity for the pins, the client keeps waiting.
     fn begin_write(
         &mut self,
         cx: &mut Context<'_, impl Store>,
-        pins: &mut Pins,
+        pins: &Pins,
         queue: &mut Queue,
-        log: Uuid,
         call: ClientCall,
-    ) -> Result<Option<u64>, StoreError> {
+    ) -> Result<(), StoreError> {
         let may_send_large = self.large.contains_key(&call) || !self.is_crowded();
         let Some(client) = self.clients.get_mut(&call) else {
-            return Ok(None);
+            return Ok(());
         };
         client.request.seen = versions_from_outside_log(cx, &client.request)?;
         client.request.period = cx.log.tail().period();
         if client.request.weight_without_lists() + REQUEST_MARGIN > MAX_REQUEST_BYTES {
             self.fail(cx, queue, call, Rejection::ClockTooLong.into());
-            return Ok(None);
+            return Ok(());
         }
 
-        let block = match client.block_to_pin() {
-            Some(block) if second_node::is_needed(cx, block.size) => block,
-            Some(_) | None => {
-                self.submit(cx, queue, call, Route::without_second_node(cx));
-                return Ok(None);
-            }
+        let needs_pins = |plan: &&mut Plan| plan.is_staged || plan::needs_peer(cx, plan.block.size);
+        let Some(plan) = client.plan.as_mut().filter(needs_pins) else {
+            self.submit(cx, queue, call, Route::without_second_node(cx));
+            return Ok(());
         };
         // Peers can take up to `MAX_PINS` pins, so twice that leaves room for this node's own.
-        if pins.count() >= 2 * MAX_PINS || (client.is_large() && !may_send_large) {
+        if pins.count() >= 2 * MAX_PINS || (plan.is_large() && !may_send_large) {
             self.waiting.push(call);
-            return Ok(None);
+            return Ok(());
         }
 
-        if client.is_large() {
-            let counted_bytes = block.size.clamp(MIN_IN_FLIGHT, MAX_BUFFERED);
+        if plan.is_large() {
+            let counted_bytes = plan.block.size.clamp(MIN_IN_FLIGHT, MAX_BUFFERED);
             self.large.insert(call, counted_bytes);
         }
-        client.stage = Stage::Saving;
-        let pin = Pin {
-            hash: block.hash,
-            request: client.request.id,
-            log,
-            period: client.request.period,
-        };
-        Ok(Some(pins.add_own(pin, cx.me(), block.size, cx.now.instant)))
+        plan.begin(cx, &self.health);
+        client.stage = Stage::Pinning;
+        self.to_advance.insert(call);
+        Ok(())
     }
 
     /// Puts a client's request into the queue, unless the log has decided it in the meantime.
@@ -575,8 +531,16 @@ impl Requester {
             decided.slot = 0;
         }
         self.waiting.clear();
-        self.saving = None;
-        self.to_ask.clear();
+        self.batches = Batches::default();
+        self.storing.clear();
+        // The results of the calls under way will not be reported.
+        for plan in self
+            .clients
+            .values_mut()
+            .flat_map(|client| &mut client.plan)
+        {
+            plan.attempts.clear();
+        }
 
         let calls: Vec<ClientCall> = self.clients.keys().copied().collect();
         for call in calls {
@@ -696,6 +660,28 @@ fn new_request(
     }))
 }
 
+/// Returns the plan for the block that `request` brings, if it brings one. The client waits for
+/// that many `copies`.
+///
+/// The settings of a bucket have no block, so they are writable when the disks are full. The blocks
+/// of a write with sources are kept by those.
+fn new_plan(
+    cx: &Context<'_, impl Store>,
+    request: &WriteRequest,
+    is_staged: bool,
+    copies: usize,
+) -> Option<Plan> {
+    let payload = request.content.payload()?;
+    let block = payload.only_block()?;
+    request.sources.is_empty().then(|| Plan {
+        block,
+        code: cx.placement.code_for_new(request.id.blob, payload),
+        is_staged,
+        counts_copies: copies > 2,
+        attempts: BTreeMap::new(),
+    })
+}
+
 /// Returns whether a request may leave: this node knows the present period, and a majority of the
 /// voters seems alive.
 fn is_ready(cx: &Context<'_, impl Store>) -> bool {
@@ -787,12 +773,15 @@ fn answer(cx: &mut Context<'_, impl Store>, decided: DecidedWrite) {
     } else {
         2
     };
+    // A client whose own attempt was never submitted has the verdict of another one, and its bytes
+    // may have no pins.
+    let was_submitted = client.has_left || client.stage == Stage::SubmittedLocally;
     let written = Written {
         blob: client.request.id.blob,
         version,
         payload,
         replaced,
-        is_repeat: verdict.version().is_none(),
+        is_repeat: !was_submitted || verdict.version().is_none(),
         copies,
     };
     cx.effects.push(Effect::Written(

@@ -5,13 +5,20 @@
 //! 2. Publishing costs nothing without subscribers, and never waits for a slow subscriber.
 //! 3. The hidden records of unfinished uploads are left out.
 
+use std::collections::BTreeSet;
+
 use gossip_cdn_protocol::io::{Event, Fetch, FetchError, RecordChange};
+use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::wire::Request;
-use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist};
+use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Payload, Persist, Store as _};
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Feed;
+use gossip_cdn_store::Store;
 
 use super::exchanged::Exchanged;
+
+/// Most blobs for which the arrival of one block is announced.
+const MAX_ANNOUNCED_BLOBS: usize = 16;
 
 /// Publishes the changes on this node to the feed.
 #[derive(Debug, Clone)]
@@ -19,6 +26,14 @@ pub(super) struct Changes {
     pub(super) feed: Feed<EventData>,
     pub(super) exchanged: Exchanged,
     pub(super) me: NodeId,
+}
+
+/// What a persist changes for the subscribers.
+#[derive(Default)]
+pub(super) struct News {
+    events: Vec<EventData>,
+    /// The blocks that may have been pushed to this node. A fetch announces its own.
+    blocks: BTreeSet<ContentHash>,
 }
 
 /// An exchange that this node has begun. It is recorded only if the peer answers.
@@ -36,14 +51,45 @@ impl PendingExchange {
 }
 
 impl Changes {
-    /// Returns the events to announce once `persist` is durable.
-    pub(super) fn events_of(&self, persist: &Persist) -> Vec<EventData> {
-        persist
-            .records
-            .iter()
-            .filter(|change| self.is_of_interest(change.key.blob))
-            .filter_map(record_event)
-            .collect()
+    /// Returns what to announce once `persist` is durable.
+    pub(super) fn news_of(&self, persist: &Persist) -> News {
+        let mut news = News::default();
+        if !self.feed.is_heard() {
+            return news;
+        }
+        for change in &persist.records {
+            if self.is_of_interest(change.key.blob) {
+                news.events.extend(record_event(change));
+                let winner = change.record.winner().filter(|it| it.writer != self.me);
+                let payload = winner.and_then(|winner| winner.content.payload());
+                news.blocks.extend(
+                    payload
+                        .and_then(Payload::only_block)
+                        .map(|block| block.hash),
+                );
+            }
+        }
+        news.blocks.extend(persist.newly_pinned());
+        news.blocks.extend(persist.newly_kept());
+        news
+    }
+
+    /// Announces the `news` of a persist that is now durable in `store`.
+    pub(super) fn on_durable(&self, news: News, store: &Store) {
+        for event in news.events {
+            self.feed.announce(event);
+        }
+        for hash in news.blocks {
+            if store.holds(hash) != Ok(true) {
+                continue;
+            }
+            let keys = store.referrers(hash, KeyHash(0), MAX_ANNOUNCED_BLOBS);
+            for key in keys.unwrap_or_default() {
+                if self.is_of_interest(key.blob) {
+                    self.feed.announce(holder_event(key.blob, self.me));
+                }
+            }
+        }
     }
 
     /// Announces that this node begins to fetch blocks. Returns, for each block, the event to
@@ -69,12 +115,6 @@ impl Changes {
             if results.contains(&(hash, Ok(()))) {
                 self.feed.announce(event);
             }
-        }
-    }
-
-    pub(super) fn announce(&self, events: Vec<EventData>) {
-        for event in events {
-            self.feed.announce(event);
         }
     }
 

@@ -47,6 +47,7 @@ pub(super) enum Task {
     Join(OwnCall, String, Box<Envelope<Join>>),
     Fetch(Fetch),
     FetchShard(protocol::io::ShardFetch),
+    Store(protocol::io::PieceToStore),
     Hurry(protocol::calls::TransferId),
     Inspect(protocol::io::Inquirer, Vec<protocol::ContentHash>),
     Heartbeat(Heartbeat),
@@ -192,7 +193,8 @@ impl Core {
             && let Some((persist, result)) = self.persists.pop_finished()
         {
             if result.is_ok() {
-                self.changes.announce(persist.events);
+                self.changes
+                    .on_durable(persist.news, self.node.records().store());
             }
             self.outlets
                 .log_persists
@@ -294,6 +296,7 @@ impl Core {
     fn publish(&self, outputs: &[Output]) {
         let Published {
             is_alone,
+            keeps_everything,
             is_accepted,
             is_called,
             routes,
@@ -307,6 +310,7 @@ impl Core {
 
         let node = &self.node;
         is_alone.store(node.membership().live_count() == 0, Ordering::Relaxed);
+        keeps_everything.store(node.keeps_everything(), Ordering::Relaxed);
         is_accepted.store(node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
         is_called.store(node.reachability().is_called(), Ordering::Relaxed);
         let is_closed_network = node.network().is_some();
@@ -363,11 +367,12 @@ impl Core {
             Output::Inspect(call, hashes) => self.tasks.push(Task::Inspect(call, hashes)),
             Output::Fetch(fetch) => self.tasks.push(Task::Fetch(fetch)),
             Output::FetchShard(fetch) => self.tasks.push(Task::FetchShard(fetch)),
+            Output::Store(piece) => self.tasks.push(Task::Store(piece)),
             Output::Hurry(transfer) => self.tasks.push(Task::Hurry(transfer)),
             Output::Heartbeat(heartbeat) => self.tasks.push(Task::Heartbeat(heartbeat)),
             Output::Persist(persist) => {
-                let events = self.changes.events_of(&persist);
-                self.persists.push(persist, events);
+                let news = self.changes.news_of(&persist);
+                self.persists.push(persist, news);
             }
             // The caller may be gone; then the answer is dropped.
             Output::Answer(call, answer) => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use gossip_cdn_platform::clock::Clock;
+use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::io::{
     AdoptError, Barrier, CallError, ConfirmTimeError, Counting, ForgetError, Holders, MemberView,
     NoHolder, RecoverError, Refusal, Said, Say, SayError, Status, Unavailable, Write, WriteError,
@@ -15,7 +16,9 @@ use gossip_cdn_protocol::io::{
 use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_protocol::log::message::{self, MessageId};
 use gossip_cdn_protocol::model::admission::Expulsion;
+use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
+use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::{CopyCounts, LayoutChange, LayoutError, PlacementStatus};
 use gossip_cdn_protocol::node::{Acceptance, AccessSnapshot, MissedRestrictions};
 use gossip_cdn_protocol::store::Missing;
@@ -26,6 +29,7 @@ use gossip_cdn_protocol::{
 };
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Feed;
+use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::{Generation, Log, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -136,6 +140,11 @@ impl Handle {
     /// Whether the core knows no other live member.
     pub fn is_alone(&self) -> bool {
         self.published.is_alone.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node is a replica of every block.
+    pub fn keeps_everything(&self) -> bool {
+        self.published.keeps_everything.load(Ordering::Relaxed)
     }
 
     /// Returns what the core knows of the network's time, and what this node's own clocks show.
@@ -258,6 +267,34 @@ impl Handle {
     /// later generation the write fails, because the block may be missing.
     pub async fn write(
         &self,
+        mut write: Write,
+        generation: Option<Generation>,
+    ) -> Result<Written, WriteError> {
+        if let Change::Put(payload) = &write.change
+            && let Some(block) = payload.only_block()
+        {
+            write.is_staged = self.store.is_only_staged(block.hash);
+        }
+        if !write.is_staged {
+            return self.submit(write, generation).await;
+        }
+        match self.submit(write.clone(), generation).await {
+            // The bucket has become eventual during the upload, so this node needs the bytes.
+            Err(WriteError::NotHere(hash)) => {
+                let storing = self.store.store_staged(hash, Piece::Whole);
+                Box::pin(storing)
+                    .await
+                    .map_err(|error| WriteError::Store(StoreError(error.to_string())))?;
+                write.is_staged = false;
+                self.submit(write, generation).await
+            }
+            result => result,
+        }
+    }
+
+    /// Passes a write to the core, and waits for its reply.
+    async fn submit(
+        &self,
         write: Write,
         generation: Option<Generation>,
     ) -> Result<Written, WriteError> {
@@ -348,9 +385,20 @@ impl Handle {
         }
     }
 
-    /// Asks for a repair round of a block that an upload has stored without writing a record.
-    pub async fn reconsider(&self, hash: ContentHash) -> Result<(), Stopped> {
-        self.command(Command::Reconsider(hash)).await.map(drop)
+    /// Asks for a repair round of a block that an upload or a push may have stored without a write.
+    /// The store keeps such a block if any record names it, although this node may be no replica.
+    pub fn reconsider_later(&self, hash: ContentHash, tasks: &Tasks) {
+        // The store itself deletes a block that no record names.
+        if self.store.names(hash) == Ok(None) {
+            return;
+        }
+        let handle = self.clone();
+        drop(tasks.spawn(async move {
+            if handle.store.await_commit().await.is_ok() {
+                // A core that has stopped is followed by one that checks all blocks.
+                drop(handle.command(Command::Reconsider(hash)).await);
+            }
+        }));
     }
 
     /// Returns the nodes that durably hold the bytes of the winning version of `blob`, or `None` if

@@ -31,6 +31,8 @@ pub(super) struct Outlets {
 pub(super) struct Published {
     /// Whether the core knows no other live member.
     pub(super) is_alone: AtomicBool,
+    /// Whether this node is a replica of every block.
+    pub(super) keeps_everything: AtomicBool,
     /// Whether the network accepts this node.
     pub(super) is_accepted: AtomicBool,
     /// Whether members call this node.

@@ -7,7 +7,7 @@
 //!    fsync with the next urgent write (group commit). For example, the delivery of a message is
 //!    stored together with the client's next message. This batching cuts the latency of a single
 //!    client by a third.
-//! 3. A block is protected from the moment at which the core asks to pin it, even if its transfer
+//! 3. A block is protected from the moment at which the core asks to pin it, even if its push
 //!    ends before the pin is written.
 
 use std::collections::VecDeque;
@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::calls::PersistId;
 use gossip_cdn_protocol::{Persist, StoreError};
-use gossip_cdn_schema::events::EventData;
 use gossip_cdn_store::{BlockGuard, Room, Store};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::time::Instant;
+
+use super::changes::News;
 
 /// How long a persist that may wait is held back: longer than one client takes from one message to
 /// the next.
@@ -40,7 +41,7 @@ pub(super) struct Persists {
 struct Queued {
     persist: Persist,
     /// What to announce once it is durable.
-    events: Vec<EventData>,
+    news: News,
     /// Protects the blocks that the persist pins, until it is written.
     guards: Vec<BlockGuard>,
 }
@@ -51,7 +52,7 @@ pub(super) struct Submitted {
     /// How many changes of the log it has.
     pub(super) log_changes: u64,
     /// What to announce once it is durable.
-    pub(super) events: Vec<EventData>,
+    pub(super) news: News,
     result: oneshot::Receiver<Result<(), StoreError>>,
     submitted_at: Instant,
     _guards: Vec<BlockGuard>,
@@ -67,10 +68,10 @@ impl Persists {
         }
     }
 
-    /// Queues a persist, a set of changes that the core wants on disk, with the `events` to
+    /// Queues a persist, a set of changes that the core wants on disk, with the `news` to
     /// announce once it is durable. An urgent persist sends the whole queue to the writer without
     /// delay. Otherwise the queue is held back for [`MAX_DELAY`] after its first persist.
-    pub(super) fn push(&mut self, persist: Persist, events: Vec<EventData>) {
+    pub(super) fn push(&mut self, persist: Persist, news: News) {
         if !persist.may_wait {
             self.hold_until = None;
         } else if self.queued.is_empty() {
@@ -79,7 +80,7 @@ impl Persists {
         let guards = self.store.guard_ahead(&persist);
         self.queued.push_back(Queued {
             persist,
-            events,
+            news,
             guards,
         });
     }
@@ -151,7 +152,7 @@ impl Persists {
         self.writing.push_back(Submitted {
             id: queued.persist.id,
             log_changes: queued.persist.log.len() as u64,
-            events: queued.events,
+            news: queued.news,
             result,
             submitted_at: Instant::now(),
             _guards: queued.guards,
@@ -192,7 +193,7 @@ mod tests {
                         may_wait,
                         ..Persist::default()
                     },
-                    vec![],
+                    News::default(),
                 );
             }
             persists.submit();

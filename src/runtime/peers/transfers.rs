@@ -15,11 +15,13 @@
 //! core lifts this limit when, for example, a client needs the block.
 //!
 //! Transfers run on several threads, each with a [`TransferWorker`] that has its own connections.
-//! The workers share one rate limit.
+//! The workers share one rate limit. They also send large pushes ([`Push`]), and store this node's
+//! own pieces of ordered writes.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,25 +30,26 @@ use awc::ClientResponse;
 use awc::error::PayloadError;
 use awc::http::{Method, StatusCode};
 use bytes::{Buf, Bytes, BytesMut};
-use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
+use futures_util::future::{BoxFuture, LocalBoxFuture, join_all, try_join_all};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
 use gossip_cdn_platform::threads::{processors, spawn_blocking};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::calls::{Target, TransferId};
-use gossip_cdn_protocol::io::{Fetch, FetchError, ShardFetch};
+use gossip_cdn_protocol::io::{CallError, Fetch, FetchError, ShardFetch};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::wire::{BlockRequest, BlocksRequest, Enclosure, Envelope, MAX_STRIPES};
+use gossip_cdn_protocol::wire::{Answer, BlockRequest, BlocksRequest, Envelope, MAX_STRIPES};
 use gossip_cdn_store::{Next, PutError, RangeRequest, ReceiveError, Store, Stripe};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
+use super::push::Push;
 use super::shard_fetch::fetch_shard;
 use super::shard_reader::{ShardReader, runs};
 use super::throttle::{LeakyBucket, Rate, Throttle};
-use super::{Clients, MAX_CONNECTIONS, ONLY_SHARDS, head, own_key};
+use super::{Clients, MAX_CLIENT_CONNECTIONS, MAX_CONNECTIONS, ONLY_SHARDS, head, own_key};
 use crate::relays::Routes;
 
 /// How long a holder may send nothing.
@@ -94,7 +97,15 @@ impl Pace {
 }
 
 type Results = Vec<(ContentHash, Result<(), FetchError>)>;
-type TransferOrder = (Cargo, oneshot::Sender<Results>);
+type CallResult = Result<Envelope<Answer>, CallError>;
+
+/// What a worker is to do, and where its result goes.
+enum TransferOrder {
+    Fetch(Cargo, oneshot::Sender<Results>),
+    Push(Box<Push>, oneshot::Sender<CallResult>),
+    /// Work that reports its own result.
+    Other(BoxFuture<'static, ()>),
+}
 
 /// What a transfer brings.
 #[derive(Debug)]
@@ -194,13 +205,40 @@ impl Transfers {
         Arc::clone(shortest.expect("there is at least one worker"))
     }
 
-    /// Sends an order to a worker, and waits for its results. Returns `failed` if the worker is
-    /// gone.
+    /// Has a worker fetch `cargo`, and waits for the results.
     fn order(&self, failed: Results, cargo: Cargo) -> impl Future<Output = Results> + use<> {
+        self.ask_worker(failed, |done| TransferOrder::Fetch(cargo, done))
+    }
+
+    /// Makes a call with many bytes, and returns its answer.
+    pub fn push(&self, push: Push) -> impl Future<Output = CallResult> + use<> {
+        self.ask_worker(Err(CallError::Busy), |done| {
+            TransferOrder::Push(Box::new(push), done)
+        })
+    }
+
+    /// Has a worker run `storing`, which stores a piece of an upload, and returns its result.
+    pub fn store<F>(&self, storing: F) -> impl Future<Output = io::Result<()>> + use<F>
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        let failed = Err(io::Error::other("the thread for transfers has stopped"));
+        self.ask_worker(failed, |done| {
+            TransferOrder::Other(Box::pin(async { drop(done.send(storing.await)) }))
+        })
+    }
+
+    /// Sends the order that `order` makes to a worker, and waits for its result. Returns `failed`
+    /// if the worker is gone.
+    fn ask_worker<T, F: FnOnce(oneshot::Sender<T>) -> TransferOrder>(
+        &self,
+        failed: T,
+        order: F,
+    ) -> impl Future<Output = T> + use<T, F> {
         let orders = self.shortest_queue();
         async move {
             let (sender, receiver) = oneshot::channel();
-            if orders.send((cargo, sender)).await.is_err() {
+            if orders.send(order(sender)).await.is_err() {
                 return failed;
             }
             receiver.await.unwrap_or(failed)
@@ -230,6 +268,9 @@ impl TransferWorker {
     /// Starts a transfer for each order that arrives, and polls the running transfers.
     async fn run_unboxed(mut self) {
         let clients = Clients::new(&own_key(&self.store), self.routes.clone(), MAX_CONNECTIONS);
+        // Pushes to a peer that hangs must not use up the connections of fetches.
+        let own = own_key(&self.store);
+        let push_clients = Clients::new(&own, self.routes.clone(), MAX_CLIENT_CONNECTIONS);
         let mut last_warning = None;
         let mut running: FuturesUnordered<LocalBoxFuture<'static, ()>> = FuturesUnordered::new();
         loop {
@@ -237,8 +278,17 @@ impl TransferWorker {
                 order = self.orders.recv() => order,
                 Some(()) = running.next() => continue,
             };
-            let Some((cargo, done)) = order else {
-                return;
+            let (cargo, done) = match order {
+                Some(TransferOrder::Fetch(cargo, done)) => (cargo, done),
+                Some(TransferOrder::Push(push, done)) => {
+                    running.push(Box::pin(carry_push(*push, Rc::clone(&push_clients), done)));
+                    continue;
+                }
+                Some(TransferOrder::Other(work)) => {
+                    running.push(work);
+                    continue;
+                }
+                None => return,
             };
 
             match cargo {
@@ -347,8 +397,7 @@ async fn carry(
             }
         }
 
-        // A fetch is either one block of any size, or several small ones. The holder may have sent
-        // the small ones in advance (`enclosed`), which saves the download.
+        // A fetch is either one block of any size, or several small ones.
         match &wants[..] {
             [] => refused(&fetch),
             [missing] if missing.size > SMALL => {
@@ -364,20 +413,7 @@ async fn carry(
                     fetch_large(&route, &shards, throttle, missing).await,
                 )]
             }
-            wants => match fetch
-                .enclosed
-                .as_ref()
-                .filter(|enclosed| enclosed.len() == wants.len())
-            {
-                Some(enclosed) => {
-                    store.received(enclosed.iter().map(|Enclosure(bytes)| bytes.len()).sum());
-                    let frames = enclosed
-                        .iter()
-                        .map(|Enclosure(bytes)| Some(Bytes::copy_from_slice(bytes)));
-                    store_small(&store, wants, frames.collect(), FetchError::ShortBody).await
-                }
-                None => fetch_small(&route, &store, wants).await,
-            },
+            wants => fetch_small(&route, &store, wants).await,
         }
     };
 
@@ -394,6 +430,15 @@ async fn carry_shard(reader: ShardReader, fetch: ShardFetch, mut done: oneshot::
     tokio::select! {
         () = done.closed() => {}
         result = fetch_shard(&reader, &fetch) => drop(done.send(vec![(fetch.block.hash, result)])),
+    }
+}
+
+/// Makes one push, and sends its answer to `done`. Stops early if the driver no longer waits for
+/// it.
+async fn carry_push(push: Push, clients: Rc<Clients>, mut done: oneshot::Sender<CallResult>) {
+    tokio::select! {
+        () = done.closed() => {}
+        result = push.send(clients) => drop(done.send(result)),
     }
 }
 

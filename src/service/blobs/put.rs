@@ -4,11 +4,11 @@
 //! An upload has four steps. First, `check_size` and `admit` check the size, the free space on the
 //! disk and in the network, and the number of running uploads (admission control). Then `receive`
 //! cuts the bytes into blocks. Next, the API compares their hash with the client's digest. Finally,
-//! `publish` writes the version, and waits until it is durable on a second node, or on as many
+//! `publish` writes the version, and waits until it is durable on two nodes, or on as many
 //! nodes as the client asked for.
 //!
-//! 1. A payload is published only when all of its bytes have arrived, and are durable or queued for
-//!    the disk. An aborted upload leaves nothing behind.
+//! 1. A payload is published only when all of its bytes have arrived. Its version is never durable
+//!    before them, though they may be on other nodes. An aborted upload leaves nothing behind.
 //! 2. Once `publish` has been called, it finishes even if the client disconnects. Only the response
 //!    is lost.
 //! 3. An upload that is too large, or for which there is no space, is refused as soon as this is
@@ -445,19 +445,10 @@ impl Blobs {
     /// Does the bookkeeping for an upload whose version has been written: counts it, and remembers
     /// its blocks if they have only one copy. `kept` are its bytes.
     pub(crate) async fn on_published(&self, written: &Written, kept: &mut Kept) {
-        kept.on_written();
+        kept.on_written(written).await;
         let Some(payload) = &written.payload else {
             return;
         };
-
-        // A block is normally saved with its record, but a retry writes no new record. So save the
-        // block here, because the node of the first attempt may be gone with its copy.
-        if written.is_repeat
-            && let Some(block) = payload.only_block()
-            && let Err(error) = self.store.save_ahead(block.hash).await
-        {
-            tracing::debug!(%error, "cannot save the bytes of a repeated upload");
-        }
 
         if written.copies <= 1 {
             for block in payload.blocks() {

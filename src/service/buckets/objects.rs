@@ -1,7 +1,7 @@
 //! Writes and deletes the objects in a bucket.
 //!
-//! 1. In a strong bucket the core orders the write, after its bytes have reached a second node. A
-//!    write passes no barrier, unless this node does not know the bucket.
+//! 1. In a strong bucket the core orders the write, after two nodes have pinned its bytes, or all
+//!    its shards are pinned. A write passes no barrier, unless this node does not know the bucket.
 //! 2. In an eventual bucket this node writes alone. An upload is then acknowledged when it is
 //!    durable on a second node, provided that another live node can store it.
 

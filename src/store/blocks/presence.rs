@@ -449,7 +449,7 @@ async fn report_damage(
 }
 
 async fn wait_for_commit(shared: &Shared) -> Result<(), StoreError> {
-    shared.queue.ask(Request::Evict).await
+    shared.queue.ask(Request::Commit).await
 }
 
 /// Returns the fingerprint of a disk's folder of blocks. Blocks the thread.

@@ -23,7 +23,7 @@ use gossip_cdn_platform::threads::spawn;
 use gossip_cdn_protocol::ContentHash;
 use tokio::sync::oneshot;
 
-pub(crate) use self::appender::Appender;
+pub(crate) use self::appender::{Appender, Hashed};
 use super::tree;
 use crate::Shared;
 use crate::disks::disk::Disk;

@@ -263,7 +263,7 @@ async fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Re
     };
     let size = original.size();
 
-    let mut copy = Appender::start(shared, size, Bytes::new(), None);
+    let mut copy = Appender::start(shared, size, Bytes::new());
     for offset in (0..size).step_by(TREELESS_MAX) {
         if shared.queue.is_closed() {
             return Ok(());

@@ -228,7 +228,7 @@ impl Offloader {
     /// of a node with a remote tier.
     async fn download(&self, reader: &FileReader, booking: &mut Booking) -> io::Result<()> {
         let size = reader.size();
-        let mut file = Appender::start(&self.store.shared, size, Bytes::new(), None);
+        let mut file = Appender::start(&self.store.shared, size, Bytes::new());
         for offset in (0..size).step_by(STEP) {
             // Extending the booking by 0 bytes only waits until excess cache is evicted. Without
             // --space, the excess arises step by step, as the download fills the disk.

@@ -158,7 +158,7 @@ impl Striping {
 
     /// Cuts a stripe into its data units, followed by its parity units if `needs_parity`. The
     /// stripe may have been joined from the shards of another code.
-    pub(super) fn split(self, stripe: Stripe, needs_parity: bool) -> io::Result<Vec<Bytes>> {
+    pub(crate) fn split(self, stripe: Stripe, needs_parity: bool) -> io::Result<Vec<Bytes>> {
         let unit_size = self.unit_size(stripe.number);
         let mut encoded = stripe.encoded;
         encoded.resize(unit_size * self.code.data(), 0);
@@ -207,7 +207,7 @@ impl Striping {
 
     /// Rebuilds the stripe with that number from its units, which begin at `offset` in each of the
     /// `spans`.
-    fn join_stripe(
+    pub(crate) fn join_stripe(
         self,
         number: u64,
         spans: &[(Shard, Bytes)],

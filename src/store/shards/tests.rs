@@ -71,7 +71,7 @@ impl Coded {
                 self.hash(),
                 self.shards[0].0,
                 fixture.upload(file).await,
-                self.hashes.clone(),
+                ShardHashes::confirmed(self.hashes.clone()),
             )
             .await
             .unwrap()
@@ -242,7 +242,7 @@ async fn a_shard_survives_a_crash_and_goes_with_the_last_record_of_its_block() {
     let (fixture, coded) = replica().await;
     let fixture = fixture.after_a_crash();
     assert_eq!(
-        fixture.store.inventory(coded.hash()).unwrap().shards[&coded.shards[0].0],
+        fixture.store.inventory(coded.hash()).unwrap().shards[&coded.shards[0].0].hashes,
         coded.hashes
     );
     replace(&fixture, 2, content(&coded.bytes, None)).await;

@@ -241,7 +241,7 @@ impl Suspect {
         if size <= INLINE_MAX as u64 {
             return Replacement::Memory(Vec::new());
         }
-        Replacement::NewFile(Appender::start(&self.shared, size, Bytes::new(), None))
+        Replacement::NewFile(Appender::start(&self.shared, size, Bytes::new()))
     }
 
     /// Opens the suspect's own file, so that its wrong pages can be overwritten.

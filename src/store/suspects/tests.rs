@@ -59,7 +59,12 @@ impl Holder {
             holder
                 .fixture
                 .store
-                .keep_shard(holder.block.hash, *shard, stored, coded.hashes.clone())
+                .keep_shard(
+                    holder.block.hash,
+                    *shard,
+                    stored,
+                    gossip_cdn_protocol::wire::ShardHashes::confirmed(coded.hashes.clone())
+                )
                 .await
                 .unwrap()
         );

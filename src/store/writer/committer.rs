@@ -265,7 +265,7 @@ impl Committer {
                 Request::Block(..)
                 | Request::Reopen(_)
                 | Request::Checkpoint(_)
-                | Request::Evict(_)
+                | Request::Commit(_)
                 | Request::Wake => (),
             }
         }

@@ -111,8 +111,8 @@ pub(crate) enum Request {
     Reopen(Reply),
     /// Moves the whole journal into the tables, in a durable commit of the database.
     Checkpoint(Reply),
-    /// Waits for a commit, which removes damaged copies and the cache that is in the way.
-    Evict(Reply),
+    /// Waits for a commit. Any commit removes damaged copies and the cache that is in the way.
+    Commit(Reply),
     /// Makes the writer look at released guards, noted damage, and rows that are due for the
     /// tables.
     Wake,
@@ -150,7 +150,7 @@ impl Request {
             | Self::ForgetReturned(..)
             | Self::Reopen(_)
             | Self::Checkpoint(_)
-            | Self::Evict(_)
+            | Self::Commit(_)
             | Self::Wake => &[],
         }
     }
@@ -169,7 +169,7 @@ impl Request {
             | Self::ForgetReturned(_, reply)
             | Self::Reopen(reply)
             | Self::Checkpoint(reply)
-            | Self::Evict(reply) => Some(reply),
+            | Self::Commit(reply) => Some(reply),
             Self::Block(_, reply) => reply,
             Self::Wake => None,
         }

@@ -71,7 +71,7 @@ fn clients_reach_a_node_through_the_proxy_and_nobody_speaks_as_a_node() {
     eventually("what was kept is given up", || {
         send("GET", &format!("{}{path}", proxy.url), &headers, None).body == b"new"
     });
-    for kind in ["exchange", "rumors", "block"] {
+    for kind in ["exchange", "rumors", "block", "push", "pin"] {
         assert_eq!(
             send(
                 "POST",

@@ -338,9 +338,10 @@ fn a_download_through_a_node_without_the_bytes_says_where_they_came_from() {
     let relay = Middleman::start(&source, Hold::After(4 << 20));
     assert!(source.server.terminate().success());
     source.restart_with(&["--no-bootstrap", "--advertise", &relay.url]);
-    source.introduce(&through);
+    // The upload comes first, because it would be pushed to a known peer.
     let bytes = noise(16 << 20, 8);
     let path = path_of(&source.put("/large.bin?copies=1", &bytes));
+    source.introduce(&through);
     eventually("the bytes are on their way", || relay.is_holding());
     // The node fetches the bytes when the record arrives, but shows the record only when it is on
     // disk.

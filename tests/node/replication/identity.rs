@@ -57,8 +57,8 @@ fn a_folder_that_was_copied_makes_two_nodes_and_neither_loses_anything() {
     network.nodes[2].restart();
     let copied = Node::start_in(&data, &flags);
     // These uploads may happen before the two nodes know of each other.
-    let one = network.nodes[2].upload("one.txt", b"one");
-    let other = copied.upload("other.txt", b"other");
+    let one = upload(&network.nodes[2], "one.txt", b"one");
+    let other = upload(&copied, "other.txt", b"other");
     let everybody = || network.nodes.iter().chain([&copied]);
     eventually("they are two", || id(&copied) != id(&network.nodes[2]));
     for node in everybody() {
@@ -85,6 +85,17 @@ fn a_folder_that_was_copied_makes_two_nodes_and_neither_loses_anything() {
         "{taken:?}"
     );
     assert_eq!(network.nodes[..2].iter().map(keys_taken).sum::<u64>(), 0);
+}
+
+/// Uploads a file, and returns its path. A node that takes a new key meanwhile asks for the request
+/// to be repeated.
+fn upload(node: &Node, name: &str, body: &[u8]) -> String {
+    let answer = node.write(&format!("/{name}"), body);
+    if answer.status == 201 {
+        return answer.text().trim().replace(&node.server.url, "");
+    }
+    assert!([503, 504].contains(&answer.status), "{}", answer.text());
+    node.upload(name, body)
 }
 
 /// Sends a message. A node that is taking a new key refuses it, and accepts it under the new key.

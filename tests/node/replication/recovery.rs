@@ -176,7 +176,8 @@ fn a_recovery_takes_the_writes_of_all_survivors_and_makes_them_the_voters() {
     let _world = virtual_time();
     let mut network = Network::voting(5);
     network.nodes[0].server.kill();
-    write(&network.nodes[1], "/app/key", b"missed by one");
+    // Three of the five nodes will be lost, so the writer must keep a copy itself.
+    write(&network.nodes[1], "/app/key?copies=3", b"missed by one");
     network.nodes.truncate(2);
     network.nodes[0].restart();
     eventually("the survivors have met", || {

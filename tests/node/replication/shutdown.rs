@@ -73,8 +73,9 @@ fn with_sole_copy(log: &Path, bytes: &[u8]) -> (Node, Node, Middleman, String) {
     let relay = Middleman::start(&source, Hold::After(1 << 20));
     source.server.kill();
     source.restart_with(&["--no-bootstrap", "--advertise", &relay.url]);
-    source.introduce(&peer);
+    // The upload comes first, because it would be pushed to a known peer.
     let path = source.upload("large.bin?copies=1", bytes);
+    source.introduce(&peer);
     eventually("the bytes are on their way", || relay.is_holding());
     (source, peer, relay, path)
 }

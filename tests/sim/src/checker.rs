@@ -16,8 +16,8 @@
 //!    durably.
 //! 6. No node accepts an incarnation number for a member unless that member has stored it.
 //! 7. A page of a snapshot omits no record.
-//! 8. A node deletes a version's blocks only when it has a covering version and that version's
-//!    last new block.
+//! 8. A node deletes a version's blocks only when it has a covering version, and the last new
+//!    block of that version unless it is ordered.
 //! 9. A node replaces its key only if another node shares the key or its disk has lost data. It
 //!    never writes with the old key again.
 //!

@@ -127,6 +127,9 @@ pub struct ClientRequest {
     /// The write.
     pub write: Write,
     pub(crate) bytes: Option<Bytes>,
+    /// Whether the node takes the write for an ordered one while its bytes arrive, as if its bucket
+    /// had been strong then.
+    pub(crate) seems_ordered: bool,
 }
 
 impl ClientRequest {
@@ -240,7 +243,24 @@ impl ClientRequest {
         Self {
             write: Write::new(blob, change),
             bytes,
+            seems_ordered: false,
         }
+    }
+
+    /// Whether a node may perform the write without the log.
+    pub(crate) fn is_plain(&self) -> bool {
+        let is_eventual = |blob: BlobId| {
+            if blob.is_hidden() {
+                blob.is_of_plain_upload()
+            } else {
+                Bucket::of(blob).is_none()
+            }
+        };
+        let write = &self.write;
+        write
+            .blob
+            .is_none_or(|blob| is_eventual(blob) && !write.condition.needs_order())
+            && write.sources.iter().all(|it| it.is_of_plain_upload())
     }
 
     /// To be answered only when it is durable on `copies` nodes, or after `timeout`.
@@ -321,6 +341,7 @@ impl Client {
                 1 => wish.placed(BUCKET, "another"),
                 _ => wish.placed(BUCKET, name).in_bucket(),
             };
+            wish.seems_ordered = rng.random_ratio(1, 4);
         }
         wish = match rng.random_range(0..10) {
             0 => wish.over(record.winning_hash()),

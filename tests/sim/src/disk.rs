@@ -13,6 +13,7 @@
 
 mod damage;
 mod floors;
+mod guards;
 mod keeping;
 pub(crate) mod shards;
 mod view;
@@ -39,6 +40,7 @@ use gossip_cdn_protocol::{
     BlobId, Block, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId,
 };
 
+use self::guards::Volatile;
 use self::shards::ShardFile;
 pub(crate) use self::view::View;
 use crate::base::Base;
@@ -71,13 +73,15 @@ pub(crate) enum Queued {
         transfer: Option<TransferId>,
         is_cache: bool,
     },
-    /// A shard that a transfer has brought.
+    /// A shard. Only one that a transfer has brought replaces an earlier file of that shard.
     Shard {
         block: ContentHash,
         shard: Shard,
         file: ShardFile,
-        transfer: TransferId,
+        transfer: Option<TransferId>,
     },
+    /// No change. When the earlier steps are durable, the core is told to look at that block.
+    Reconsider(ContentHash),
     /// The removal of a file.
     Unlink(ContentHash),
     /// A change that the core wants.
@@ -150,8 +154,7 @@ pub(crate) struct Platter {
     /// The kept copies that have gone or become cache, until the world looks at them.
     released: Vec<ContentHash>,
     incarnation: u64,
-    /// Number of uploads that pin each block; in memory only.
-    pins: BTreeMap<ContentHash, usize>,
+    volatile: Volatile,
     /// Bytes of all blocks.
     block_bytes: u64,
     /// Records of a shared base that lies under those of this disk.
@@ -183,16 +186,24 @@ impl Platter {
                     self.cache.remove(name);
                 }
                 let replaced = self.rows.insert(*name, *size);
-                self.block_bytes += size - replaced.unwrap_or(0);
+                self.block_bytes = self.block_bytes + size - replaced.unwrap_or(0);
                 self.damaged.remove(name);
                 self.on_block(*name);
             }
             Queued::Shard {
-                block, shard, file, ..
-            } => self.add_shard(*block, *shard, file.clone()),
+                block,
+                shard,
+                file,
+                transfer,
+            } => {
+                if transfer.is_some() || !self.lists_shard(*block, *shard) {
+                    self.add_shard(*block, *shard, file.clone());
+                }
+            }
+            Queued::Reconsider(_) => {}
             Queued::Unlink(name) => {
-                // Its row may have come back, or an upload may have pinned the same bytes.
-                if !self.rows.contains_key(name) && !self.pins.contains_key(name) {
+                // Its row may have come back, or an upload may guard the same bytes.
+                if !self.rows.contains_key(name) && !self.volatile.guards.contains(*name) {
                     self.files.remove(name);
                 }
             }
@@ -463,7 +474,7 @@ impl Platter {
                     .any(|retained| hashes(retained).any(|claimed| claimed == hash)),
             is_pinned: self.is_pinned(hash),
             is_deferred: self.deferred.contains(&hash),
-            is_in_use: self.pins.contains_key(&hash),
+            is_in_use: self.volatile.guards.contains(hash),
         }
     }
 
@@ -704,7 +715,7 @@ impl Disk {
     /// A copy of the durable state.
     pub(crate) fn image(&self) -> Platter {
         Platter {
-            pins: BTreeMap::new(),
+            volatile: Volatile::default(),
             is_short: false,
             is_full: false,
             ..self.platter.borrow().clone()
@@ -730,6 +741,7 @@ impl Disk {
                     Queued::File { .. }
                     | Queued::Row { .. }
                     | Queued::Shard { .. }
+                    | Queued::Reconsider(_)
                     | Queued::Unlink(_) => false,
                     Queued::Persist(earlier) => {
                         earlier.records.iter().any(|change| change.key == key)
@@ -797,7 +809,7 @@ impl Disk {
         let kept = self.commit(count.min(self.queue.len()));
         let lost = self.queue.len();
         self.queue.clear();
-        self.platter.borrow_mut().pins.clear();
+        self.platter.borrow_mut().volatile = Volatile::default();
         (kept, lost)
     }
 
@@ -820,30 +832,13 @@ impl Disk {
     /// The first persist in the queue, if there is one.
     pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::calls::PersistId> {
         self.queue.iter().find_map(|queued| match queued {
-            Queued::File { .. } | Queued::Row { .. } | Queued::Shard { .. } | Queued::Unlink(_) => {
-                None
-            }
+            Queued::File { .. }
+            | Queued::Row { .. }
+            | Queued::Shard { .. }
+            | Queued::Reconsider(_)
+            | Queued::Unlink(_) => None,
             Queued::Persist(persist) => Some(persist.id),
         })
-    }
-
-    /// An upload pins a block, so that its row stays.
-    pub(crate) fn pin(&self, hash: ContentHash) {
-        *self.platter.borrow_mut().pins.entry(hash).or_default() += 1;
-    }
-
-    /// An upload unpins a block.
-    pub(crate) fn unpin(&mut self, hash: ContentHash) {
-        let mut platter = self.platter.borrow_mut();
-        if let Some(pins) = platter.pins.get_mut(&hash) {
-            *pins -= 1;
-            if *pins == 0 {
-                platter.pins.remove(&hash);
-                platter.settle(hash);
-            }
-        }
-        self.queue
-            .extend(platter.unclaimed.drain(..).map(Queued::Unlink));
     }
 
     /// The bytes of a block that is here.

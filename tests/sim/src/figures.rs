@@ -440,6 +440,7 @@ fn kind_of(kind: Kind) -> Option<bool> {
         | Kind::Grants
         | Kind::Probe
         | Kind::Callback
+        | Kind::Push
         | Kind::Pin
         | Kind::Submit
         | Kind::Barrier

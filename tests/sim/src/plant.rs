@@ -108,13 +108,15 @@ pub enum Plant {
     PinLetGo,
     /// The store removes a damaged record, and does not mark its records as incomplete.
     DamageIgnored,
+    /// A node pushes the shards of an upload without checking what its encoder has computed.
+    EncoderUnchecked,
     /// A mutation of the core.
     Core(Bug),
 }
 
 impl Plant {
     /// The bugs around the core.
-    const AROUND: [Self; 17] = [
+    const AROUND: [Self; 18] = [
         Self::AckBeforePersist,
         Self::OneSibling,
         Self::SiblingsStayHome,
@@ -132,6 +134,7 @@ impl Plant {
         Self::RotIgnored,
         Self::PinLetGo,
         Self::DamageIgnored,
+        Self::EncoderUnchecked,
     ];
 
     /// All bugs that this build can plant.
@@ -217,6 +220,7 @@ impl Plant {
             Self::RotIgnored => "rot-ignored",
             Self::PinLetGo => "pin-let-go",
             Self::DamageIgnored => "damage-ignored",
+            Self::EncoderUnchecked => "encoder-unchecked",
             Self::Core(bug) => bug.name(),
         }
     }

@@ -15,6 +15,8 @@ pub struct Coverage {
     pub slots: u64,
     /// Copies that took over the bytes of their source.
     pub copies: u64,
+    /// Ordered writes that were decided with shards, and without any whole copy.
+    pub coded_writes: u64,
     /// Reads that were answered and checked.
     pub reads: u64,
     /// Lists that began again because gossip had brought a version.
@@ -213,6 +215,9 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
     let acknowledged = total(|outcome| outcome.acknowledged);
     if let handed_off @ 1.. = total(|outcome| outcome.handed_off) {
         text += &format!("copies handed off {handed_off}\n");
+    }
+    if let coded @ 1.. = total(|outcome| outcome.coverage.coded_writes) {
+        text += &format!("writes ordered with shards alone {coded}\n");
     }
     if let reads @ 1.. = total(|outcome| outcome.coverage.reads) {
         text += &format!(

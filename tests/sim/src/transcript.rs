@@ -144,9 +144,8 @@ impl Transcript {
                     .map_or_else(String::new, |after| format!(" after {}", blob(after)));
                 format!("snapshot {:02x} to {:02x}{after}", asked.first, asked.last)
             }
-            Request::Pin(asked) => {
-                format!("pin [{}]", hashes(asked.pins.iter().map(|pin| &pin.hash)))
-            }
+            Request::Push(_) => format!("push [{}]", pieces(request)),
+            Request::Pin(_) => format!("pin [{}]", pieces(request)),
             Request::Submit(submission) => {
                 let each = submission.requests.iter().map(|request| {
                     format!("{} of period {}", blob(request.id.blob), request.period)
@@ -346,6 +345,22 @@ pub(crate) fn blob(blob: BlobId) -> String {
 /// The first digits of a block's hash.
 pub(crate) fn hash(hash: ContentHash) -> String {
     format!("p{}", first(&hash.to_string(), 4))
+}
+
+/// The pieces that a call is about.
+fn pieces(request: &Request) -> String {
+    let mut each = Vec::new();
+    for piece in request.pieces() {
+        let mut text = hash(piece.hash);
+        if let Some(shard) = piece.piece.shard() {
+            text += &format!(" as {shard}");
+        }
+        if !piece.has_bytes {
+            text += " without bytes";
+        }
+        each.push(text);
+    }
+    each.join(", ")
 }
 
 fn hashes<'a>(all: impl IntoIterator<Item = &'a ContentHash>) -> String {

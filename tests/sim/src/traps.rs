@@ -4,6 +4,7 @@
 //! checks must fail there with the bug and hold without it.
 
 pub mod copies;
+pub mod pushes;
 pub mod tombstones;
 pub mod uploads;
 
@@ -43,7 +44,7 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 52] = [
+pub const TRAPS: [Trap; 55] = [
     Trap {
         plant: Plant::Core(Bug::NoRefusal),
         script: tombstones::a_catch_up_is_slow,
@@ -87,6 +88,18 @@ pub const TRAPS: [Trap; 52] = [
     Trap {
         plant: Plant::PinLetGo,
         script: placement_moves_bytes_that_a_request_pins,
+    },
+    Trap {
+        plant: Plant::Core(Bug::ShardsNotAwaited),
+        script: pushes::one_shard_does_not_arrive,
+    },
+    Trap {
+        plant: Plant::Core(Bug::OldPinsDropped),
+        script: pushes::the_only_holders_recover_while_the_others_decide,
+    },
+    Trap {
+        plant: Plant::EncoderUnchecked,
+        script: pushes::a_node_with_a_faulty_encoder_has_the_client,
     },
     Trap {
         plant: Plant::Core(Bug::NoExpiry),

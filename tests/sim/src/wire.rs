@@ -39,6 +39,7 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Probe(body) | Request::Callback(body) => survives(request, body),
         Request::Snapshot(body) => survives(request, body),
         Request::Log(body) => survives(request, body),
+        Request::Push(body) => survives(request, body),
         Request::Pin(body) => survives(request, body),
         Request::Submit(body) => survives(request, body),
         Request::Barrier(body) => survives(request, body),
@@ -178,6 +179,7 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         | Request::Grants(_)
         | Request::Probe(_)
         | Request::Callback(_)
+        | Request::Push(_)
         | Request::Pin(_)
         | Request::Submit(_)
         | Request::Barrier(_)

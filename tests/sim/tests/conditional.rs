@@ -216,9 +216,11 @@ fn a_newcomer_takes_the_decisions_from_the_log() {
     write(&mut world, 0, ClientRequest::put_key("lock", 2, 10)).unwrap();
     let newcomer = world.add();
     world.start(newcomer);
+    let again = write(&mut world, newcomer, take(1).named("a")).unwrap();
+    assert!(again.is_repeat);
     assert_eq!(
-        write(&mut world, newcomer, take(1).named("a")).unwrap(),
-        first
+        (again.version, again.replaced),
+        (first.version, first.replaced)
     );
     assert_held_by(&mut world, 2);
 }

@@ -1,6 +1,7 @@
 //! Tests that replicas move to their assigned nodes and are repaired after a loss. The simulator
 //! checks that every handoff leaves enough copies.
 
+mod pushes;
 mod shards;
 
 use std::time::Duration;

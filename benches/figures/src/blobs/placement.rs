@@ -113,10 +113,10 @@ pub(crate) fn repair(bytes: u64) -> Result<Report, Broken> {
     network.nodes[0].post_with("/-/placement?away=10", &[], b"");
     let blobs = stock(&network.nodes, bytes, bytes / 10)?;
     settle(&network)?;
-    // The first round fills the caches with half of the blobs. The others are first read when a
+    // The first two rounds fill the caches with half of the blobs. The others are first read when a
     // replica is dead.
     let warm = &blobs[..blobs.len() / 2];
-    traffic(&network, warm, &mut written, |_| true)?;
+    traffic(&network, warm, &mut written, |rounds| rounds > 0)?;
     let calm = traffic(&network, warm, &mut written, |rounds| rounds > 30)?;
     settle(&network)?;
 
@@ -182,7 +182,8 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
     let small = &network.nodes[3];
     settle(&network)?;
     let mut most = 0;
-    for blob in &blobs {
+    // A node caches a blob at its second read.
+    for blob in blobs.iter().flat_map(|blob| [blob; 2]) {
         blob.check(&mut Client::new(&small.server.url)?)?;
         most = most.max(small.status()["block_bytes"].as_u64().unwrap_or(u64::MAX));
     }

@@ -22,11 +22,9 @@ impl AlignedBuffer {
         Self { memory, padding }
     }
 
-    /// Moves the bytes into aligned memory that has room for `capacity` bytes in all.
-    pub(crate) fn enlarge(&mut self, capacity: usize) {
-        let mut larger = Self::with_capacity(capacity);
-        larger.extend_from_slice(self.as_ref());
-        *self = larger;
+    /// Removes the bytes, and keeps the memory.
+    pub(crate) fn clear(&mut self) {
+        self.memory.truncate(self.padding);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -44,10 +42,9 @@ impl AlignedBuffer {
 
     /// Keeps the first `length` bytes, and returns the others in a buffer of their own.
     pub(crate) fn split_off(&mut self, length: usize) -> Self {
-        Self {
-            memory: self.memory.split_off(self.padding + length),
-            padding: 0,
-        }
+        let memory = self.memory[self.padding + length..].to_vec();
+        self.memory.truncate(self.padding + length);
+        Self { memory, padding: 0 }
     }
 
     /// Returns the bytes in a vector without spare capacity.
@@ -69,10 +66,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_enlarged_buffer_is_aligned_and_keeps_its_bytes() {
-        let mut buffer = AlignedBuffer::default();
+    fn a_buffer_stays_aligned_when_it_is_used_again() {
+        let mut buffer = AlignedBuffer::with_capacity(3 * PAGE);
+        buffer.extend_from_slice(b"old");
+        buffer.clear();
         buffer.extend_from_slice(b"ab");
-        buffer.enlarge(3 * PAGE);
         buffer.extend_from_slice(&[b'c'; 3 * PAGE - 2]);
         assert_eq!(buffer.as_ref().as_ptr().align_offset(PAGE), 0);
         assert_eq!(buffer.split_off(3).len(), 3 * PAGE - 3);

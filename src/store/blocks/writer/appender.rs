@@ -9,14 +9,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_protocol::ContentHash;
 use tokio::task::JoinHandle;
 
 use super::{BlockWriter, WriteMode};
+use crate::Shared;
 use crate::blocks::tree::TreeHasher;
 use crate::disks::disk::Disk;
+use crate::disks::file::DiskFile;
 use crate::disks::{DiskId, crc};
 use crate::writer::queue::BlockRow;
-use crate::{Observer, Shared};
 
 /// How many bytes are copied at once when a block moves to another disk.
 const COPY_STEP: usize = 1 << 20;
@@ -25,15 +27,23 @@ const COPY_STEP: usize = 1 << 20;
 /// and written while the caller fills the next one.
 pub(crate) struct Appender {
     shared: Arc<Shared>,
-    observer: Option<Observer>,
     /// The job that writes the latest buffer. `None` after an error.
     job: Option<JoinHandle<io::Result<Appended>>>,
 }
 
 /// The state that each job passes on to the next one.
 struct Appended {
-    written: Written,
+    /// `None` while the block has no file.
+    written: Option<Written>,
     hasher: TreeHasher<Vec<u8>>,
+}
+
+/// A block that is complete. Its file, if it has one, has neither been synced nor got its name.
+pub(crate) struct Hashed {
+    pub(crate) hash: ContentHash,
+    /// The nodes of its Merkle tree.
+    pub(crate) nodes: Bytes,
+    written: Option<Written>,
 }
 
 /// The bytes so far.
@@ -47,20 +57,46 @@ struct Written {
 
 impl Appender {
     /// Begins a block with the bytes `first`, which may be empty, on a disk that has room for
-    /// `least_size` bytes. `observer` sees all buffers.
-    pub(crate) fn start(
+    /// `least_size` bytes.
+    pub(crate) fn start(shared: &Arc<Shared>, least_size: u64, first: Bytes) -> Self {
+        Self::start_with(shared, first, move |shared| {
+            Written::create(shared, least_size).map(Some)
+        })
+    }
+
+    /// Begins a block with the bytes `first`. It is only hashed, until [`Self::begin_file`].
+    pub(crate) fn start_without_file(shared: &Arc<Shared>, first: Bytes) -> Self {
+        Self::start_with(shared, first, |_| Ok(None))
+    }
+
+    /// Begins a block with the bytes `first`, in the file that `create` returns.
+    fn start_with(
         shared: &Arc<Shared>,
-        least_size: u64,
         first: Bytes,
-        observer: Option<Observer>,
+        create: impl FnOnce(&Shared) -> io::Result<Option<Written>> + Send + 'static,
     ) -> Self {
         let mut appender = Self {
             shared: Arc::clone(shared),
-            observer,
             job: None,
         };
-        appender.start_job(first, move |shared| Appended::create(shared, least_size));
+        appender.start_job(first, move |shared| {
+            Ok(Appended {
+                written: create(shared)?,
+                hasher: TreeHasher::new(Vec::new()),
+            })
+        });
         appender
+    }
+
+    /// Starts to write `buffers`, which are all bytes so far, to a new file. Later buffers follow
+    /// them there.
+    pub(crate) async fn begin_file(&mut self, buffers: Vec<Bytes>) -> io::Result<()> {
+        let mut appended = self.wait_for_job().await?;
+        self.start_job(Bytes::new(), move |shared| {
+            appended.written = Some(Written::of(shared, buffers)?);
+            Ok(appended)
+        });
+        Ok(())
     }
 
     /// Waits until the previous buffer is written, and starts to write `buffer`. So an error may
@@ -78,16 +114,11 @@ impl Appender {
         earlier: impl FnOnce(&Shared) -> io::Result<Appended> + Send + 'static,
     ) {
         let shared = Arc::clone(&self.shared);
-        let observer = self.observer.clone();
         self.job = Some(spawn_blocking(move || {
-            if let Some(observer) = observer {
-                observer(&buffer);
-            }
             let mut appended = earlier(&shared)?;
             appended.hasher.update(&buffer)?;
-            while let Err(error) = appended.written.append(&shared, &buffer) {
-                let more = buffer.len() as u64;
-                appended.written = appended.written.relocate(&shared, more, error)?;
+            if let Some(written) = appended.written {
+                appended.written = Some(written.append_anywhere(&shared, &buffer)?);
             }
             Ok(appended)
         }));
@@ -100,27 +131,21 @@ impl Appender {
         }
     }
 
-    /// Durably gives the file the hash of its bytes as its name. If that fails, copies the block to
-    /// another disk and tries again. Returns the block's row, which the caller must queue.
-    pub(crate) async fn finish(mut self) -> io::Result<BlockRow> {
-        let Appended {
-            mut written,
-            hasher,
-        } = self.wait_for_job().await?;
+    /// Waits for the last buffer, and computes the hash of the block.
+    pub(crate) async fn hash(mut self) -> io::Result<Hashed> {
+        let Appended { written, hasher } = self.wait_for_job().await?;
         let (hash, nodes) = hasher.finish()?;
-        let nodes = Bytes::from(nodes);
-        let shared = &self.shared;
-        loop {
-            let placing = written
-                .writer
-                .place(shared, hash, written.length, nodes.clone());
-            let error = match placing.await {
-                Ok(row) => return Ok(row),
-                Err(error) => error,
-            };
-            let relocation = shared.run_blocking(move |shared| written.relocate(shared, 0, error));
-            written = relocation.await?;
-        }
+        Ok(Hashed {
+            hash,
+            nodes: nodes.into(),
+            written,
+        })
+    }
+
+    /// Ends the block, and [places](Hashed::place) its file.
+    pub(crate) async fn finish(self) -> io::Result<BlockRow> {
+        let shared = Arc::clone(&self.shared);
+        self.hash().await?.place(&shared, Vec::new()).await
     }
 
     /// Waits until all buffers are written, and removes the file.
@@ -130,19 +155,70 @@ impl Appender {
     }
 }
 
-impl Appended {
-    /// Creates the file of a block on a disk that has room for `least_size` bytes.
-    fn create(shared: &Shared, least_size: u64) -> io::Result<Self> {
-        let mut tried = Vec::new();
-        let written = shared.on_any_disk(least_size, &mut tried, Written::on)?;
-        Ok(Self {
-            written: Written { tried, ..written },
-            hasher: TreeHasher::new(Vec::new()),
-        })
+impl Hashed {
+    /// Returns the block's file, if it has one.
+    pub(crate) fn file(&self) -> Option<DiskFile> {
+        let written = self.written.as_ref()?;
+        Some(written.writer.data.file.clone())
+    }
+
+    /// Durably gives the file the hash of its bytes as its name. If that fails, copies the block to
+    /// another disk and tries again. Returns the block's row, which the caller must queue.
+    ///
+    /// A block without a file gets one with its `buffers`.
+    pub(crate) async fn place(
+        self,
+        shared: &Arc<Shared>,
+        buffers: Vec<Bytes>,
+    ) -> io::Result<BlockRow> {
+        let mut written = match self.written {
+            Some(written) => written,
+            None => {
+                let writing = shared.run_blocking(move |shared| Written::of(shared, buffers));
+                writing.await?
+            }
+        };
+        loop {
+            let placing =
+                written
+                    .writer
+                    .place(shared, self.hash, written.length, self.nodes.clone());
+            let error = match placing.await {
+                Ok(row) => return Ok(row),
+                Err(error) => error,
+            };
+            let relocation = shared.run_blocking(move |shared| written.relocate(shared, 0, error));
+            written = relocation.await?;
+        }
     }
 }
 
 impl Written {
+    /// Creates the file of a block on a disk that has room for `least_size` bytes.
+    fn create(shared: &Shared, least_size: u64) -> io::Result<Self> {
+        let mut tried = Vec::new();
+        let written = shared.on_any_disk(least_size, &mut tried, Self::on)?;
+        Ok(Self { tried, ..written })
+    }
+
+    /// Creates a file with these `buffers`.
+    fn of(shared: &Shared, buffers: Vec<Bytes>) -> io::Result<Self> {
+        let size = buffers.iter().map(|buffer| buffer.len() as u64).sum();
+        let mut written = Self::create(shared, size)?;
+        for buffer in buffers {
+            written = written.append_anywhere(shared, &buffer)?;
+        }
+        Ok(written)
+    }
+
+    /// Writes a buffer to the end of the file, which moves to another disk if that fails.
+    fn append_anywhere(mut self, shared: &Shared, buffer: &Bytes) -> io::Result<Self> {
+        while let Err(error) = self.append(shared, buffer) {
+            self = self.relocate(shared, buffer.len() as u64, error)?;
+        }
+        Ok(self)
+    }
+
     /// Creates an empty file on `disk`.
     fn on(disk: &Arc<Disk>) -> io::Result<Self> {
         Ok(Self {

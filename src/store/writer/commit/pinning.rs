@@ -2,8 +2,8 @@
 //! memory ([`crate::blocks::guards`]), these survive a restart.
 //!
 //! 1. A pinned block is never garbage-collected and never cache, although no record may name it.
-//! 2. A pin may come before its block. The transfer then continues, whatever happens to records
-//!    with the same bytes.
+//! 2. A pin may come before its block. A transfer of that block then continues, whatever happens to
+//!    records with the same bytes.
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::log::outcome::{Pin, PinChange};
@@ -34,8 +34,8 @@ impl Batch<'_> {
                 self.rows
                     .remove(tables::PINS, &tables::pin_bytes(hash, request));
                 self.candidates.insert(hash);
-                // If the block has not arrived and no record needs it, it was fetched only for this
-                // write.
+                // If the block has not arrived and no record needs it, only this pin has kept its
+                // transfer going.
                 if !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)? {
                     self.stop_awaiting(hash)?;
                 }

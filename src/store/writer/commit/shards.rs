@@ -14,14 +14,20 @@ use crate::shards::{ShardRow, key_of};
 use crate::tables;
 
 impl Batch<'_> {
-    /// Lists a file as this node's shard of a block, in the place of any earlier file of that
-    /// shard.
+    /// Lists a file as this node's shard of a block. An earlier file of that shard gives way only
+    /// if the row says so.
     pub(crate) fn list_shard(&mut self, row: &ShardRow) -> Result<(), Error> {
         let ShardRow {
             block, shard, file, ..
         } = *row;
+        if !row.replaces && self.rows.has(tables::SHARDS, &key_of(block, shard))? {
+            return Ok(());
+        }
         self.unlist_shard(block, shard)?;
-        let hashes = Vec::from_iter(row.hashes.iter().flat_map(|hash| hash.0));
+        let mut hashes = Vec::from_iter(row.hashes.hashes.iter().flat_map(|hash| hash.0));
+        if let Some(witness) = row.hashes.only_witness {
+            hashes.extend(witness.0.as_bytes());
+        }
         self.rows
             .insert(tables::SHARDS, &key_of(block, shard), &file.0);
         self.rows

@@ -67,11 +67,11 @@ impl Disk {
         }
     }
 
-    /// Corrupts the bytes that are here of a block, unless an upload pins them because it has
+    /// Corrupts the bytes that are here of a block, unless an upload guards them because it has
     /// just written them.
     pub(crate) fn rot(&mut self, hash: ContentHash) {
         let mut platter = self.platter.borrow_mut();
-        if platter.is_sound(hash) && !platter.pins.contains_key(&hash) {
+        if platter.is_sound(hash) && !platter.volatile.guards.contains(hash) {
             platter.rot(hash);
         }
         for file in platter

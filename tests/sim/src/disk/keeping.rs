@@ -166,7 +166,7 @@ impl Disk {
         platter.space.is_none() || platter.space().room >= size
     }
 
-    /// Removes all cache that neither a write nor a transfer pins.
+    /// Removes all cache that neither a write nor a transfer needs.
     pub(crate) fn evict(&self) {
         let mut platter = self.platter.borrow_mut();
         for hash in platter.cache.clone() {
@@ -174,7 +174,7 @@ impl Disk {
                 .queue
                 .iter()
                 .any(|queued| matches!(queued, Queued::Row { name, .. } if *name == hash));
-            if !is_coming && !platter.pins.contains_key(&hash) {
+            if !is_coming && !platter.volatile.guards.contains(hash) {
                 platter.lose(hash);
             }
         }

@@ -1,8 +1,8 @@
 //! The shards on a simulated disk. A shard and its row become durable in one step.
 
-use gossip_cdn_protocol::model::layout::code::{Piece, Shard};
+use gossip_cdn_protocol::model::layout::code::{Code, Piece, Shard};
 use gossip_cdn_protocol::model::layout::retention::LocalShard;
-use gossip_cdn_protocol::wire::Inventory;
+use gossip_cdn_protocol::wire::{Inventory, ShardHashes};
 use gossip_cdn_protocol::{Block, ContentHash};
 
 use super::{Bytes, Disk, Platter};
@@ -14,7 +14,7 @@ pub(crate) struct ShardFile {
     /// ones.
     pub(crate) source: Bytes,
     /// The hashes of all shards of its code.
-    pub(crate) hashes: Vec<ContentHash>,
+    pub(crate) hashes: ShardHashes,
     /// Unlike a wrong computation, this shows when the file is read.
     pub(crate) is_rotten: bool,
 }
@@ -26,6 +26,11 @@ impl Bytes {
             hash: ContentHash::of(&[&self.hash().0[..], &shard.to_bytes()].concat()),
             size: shard.code().shard_size(self.size),
         }
+    }
+
+    /// The hashes of all shards of these bytes.
+    pub(crate) fn shard_hashes(self, code: Code) -> Vec<ContentHash> {
+        code.shards().map(|shard| self.shard(shard).hash).collect()
     }
 }
 
@@ -90,6 +95,10 @@ impl Platter {
                 .collect(),
             ..Inventory::default()
         }
+    }
+
+    pub(super) fn lists_shard(&self, block: ContentHash, shard: Shard) -> bool {
+        self.shard_files(block).any(|(listed, _)| listed == shard)
     }
 
     pub(super) fn add_shard(&mut self, block: ContentHash, shard: Shard, file: ShardFile) {

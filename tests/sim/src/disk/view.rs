@@ -88,6 +88,10 @@ impl Store for View {
         Ok(platter.rows.contains_key(&hash) || platter.plant == Some(Plant::HoldsEverything))
     }
 
+    fn is_being_pushed(&self, hash: ContentHash) -> bool {
+        self.0.borrow().volatile.expected.contains(hash)
+    }
+
     fn missing(
         &self,
         after: Option<ContentHash>,

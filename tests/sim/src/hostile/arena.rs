@@ -240,6 +240,11 @@ impl Arena {
             Output::FetchShard(fetch) => self
                 .queue
                 .push_back((number, Input::Fetched(fetch.transfer, vec![]))),
+            Output::Store(piece) => {
+                let results = vec![(piece.block.hash, Ok(()))];
+                self.queue
+                    .push_back((number, Input::Fetched(piece.transfer, results)));
+            }
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::Event(Event::Delivered(_)) => self.survived.delivered += 1,
             Output::Stop(_) | Output::IdentityTaken(_) => self.restart(number),
@@ -287,6 +292,9 @@ impl Arena {
                         );
                     }
                     self.survived.lies += u64::from(is_lie);
+                    if !is_lie {
+                        self.store_pushed(host, &request.body);
+                    }
                     self.queue
                         .push_back((host, Input::Request(peer_call, request.clone())));
                 }
@@ -295,6 +303,18 @@ impl Arena {
                 from,
                 Input::Answered(call, Err(CallError::Malformed(fault.to_string()))),
             )),
+        }
+    }
+
+    /// Stores the blocks whose bytes come with a call, and keeps them until the next start.
+    fn store_pushed(&mut self, number: usize, request: &Request) {
+        let disk = &mut self.hosts[number].disk;
+        for piece in request.pieces() {
+            if piece.has_bytes {
+                let size = piece.size;
+                disk.guard(piece.hash);
+                disk.queue_block(piece.hash, Bytes { seed: 0, size }, None);
+            }
         }
     }
 

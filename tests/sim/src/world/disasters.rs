@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Command, NodeId};
+use gossip_cdn_protocol::{BlobId, Command, MemberState, NodeId, Store as _};
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
@@ -177,6 +177,29 @@ impl World {
             .collect::<BTreeSet<_>>()
             .len()
             > 1
+    }
+
+    /// An operator forgets the members that will never return, if a host keeps the pins of an
+    /// earlier log for them.
+    pub(super) fn forget_lost_members(&mut self) {
+        let mut lost = Vec::new();
+        for host in self.honest() {
+            let Some(core) = &host.core else { continue };
+            let log = core.log().founding().map(|founding| founding.id);
+            let pins = host.disk.view().pins().unwrap_or_default();
+            if pins.iter().all(|pin| Some(pin.log) == log) {
+                continue;
+            }
+            for (member, _) in core.membership().others() {
+                let exists = self.hosts.iter().any(|other| other.id == member.id);
+                if !exists && matches!(member.state, MemberState::Dead | MemberState::Left) {
+                    lost.push((host.number, member.id));
+                }
+            }
+        }
+        for (host, member) in lost {
+            self.ask(host, Command::Forget(member));
+        }
     }
 
     /// Does what `doctor` advises, but only where the nodes cannot go on by themselves.

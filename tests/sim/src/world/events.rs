@@ -10,10 +10,11 @@ use std::time::Duration;
 use gossip_cdn_protocol::calls::{ClientCall, OwnCall, TransferId};
 use gossip_cdn_protocol::io::ShardFetch;
 use gossip_cdn_protocol::io::{CallError, Fetch};
-use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Request};
+use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join};
 use gossip_cdn_protocol::{BlobId, ContentHash, Input};
 
 use super::buckets::Read;
+use super::perform::pushes::{Incoming, Received};
 use super::{NOTABLE_DRIFT, Scenario, World, micros};
 use crate::client::ClientRequest;
 use crate::disk::Bytes;
@@ -25,12 +26,14 @@ pub(super) type Generation = (usize, u64);
 #[derive(Debug)]
 pub(super) enum Event {
     Tick(Generation),
-    Request {
-        to: usize,
-        back: Option<(Generation, OwnCall)>,
-        request: Envelope<Request>,
-        bytes: u64,
-    },
+    /// A call reaches that host.
+    Request(usize, Incoming),
+    /// The bytes that follow a call have arrived.
+    Pushed(Generation, Box<Incoming>, Received),
+    /// The blocks of a plain push have waited long enough for their records.
+    LetGo(Generation, Received),
+    /// A host passes a client's write to its core again, now that its block is stored.
+    Rewrite(Generation, ClientCall, Box<ClientRequest>),
     Answered(
         Generation,
         OwnCall,
@@ -100,7 +103,10 @@ impl Event {
     fn handled_by(&self) -> Option<usize> {
         match self {
             Self::Tick((host, _))
-            | Self::Request { to: host, .. }
+            | Self::Request(host, _)
+            | Self::Pushed((host, _), ..)
+            | Self::LetGo((host, _), _)
+            | Self::Rewrite((host, _), ..)
             | Self::Answered((host, _), ..)
             | Self::Joined((host, _), ..)
             | Self::Serve { from: host, .. }
@@ -263,12 +269,16 @@ impl World {
                 }
                 self.input(generation.0, Input::Tick);
             }
-            Event::Request {
-                to,
-                back,
-                request,
-                bytes,
-            } => self.deliver(to, back, request, bytes),
+            Event::Request(to, incoming) => self.deliver(to, incoming),
+            Event::Pushed(generation, incoming, received) if self.lives(generation) => {
+                self.receive(generation.0, *incoming, received)
+            }
+            Event::LetGo(generation, received) if self.lives(generation) => {
+                self.let_go(generation.0, received, true)
+            }
+            Event::Rewrite(generation, call, wish) if self.lives(generation) => {
+                self.submit_write(generation.0, call, *wish)
+            }
             Event::Answered(generation, call, result, bytes) => {
                 self.answered(generation, call, result, bytes)
             }
@@ -296,6 +306,9 @@ impl World {
                 self.look(generation.0, read)
             }
             Event::Look(..)
+            | Event::Pushed(..)
+            | Event::LetGo(..)
+            | Event::Rewrite(..)
             | Event::Tick(_)
             | Event::Synced(_)
             | Event::Input(..)

@@ -17,6 +17,7 @@ use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::log::rpc::{Ask, Known, LogCall, News};
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::model::condition::{Change, Condition};
+use gossip_cdn_protocol::model::layout::code::{Code, Piece};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::record::floors::Floor;
@@ -24,10 +25,12 @@ use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::wire::{
     Ack, Acks, Envelope, MembersRequest, RecordEntry, Request, Rumors, VERSION,
 };
-use gossip_cdn_protocol::wire::{Freeze, PinRequest, Submission, WantedPin, WriteRequest};
+use gossip_cdn_protocol::wire::{
+    Freeze, PinRequest, PushedPiece, Submission, WantedPin, WriteRequest,
+};
 use gossip_cdn_protocol::{
-    BlobId, Content, Member, MemberState, NodeId, Payload, Record, Stamp, VectorClock, Version,
-    WallTime,
+    BlobId, Content, ContentHash, Member, MemberState, NodeId, Payload, Record, Stamp, VectorClock,
+    Version, WallTime,
 };
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
@@ -36,6 +39,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::owners::HOSTILE;
+use super::perform::pushes::{Cargo, Incoming};
 use super::{CLUSTER, Event, SECOND, World};
 use crate::checker::WILD;
 use crate::client::{ClientRequest, STRONG, size_of};
@@ -286,15 +290,13 @@ impl World {
             incarnation: 1,
             body,
         };
-        self.at(
-            self.now,
-            Event::Request {
-                to,
-                back: None,
-                request,
-                bytes: 0,
-            },
-        );
+        let incoming = Incoming {
+            back: None,
+            cargo: Cargo::forged(&request.body),
+            request,
+            bytes: 0,
+        };
+        self.at(self.now, Event::Request(to, incoming));
     }
 
     fn honest_member(&mut self, victim: usize) -> Option<Member> {
@@ -479,10 +481,8 @@ impl World {
                 pins: vec![WantedPin {
                     request: id,
                     period,
-                    hash: version.content.payload()?.hash,
-                    size: 1,
+                    piece: self.forge_piece(version.content.payload()?.hash)?,
                 }],
-                enclosed: vec![],
             }),
             4 => Request::Freeze(Freeze {
                 ancestor: Some(log),
@@ -493,6 +493,18 @@ impl World {
                 let requester = if self.rng.random() { writer } else { adversary };
                 submission(log, period, id, requester, version)
             }
+        })
+    }
+
+    /// A piece of the block with that hash, with invented bytes or without any. No receiver can
+    /// tell that an invented shard is wrong.
+    fn forge_piece(&mut self, hash: ContentHash) -> Option<PushedPiece> {
+        let shard = Code::new(2, 1)?.shards().next()?;
+        Some(PushedPiece {
+            hash,
+            size: *[1, 300_000].choose(&mut self.rng)?,
+            piece: *[Piece::Whole, Piece::Shard(shard)].choose(&mut self.rng)?,
+            has_bytes: self.rng.random(),
         })
     }
 

@@ -7,6 +7,7 @@ use gossip_cdn_protocol::wire::{
     Answer, Compared, Envelope, Kind, RecordsRequest, Request, Rumors,
 };
 
+use super::perform::pushes::Incoming;
 use super::{Event, World};
 
 /// The calls that do not arrive for now.
@@ -42,7 +43,7 @@ impl World {
             return Some(event);
         }
         let mut call = None;
-        if let Event::Request { to, request, .. } = &mut event {
+        if let Event::Request(to, Incoming { request, .. }) = &mut event {
             call = Some((*to, request.body.kind()));
             let is_deaf = self.held.deaf.contains(to);
             if let (

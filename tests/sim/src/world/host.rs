@@ -19,6 +19,8 @@ use rand::{Rng, RngExt};
 
 use super::folders::Kept;
 use super::owners::HOSTILE;
+use super::perform::pushes::{Outgoing, Received};
+use super::perform::staging::Staging;
 use super::{CLUSTER, EPOCH, Event, Generation, World};
 use crate::disk::{Disk, View};
 use crate::faults::FaultKind;
@@ -37,9 +39,10 @@ pub(super) struct Landing {
     pub(super) lane: Lane,
     /// The bytes that it counts as in its lane.
     pub(super) in_flight: u64,
-    /// Whether it brings bytes for pins, which have a limit of their own.
-    pub(super) is_for_pins: bool,
     pub(super) open: usize,
+    /// The blocks that a push may have brought meanwhile. The core then no longer expects them from
+    /// this transfer.
+    pub(super) overtaken: BTreeSet<ContentHash>,
     /// The blocks that become cache.
     pub(super) cache: Vec<ContentHash>,
     pub(super) results: Vec<(ContentHash, Result<(), FetchError>)>,
@@ -57,6 +60,7 @@ pub(super) struct OpenRequest {
     pub(super) is_expelled: bool,
     /// The page of a snapshot that it asks for, if it does.
     pub(super) range: Option<SnapshotRequest>,
+    pub(super) received: Received,
 }
 
 #[derive(Debug)]
@@ -101,7 +105,9 @@ pub(super) struct Host {
     pub(super) landings: BTreeMap<TransferId, Landing>,
     /// Requests that wait for their answer.
     pub(super) asked: BTreeMap<PeerCall, OpenRequest>,
-    /// Clients that wait, with the block that their upload pins.
+    pub(super) staging: Staging,
+    pub(super) outgoing: Outgoing,
+    /// Clients that wait, with the stored block that their write guards.
     pub(super) clients: BTreeMap<ClientCall, Option<ContentHash>>,
     /// Each record as the core last asked to persist it, until it is durable.
     pub(super) shadow: BTreeMap<RecordKey, Record>,
@@ -173,6 +179,8 @@ impl Host {
             fetches: BTreeSet::new(),
             landings: BTreeMap::new(),
             asked: BTreeMap::new(),
+            staging: Staging::default(),
+            outgoing: Outgoing::new(),
             clients: BTreeMap::new(),
             shadow: BTreeMap::new(),
             announced: 0,
@@ -290,6 +298,8 @@ impl Host {
         self.fetches.clear();
         self.landings.clear();
         self.asked.clear();
+        self.staging = Staging::default();
+        self.outgoing.clear();
         self.clients.clear();
         self.shadow.clear();
         self.inbox.clear();

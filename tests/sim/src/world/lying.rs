@@ -65,6 +65,7 @@ impl World {
             | Request::Grants(_)
             | Request::Probe(_)
             | Request::Callback(_)
+            | Request::Push(_)
             | Request::Pin(_)
             | Request::Submit(_)
             | Request::Barrier(_)

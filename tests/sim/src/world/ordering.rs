@@ -5,9 +5,10 @@
 //!    lost since its request began. One disk is enough where there was one voter or `copies` was 1,
 //!    unless the answer has promised two. A block that was taken over has the disks that it had in
 //!    its source.
-//! 2. That holds only while no node has left the version's log, because a node drops its pins when
-//!    it does.
-//! 3. When the network is at rest, no pin is left and every tail is within its bound.
+//! 2. A block that relies on its shards instead survives as many losses as their code promises.
+//! 3. Both hold from when a disk is asked to accept the write, and until a node leaves its log. A
+//!    block that was pinned then must still be there when all nodes have met again.
+//! 4. When the network is at rest, no pin is left and every tail is within its bound.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,10 @@ use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist, Record, Version};
 
 use super::{CLUSTER, World};
+use crate::checker::Request;
 use crate::client::Bucket;
 use crate::disk::shards::fatal_losses;
+use crate::faults::FaultKind;
 use crate::quorum::Chosen;
 use crate::transcript;
 
@@ -46,6 +49,8 @@ pub(super) struct Durability {
 #[derive(Debug)]
 pub(super) struct Ordering {
     newest: BTreeMap<BlobId, Newest>,
+    /// The last slot of outcomes that each log has decided.
+    chosen: BTreeMap<Founding, u64>,
     hasher: ItemHasher,
     /// The greatest number of an epoch that a disk has.
     epoch: u64,
@@ -55,6 +60,7 @@ impl Default for Ordering {
     fn default() -> Self {
         Self {
             newest: BTreeMap::new(),
+            chosen: BTreeMap::new(),
             hasher: ItemHasher::new(CLUSTER),
             epoch: 1,
         }
@@ -82,10 +88,13 @@ impl World {
                             .map(|(key, record)| (key.blob, record.clone()))
                             .collect()
                     });
-                // The log that the host leaves may still decide these writes.
-                platter
-                    .pinned()
-                    .for_each(|hash| self.checker.endanger(hash));
+                // The log that the host leaves may still decide these writes. It keeps their pins
+                // for that, unless a liar makes it believe that the other nodes are forgotten.
+                if self.plan.has(FaultKind::Liar) {
+                    for hash in platter.pinned() {
+                        self.checker.endanger(hash);
+                    }
+                }
                 // Its new log may delete the source of a copy that it has never heard of.
                 let copies = self.ordering.newest.values().filter(|newest| {
                     !newest.sources.is_empty() && platter.log().founding().is_some()
@@ -103,6 +112,13 @@ impl World {
                 self.checker.on_decided_alone(number, outcomes);
             }
         }
+        for change in &persist.log {
+            if let LogChange::Accept(slot, accepted) = change
+                && let Some(outcomes) = accepted.batch.outcomes()
+            {
+                self.check_undecided(number, *slot, outcomes);
+            }
+        }
         if let Some(floors) = &persist.floors {
             self.checker.on_floors(number, floors);
         }
@@ -115,6 +131,54 @@ impl World {
                     .filter(|change| change.record.winner().is_none())
                     .count() as u64
             }
+        }
+    }
+
+    /// Checks rules 1 and 2 for the writes that a host accepts, unless their slot is decided.
+    fn check_undecided(&mut self, number: usize, slot: u64, outcomes: &Outcomes) {
+        let core = self.hosts[number].core.as_ref();
+        let Some(founding) = core.and_then(|core| core.log().founding()) else {
+            return;
+        };
+        let is_decided = self.ordering.chosen.get(&founding) >= Some(&slot);
+        if is_decided || self.quorums.was_left(founding) || self.checker.has_derived_versions {
+            return;
+        }
+        let voters = core.map_or(1, |core| core.log().voters().voters.len());
+        for (outcome, version) in outcomes.versions() {
+            let request = self.checker.request(outcome.request);
+            let Some(request) = request.filter(|request| request.sources.is_empty()) else {
+                continue;
+            };
+            let blocks = version
+                .content
+                .blocks()
+                .map(|block| (block.hash, self.durability(request, voters, block.hash)))
+                .collect();
+            if let Some(shortfall) = self.shortfall(&blocks) {
+                let blob = outcome.request.blob;
+                self.checker
+                    .fail(format!("an undecided version of {blob} has {shortfall}"));
+            }
+        }
+    }
+
+    /// Returns what the pins of `request` promise for a block, in a log with so many `voters`.
+    fn durability(&self, request: &Request, voters: usize, hash: ContentHash) -> Durability {
+        let since = request.began;
+        let disks = request.disks.min(voters);
+        let platters = || self.hosts.iter().map(|host| host.disk.platter());
+        let copies = platters().filter(|platter| platter.keeps(hash)).count();
+        if disks == 1 || copies + self.placed.losses_of(hash, since) >= disks {
+            return Durability { since, disks };
+        }
+        let parity = platters()
+            .flat_map(|platter| Vec::from_iter(platter.sound_shards(hash)))
+            .map(|shard| shard.code().parity())
+            .min();
+        Durability {
+            since,
+            disks: parity.map_or(disks, |parity| parity + 1),
         }
     }
 
@@ -165,6 +229,7 @@ impl World {
             ),
         );
         self.coverage.slots += 1;
+        self.ordering.chosen.insert(founding, slot);
         self.checker.on_chosen(
             founding.writer_id(self.hosts[number].network),
             slot,
@@ -179,10 +244,7 @@ impl World {
             let Some(request) = self.checker.request(outcome.request) else {
                 continue;
             };
-            let pinned = Durability {
-                since: request.began,
-                disks: request.disks.min(voters),
-            };
+            let pinned = |hash| self.durability(request, voters, hash);
             let in_this_log = |source| {
                 self.ordering
                     .newest
@@ -198,7 +260,8 @@ impl World {
             let blocks = version
                 .content
                 .blocks()
-                .map(|block| (block.hash, inherited(block.hash).unwrap_or(pinned)))
+                .map(|block| block.hash)
+                .map(|hash| (hash, inherited(hash).unwrap_or_else(|| pinned(hash))))
                 .collect();
             let newest = Newest {
                 founding,
@@ -207,6 +270,13 @@ impl World {
                 blocks,
             };
             self.count_take_over(&newest.sources);
+            let is_coded = |hash: &ContentHash| {
+                let mut platters = self.hosts.iter().map(|host| host.disk.platter());
+                !platters.any(|platter| platter.keeps(*hash)) && self.disks_keeping(*hash) > 0
+            };
+            if newest.sources.is_empty() && newest.blocks.keys().any(is_coded) {
+                self.coverage.coded_writes += 1;
+            }
             if !newest.sources.is_empty() && self.quorums.was_left(founding) {
                 newest
                     .blocks
@@ -288,7 +358,7 @@ impl World {
         }
     }
 
-    /// Checks rule 1, and the rules of plain uploads, for the copies that a host has let go.
+    /// Checks rules 1 and 2, and the rules of plain uploads, for the copies that a host has let go.
     pub(super) fn check_released(&mut self, number: usize) {
         for hash in self.hosts[number].disk.take_released() {
             let named = self
@@ -347,7 +417,7 @@ impl World {
         )
     }
 
-    /// Why rule 3 does not hold yet.
+    /// Why rule 4 does not hold yet.
     pub fn log_gap(&self) -> Option<String> {
         self.honest()
             .filter(|host| host.core.is_some())

@@ -5,6 +5,8 @@ mod calls;
 mod clients;
 mod joins;
 mod persists;
+pub(super) mod pushes;
+pub(super) mod staging;
 
 use gossip_cdn_protocol::io::{Event as Noted, Misbehaviour};
 use gossip_cdn_protocol::placement::transfer::Lane;
@@ -49,6 +51,7 @@ impl World {
             Output::Persist(persist) => self.persist(number, persist, writing),
             Output::Inspect(call, hashes) => self.inspect(number, call, hashes),
             Output::FetchShard(fetch) => self.begin_shard_fetch(number, fetch),
+            Output::Store(piece) => self.store_piece(number, piece),
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::Hurry(transfer) => {
                 let is_throttled = self.hosts[number]

@@ -101,9 +101,20 @@ impl World {
         };
     }
 
+    /// Puts the hosts that start from now on into so many zones, in turn.
+    pub fn spread_over_zones(&mut self, zones: usize) {
+        self.placed.zones = zones;
+    }
+
+    /// The pieces of a block that each host keeps durably, whether a record names it or not.
+    pub fn kept_pieces(&self, hash: ContentHash) -> Vec<Vec<Piece>> {
+        let platters = self.hosts.iter().map(|host| host.disk.platter());
+        platters.map(|platter| platter.kept_pieces(hash)).collect()
+    }
+
     /// Four hosts in three zones lose each zone in turn, and must go on ordering writes.
     pub(crate) fn lose_each_zone(&mut self) {
-        self.placed.zones = 3;
+        self.spread_over_zones(3);
         self.founds(0);
         self.acquainted(4);
         self.run_for(Duration::from_secs(5));

@@ -537,6 +537,7 @@ impl World {
                 end = end.max(self.now + RECOVERY);
             }
             self.run_for(Duration::from_millis(500));
+            self.forget_lost_members();
             if !self.settings.strong {
                 self.join_logs();
             }

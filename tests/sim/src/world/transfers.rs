@@ -1,9 +1,10 @@
 //! Simulates block transfers from one host's disk to another's.
 
+use std::collections::BTreeSet;
+
 use gossip_cdn_protocol::calls::TransferId;
 use gossip_cdn_protocol::io::{Fetch, FetchError};
 use gossip_cdn_protocol::placement::transfer::{Lane, MAX_RUNNING};
-use gossip_cdn_protocol::wire::{Enclosure, PinRequest};
 use gossip_cdn_protocol::{ContentHash, Input, NodeId};
 use rand::RngExt;
 
@@ -22,15 +23,11 @@ impl World {
             self.note_fetch(number, to, &fetch);
         }
         let host = &mut self.hosts[number];
-        let is_for_pins = host
-            .core
-            .as_ref()
-            .is_some_and(|core| core.is_pinning(fetch.transfer));
         for wanted in &fetch.wants {
             let twice = host
                 .landings
                 .values()
-                .filter(|landing| landing.is_for_pins == is_for_pins)
+                .filter(|landing| !landing.overtaken.contains(&wanted.hash))
                 .any(|landing| landing.results.iter().any(|(hash, _)| *hash == wanted.hash));
             self.checker.require(!twice, || {
                 format!("n{number} fetches {} twice at once", wanted.hash)
@@ -54,31 +51,13 @@ impl World {
             from: fetch.from.id,
             lane,
             in_flight: lane.in_flight(size),
-            is_for_pins,
             open: 0,
+            overtaken: BTreeSet::new(),
             cache: fetch.cache.clone(),
             results,
         };
         host.landings.insert(fetch.transfer, landing);
-        if !is_for_pins {
-            self.check_in_flight(number, &fetch, lane);
-        }
-        if let Some(enclosed) = &fetch.enclosed {
-            let results = fetch
-                .wants
-                .iter()
-                .zip(enclosed)
-                .map(|(missing, enclosure)| (missing.hash, opened(enclosure, missing.size)));
-            self.at(
-                self.now,
-                Event::Arrive {
-                    to: generation,
-                    transfer: fetch.transfer,
-                    results: results.collect(),
-                },
-            );
-            return;
-        }
+        self.check_in_flight(number, &fetch, lane);
         self.at(
             self.now + FETCH_TIMEOUT,
             Event::Arrive {
@@ -126,20 +105,6 @@ impl World {
         );
     }
 
-    /// Adds the small blocks to a call for their pins, as a node's runtime does. A block is its
-    /// seed.
-    pub(super) fn enclose(&mut self, number: usize, attacks: bool, pins: &mut PinRequest) {
-        let lies = self.hosts[number].lies || attacks;
-        pins.enclose(|hash| {
-            self.look_at(number, hash);
-            let seed = self.hosts[number].disk.bytes(hash)?.seed;
-            if lies {
-                self.acted(FaultKind::WrongBytes);
-            }
-            Some((seed ^ u64::from(lies) << 60).to_le_bytes().into())
-        });
-    }
-
     /// Fails if a transfer has started although its lane had no room. All nodes of the hostile
     /// guest count as one peer.
     fn check_in_flight(&mut self, number: usize, fetch: &Fetch, lane: Lane) {
@@ -150,11 +115,7 @@ impl World {
         let is_same_peer = |landing: &&Landing| {
             landing.from == fetch.from.id || is_guest(landing.from) && is_guest(fetch.from.id)
         };
-        let running = || {
-            host.landings
-                .iter()
-                .filter(|(_, landing)| !landing.is_for_pins)
-        };
+        let running = || host.landings.iter();
         let others = || {
             running()
                 .filter(|(id, other)| **id != fetch.transfer && other.lane == lane)
@@ -226,12 +187,7 @@ impl World {
             &mut self.rng,
             &mut self.tally,
         ) {
-            // If the network has no bandwidth set, ten bytes take a microsecond.
-            let took = if self.plan.weather.bandwidth.is_some() {
-                0
-            } else {
-                total / 10
-            };
+            let took = self.transfer_time(total);
             // A throttled transfer pauses for a random time, because others share its rate.
             let paused = fetch
                 .rate
@@ -340,13 +296,4 @@ impl World {
         }
         self.input(number, Input::Fetched(transfer, landing.results));
     }
-}
-
-fn opened(Enclosure(seed): &Enclosure, size: u64) -> Arrived {
-    seed[..].try_into().map_or(Arrived::Absent, |seed| {
-        Arrived::Bytes(Bytes {
-            seed: u64::from_le_bytes(seed),
-            size,
-        })
-    })
 }

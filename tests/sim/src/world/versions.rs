@@ -82,6 +82,7 @@ fn edit(key: usize, action: Action, clearance: Clearance) -> ClientRequest {
             ..STRONG[0].delete(key).write
         },
         bytes: None,
+        seems_ordered: false,
     }
 }
 

@@ -69,9 +69,11 @@ fn the_code_changes_back_and_forth_on_nearly_full_disks_although_one_encoder_is_
 }
 
 #[test]
-fn an_upload_gets_no_further_whole_copy_and_a_newcomer_copies_only_its_own_shards() {
+fn a_plain_upload_gets_only_a_second_whole_copy_and_a_newcomer_copies_only_its_own_shards() {
     let mut world = filled(network(6, Code::new(4, 2)));
     assert_eq!(world.take_shard_counts(), [0, 6 * u64::from(BLOBS)]);
+    assert_eq!(world.report().block_received, u64::from(BLOBS) << 20);
+    world.reset_report();
     let newcomer = world.add();
     world.start(newcomer);
     world.run_for(seconds(30));

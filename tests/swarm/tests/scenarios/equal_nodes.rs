@@ -161,8 +161,7 @@ pub(crate) fn set_copies(nodes: &[Node], copies: usize) {
     }
 }
 
-/// Sets the number of copies, and uploads files at the last node, so that no other one has them in
-/// its cache.
+/// Sets the number of copies, and uploads files.
 pub(crate) fn stock(nodes: &[Node], copies: usize) -> Files {
     set_copies(nodes, copies);
     let mut files = Files::new();

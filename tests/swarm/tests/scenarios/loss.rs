@@ -34,8 +34,7 @@ fn files_in_state(node: &Node, state: &str) -> Option<usize> {
 /// Uploads files, and waits until every node says that they are safe.
 fn fill(nodes: &[Node]) -> Files {
     set_copies(nodes, nodes.len().min(2));
-    // A node caches what it receives. So the nodes that will be destroyed take the uploads.
-    let mut uploaders = nodes.iter().rev().take(2).cycle();
+    let mut uploaders = nodes.iter().cycle();
     let mut files = Files::new();
     for (number, size) in (0..90).zip(SIZES.into_iter().cycle()) {
         let key = format!("key{number}");

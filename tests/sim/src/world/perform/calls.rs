@@ -9,6 +9,7 @@ use gossip_cdn_protocol::wire::{Answer, Envelope, Kind, Request, SnapshotAnswer,
 use gossip_cdn_protocol::{BlobId, Input};
 use rand::RngExt;
 
+use super::pushes::{IDLE, Incoming, Received, length_of};
 use crate::faults::FaultKind;
 use crate::network::{Half, Parcel};
 use crate::plant::Plant;
@@ -104,9 +105,7 @@ impl World {
         let to = self.addresses.get(&target.address).copied();
         let kind = request.body.kind();
         let attacks = to.is_some_and(|to| self.attacks(number, to));
-        if let Request::Pin(pins) = &mut request.body {
-            self.enclose(number, attacks, pins);
-        }
+        let cargo = self.load(number, call, attacks, &mut request.body);
         self.lie_in_request(number, attacks, &mut request.body);
         self.equivocate(number, target, &mut request.body);
         self.watch_placement(number, attacks, &mut request.body);
@@ -156,29 +155,27 @@ impl World {
             );
             return;
         }
+        let incoming = Incoming {
+            back: Some((generation, call)),
+            request,
+            bytes,
+            cargo,
+        };
         let arrival = to.and_then(|to| {
-            let at = self.carry_request(number, to, target, &request, bytes)?;
+            let at = self.carry_request(number, to, target, &incoming)?;
             Some((to, at))
         });
-        let timeout = if arrival.is_some() {
-            micros(kind.timeout())
-        } else {
-            CONNECT_TIMEOUT
+        let gives_up_at = match arrival {
+            None => self.now + CONNECT_TIMEOUT,
+            Some(_) if incoming.cargo.is_empty() => self.now + micros(kind.timeout()),
+            Some((_, at)) => at + self.transfer_time(length_of(&incoming.cargo)) + IDLE,
         };
         self.at(
-            self.now + timeout,
+            gives_up_at,
             Event::Answered(generation, call, Err(CallError::Unreachable), 0),
         );
         match arrival {
-            Some((to, at)) => drop(self.at(
-                at,
-                Event::Request {
-                    to,
-                    back: Some((generation, call)),
-                    request,
-                    bytes,
-                },
-            )),
+            Some((to, at)) => drop(self.at(at, Event::Request(to, incoming))),
             None if to.is_none() => self.acted(FaultKind::NewAddress),
             None => {}
         }
@@ -191,8 +188,7 @@ impl World {
         number: usize,
         to: usize,
         target: &Target,
-        request: &Envelope<Request>,
-        bytes: u64,
+        incoming: &Incoming,
     ) -> Option<u64> {
         if target.id.is_some_and(|id| {
             id != self.hosts[to].id || self.hosts[to].core.is_none() && self.hosts[to].moves
@@ -203,69 +199,71 @@ impl World {
             from: number,
             to,
             half: Half::Request,
-            bytes,
+            bytes: incoming.bytes + length_of(&incoming.cargo),
+        };
+        let duplicate = || Incoming {
+            back: None,
+            ..incoming.clone()
         };
         if self.network.duplicates(&mut self.rng, &mut self.tally)
             && let Some(at) = self
                 .network
                 .carry(parcel, self.now, &mut self.rng, &mut self.tally)
         {
-            self.at(
-                at,
-                Event::Request {
-                    to,
-                    back: None,
-                    request: request.clone(),
-                    bytes,
-                },
-            );
+            self.at(at, Event::Request(to, duplicate()));
         }
         if self.plan.has(FaultKind::LateCall) && !self.healing && self.rng.random_ratio(1, 12) {
             self.tally.acted(FaultKind::LateCall);
             let at = self.now + self.rng.random_range(SECOND / 2..10 * SECOND);
-            self.at(
-                at,
-                Event::Request {
-                    to,
-                    back: None,
-                    request: request.clone(),
-                    bytes,
-                },
-            );
+            self.at(at, Event::Request(to, duplicate()));
         }
         self.network
             .carry(parcel, self.now, &mut self.rng, &mut self.tally)
     }
 
-    pub(in crate::world) fn deliver(
+    /// Lets a call to the host `to` fail. The caller learns that as fast as an answer would travel.
+    pub(super) fn fail_call(
         &mut self,
         to: usize,
         back: Option<(Generation, OwnCall)>,
-        mut request: Envelope<Request>,
-        bytes: u64,
+        error: CallError,
     ) {
-        if self.hosts[to].core.is_none() {
-            // No process listens there. The caller learns that as fast as an answer would travel.
-            if let Some((generation, call)) = back
-                && let Some(at) = self.network.carry(
-                    Parcel {
-                        from: to,
-                        to: generation.0,
-                        half: Half::Answer,
-                        bytes: 0,
-                    },
-                    self.now,
-                    &mut self.rng,
-                    &mut self.tally,
-                )
-            {
-                self.at(
-                    at,
-                    Event::Answered(generation, call, Err(CallError::Unreachable), 0),
-                );
-            }
+        let Some((generation, call)) = back else {
             return;
+        };
+        let parcel = Parcel {
+            from: to,
+            to: generation.0,
+            half: Half::Answer,
+            bytes: 0,
+        };
+        if let Some(at) = self
+            .network
+            .carry(parcel, self.now, &mut self.rng, &mut self.tally)
+        {
+            self.at(at, Event::Answered(generation, call, Err(error), 0));
         }
+    }
+
+    pub(in crate::world) fn deliver(&mut self, to: usize, incoming: Incoming) {
+        if self.hosts[to].core.is_none() {
+            // No process listens there.
+            self.fail_call(to, incoming.back, CallError::Unreachable);
+        } else if incoming.cargo.is_empty() {
+            self.ask_core(to, incoming, Received::default());
+        } else {
+            self.begin_receiving(to, incoming);
+        }
+    }
+
+    /// Passes a call to a host's core. `received` is what the host has made of its bytes.
+    pub(super) fn ask_core(&mut self, to: usize, incoming: Incoming, received: Received) {
+        let Incoming {
+            back,
+            mut request,
+            bytes,
+            ..
+        } = incoming;
         self.occupy(to, bytes);
         if let Request::Layout(layout) = &mut request.body {
             self.distort(to, layout);
@@ -298,6 +296,7 @@ impl World {
                 range,
                 is_hostile,
                 is_expelled,
+                received,
             },
         );
         self.input(to, Input::Request(call, request));
@@ -307,24 +306,21 @@ impl World {
         &mut self,
         number: usize,
         call: PeerCall,
-        answer: Result<Envelope<Answer>, Refusal>,
+        mut answer: Result<Envelope<Answer>, Refusal>,
     ) {
-        let Some(OpenRequest {
-            back,
-            kind,
-            range,
-            is_hostile,
-            is_expelled,
-        }) = self.hosts[number].asked.remove(&call)
-        else {
+        let Some(open) = self.hosts[number].asked.remove(&call) else {
             self.checker.fail(format!(
                 "n{number} answers a request twice, or one that nobody made"
             ));
             return;
         };
-        self.checker.require(!is_expelled || answer.is_err(), || {
-            format!("n{number} answers a guest that it knows to be expelled")
-        });
+        let back = open.back;
+        let kind = open.kind;
+        self.conclude(number, open.received, &mut answer);
+        self.checker
+            .require(!open.is_expelled || answer.is_err(), || {
+                format!("n{number} answers a guest that it knows to be expelled")
+            });
         let attacks = back.is_some_and(|((caller, _), _)| self.attacks(number, caller));
         if attacks && self.rng.random_ratio(1, 8) {
             return;
@@ -345,7 +341,7 @@ impl World {
             }
             // In a closed network, news of a member may come after the member itself.
             Err(refusal @ Refusal::NotAdmitted(_)) => Err(CallError::Refused(refusal.to_string())),
-            Err(refusal) if is_hostile => Err(CallError::Refused(refusal.to_string())),
+            Err(refusal) if open.is_hostile => Err(CallError::Refused(refusal.to_string())),
             Err(refusal) => {
                 self.checker
                     .fail(format!("n{number} refuses a peer: {refusal}"));
@@ -358,7 +354,7 @@ impl World {
                 body: Answer::Snapshot(page),
                 ..
             }),
-        ) = (range, &result)
+        ) = (open.range, &result)
         {
             self.check_page(number, range, page);
         }
@@ -424,6 +420,7 @@ impl World {
         let Some(kind) = self.hosts[generation.0].calls.remove(&call) else {
             return;
         };
+        self.hosts[generation.0].outgoing.remove(&call);
         self.occupy(generation.0, bytes);
         if let Ok(Envelope {
             body: Answer::Layout(layout),

@@ -10,7 +10,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Content, Input};
 
 use crate::checker::{self, Writing};
-use crate::client::{Bucket, ClientRequest, value_of};
+use crate::client::{ClientRequest, value_of};
 use crate::transcript;
 use crate::world::World;
 use crate::world::host::Host;
@@ -20,7 +20,7 @@ impl World {
     pub(in crate::world) fn ask_for_write(
         &mut self,
         number: usize,
-        wish: ClientRequest,
+        mut wish: ClientRequest,
     ) -> Option<ClientCall> {
         let writing = self.expected_writing(number, &wish)?;
         let call = self.client_call();
@@ -28,22 +28,30 @@ impl World {
         if self.transcript.is_on() {
             self.note_write(number, call, &wish);
         }
-        let mut pinned = None;
-        if let Some(bytes) = wish.bytes {
-            let name = bytes.hash();
-            self.hosts[number].disk.pin(name);
-            self.hosts[number].disk.queue_block(name, bytes, None);
-            pinned = Some(name);
-            self.sync(number);
-        }
+        self.stage_upload(number, call, &mut wish);
+        let mut guarded = None;
         if let (None, true, Some(Content::Payload(restored))) =
-            (pinned, self.placed.is_on(), &writing.content)
+            (wish.bytes, self.placed.is_on(), &writing.content)
             && wish.write.sources.is_empty()
         {
-            self.hosts[number].disk.pin(restored.hash);
-            pinned = Some(restored.hash);
+            self.hosts[number].disk.guard(restored.hash);
+            guarded = Some(restored.hash);
         }
-        self.hosts[number].clients.insert(call, pinned);
+        self.hosts[number].clients.insert(call, guarded);
+        self.submit_write(number, call, wish);
+        Some(call)
+    }
+
+    /// Passes a client's write to the core of a host.
+    pub(in crate::world) fn submit_write(
+        &mut self,
+        number: usize,
+        call: ClientCall,
+        wish: ClientRequest,
+    ) {
+        let Some(writing) = self.expected_writing(number, &wish) else {
+            return;
+        };
         let condition = wish.write.condition.clone();
         let sources = wish.write.sources.clone();
         let disks = self.disks_promised(number);
@@ -70,7 +78,6 @@ impl World {
             self.promises.insert(call, Promise::Ordered(id));
         }
         self.perform_all(number, out, Some(&writing));
-        Some(call)
     }
 
     /// Returns what the checker needs to judge the records that a host persists for this request,
@@ -93,25 +100,9 @@ impl World {
                 .version(*version)
                 .map(|version| version.content.clone()),
         };
-        // A node that judges a write alone must find its condition true, and its bucket eventual.
-        let is_plain = |blob: BlobId| {
-            if blob.is_hidden() {
-                blob.is_of_plain_upload()
-            } else {
-                Bucket::of(blob).is_none()
-            }
-        };
-        let is_local = wish
-            .write
-            .blob
-            .is_none_or(|blob| is_plain(blob) && !wish.write.condition.needs_order())
-            && wish
-                .write
-                .sources
-                .iter()
-                .all(|source| source.is_of_plain_upload());
         Some(Writing {
-            allowed: is_local && checker::holds(&wish.write.condition, live),
+            // A node that judges a write alone must find its condition true.
+            allowed: wish.is_plain() && checker::holds(&wish.write.condition, live),
             before,
             content,
             closing: self.expected_closing(number, wish),
@@ -172,10 +163,14 @@ impl World {
     }
 
     pub(super) fn on_reply(&mut self, number: usize, call: ClientCall, reply: Reply) {
-        if let Some(pinned) = self.hosts[number].clients.remove(&call) {
-            if let Some(hash) = pinned {
-                self.hosts[number].disk.unpin(hash);
+        if self.retry_stored(number, call, &reply) {
+            return;
+        }
+        if let Some(guarded) = self.hosts[number].clients.remove(&call) {
+            if let Some(hash) = guarded {
+                self.hosts[number].disk.unguard(hash);
             }
+            self.end_upload(number, call, &reply);
             self.sync(number);
         }
         if self.transcript.is_on() {
@@ -244,7 +239,7 @@ impl World {
     }
 
     fn check_written(&mut self, number: usize, written: &Written) {
-        // The second disk of an ordered write has its bytes, and gets the record later.
+        // The disks that have pinned the bytes of an ordered write get the record later.
         let is_pinned = written.version.writer.is_log() && written.copies <= 2;
         if is_pinned {
             self.on_promised(written);

@@ -1,7 +1,9 @@
 //! Makes the persists of a host's core durable on its simulated disk, and checks each commit.
 
+use std::collections::BTreeSet;
+
 use gossip_cdn_protocol::log::disk::LogChange;
-use gossip_cdn_protocol::{Input, Persist};
+use gossip_cdn_protocol::{Command, Input, Persist};
 use rand::RngExt;
 
 use crate::checker::{Cause, Writing};
@@ -72,7 +74,14 @@ impl World {
             let generation = self.hosts[number].this_generation();
             self.at(at, Event::Doom(generation));
         }
-        self.hosts[number].disk.queue(Queued::Persist(persist));
+        let host = &mut self.hosts[number];
+        let mut small_blocks = BTreeSet::from_iter(host.disk.take_waiting(&persist));
+        small_blocks.extend(host.staging.pinned_by(&persist));
+        host.disk.queue(Queued::Persist(persist));
+        // They share its fsync, and would be garbage before it.
+        for bytes in small_blocks {
+            host.disk.queue_block(bytes.hash(), bytes, None);
+        }
         self.sync(number);
     }
 
@@ -107,13 +116,17 @@ impl World {
                 Queued::Persist(_)
                 | Queued::File { .. }
                 | Queued::Unlink(_)
+                | Queued::Shard { transfer: None, .. }
                 | Queued::Row { transfer: None, .. } => {}
+                Queued::Reconsider(hash) => _ = self.ask(number, Command::Reconsider(hash)),
                 Queued::Row {
                     transfer: Some(transfer),
                     ..
                 } => self.landed(number, transfer),
                 Queued::Shard {
-                    block, transfer, ..
+                    block,
+                    transfer: Some(transfer),
+                    ..
                 } => self.input(number, Input::Fetched(transfer, vec![(block, Ok(()))])),
             }
         }
@@ -123,11 +136,19 @@ impl World {
     pub(in crate::world) fn check_commit(&mut self, number: usize, committed: &Committed) {
         let persist = match &committed.queued {
             Queued::Persist(persist) => persist,
-            Queued::Row { .. } | Queued::Shard { .. } | Queued::File { .. } | Queued::Unlink(_) => {
+            Queued::Row { .. }
+            | Queued::Shard { .. }
+            | Queued::File { .. }
+            | Queued::Reconsider(_)
+            | Queued::Unlink(_) => {
                 return;
             }
         };
         self.watch_log(number, &persist.log);
+        for landing in self.hosts[number].landings.values_mut() {
+            let pushed = persist.newly_kept().chain(persist.newly_pinned());
+            landing.overtaken.extend(pushed);
+        }
         for change in &persist.records {
             self.checker.on_durable(number, change);
             // A durable record needs no shadow.

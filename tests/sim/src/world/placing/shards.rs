@@ -4,7 +4,7 @@
 //! A recipe runs in one step, against the disks of the hosts that answer at that moment. No host
 //! may keep a shard that a faulty encoder has computed.
 
-use gossip_cdn_protocol::calls::{ClientCall, Target};
+use gossip_cdn_protocol::calls::{ClientCall, Target, TransferId};
 use gossip_cdn_protocol::io::{FetchError, ShardFetch};
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::layout::code::{Code, Piece, Shard};
@@ -222,11 +222,23 @@ impl World {
                 transcript::hash(block.hash)
             ),
         );
-        self.checker.require(file.source.hash() == block.hash, || {
-            format!("n{host} keeps a wrong shard of {}", block.hash)
+        self.keep_shard(host, block.hash, shard, file, Some(transfer));
+    }
+
+    /// Stores a shard that was pushed, or that `transfer` has brought. Fails if it is wrong.
+    pub(in crate::world) fn keep_shard(
+        &mut self,
+        host: usize,
+        block: ContentHash,
+        shard: Shard,
+        file: ShardFile,
+        transfer: Option<TransferId>,
+    ) {
+        self.checker.require(file.source.hash() == block, || {
+            format!("n{host} keeps a wrong shard of {block}")
         });
         self.hosts[host].disk.queue(Queued::Shard {
-            block: block.hash,
+            block,
             shard,
             file,
             transfer,
@@ -262,15 +274,8 @@ impl World {
             match recipe.next_step()? {
                 RecipeStep::Ask(witness) => {
                     let input = self.encoder_input(host_of(witness), block.hash, &hosts);
-                    recipe.on_hashes(
-                        witness,
-                        input
-                            .iter()
-                            .flat_map(|bytes| {
-                                shard.code().shards().map(|shard| bytes.shard(shard).hash)
-                            })
-                            .collect(),
-                    );
+                    let hashes = input.map(|bytes| bytes.shard_hashes(shard.code()));
+                    recipe.on_hashes(witness, hashes.unwrap_or_default());
                 }
                 RecipeStep::Fetch(from, hashes) => {
                     let source = match from {
@@ -280,8 +285,8 @@ impl World {
                         }
                         ShardSource::OtherShards => self.encoder_input(host, block.hash, &hosts),
                     };
-                    if let Some(source) =
-                        source.filter(|source| source.shard(shard).hash == hashes[shard.index()])
+                    if let Some(source) = source
+                        .filter(|source| source.shard(shard).hash == hashes.hashes[shard.index()])
                     {
                         self.placed.shards_fetched
                             [usize::from(!matches!(from, ShardSource::Copy(_)))] += 1;
@@ -313,14 +318,16 @@ impl World {
             self.hosts[*holder].disk.bytes(block)
         });
         let bytes = whole.or_else(|| self.join_shards(block, hosts))?;
-        Some(if self.placed.faulty_encoder == Some(host) {
-            Bytes {
-                seed: bytes.seed ^ 1 << 59,
-                ..bytes
-            }
-        } else {
-            bytes
-        })
+        Some(self.seen_by_encoder(host, bytes))
+    }
+
+    /// The bytes from which a host computes the shards of `bytes`.
+    pub(in crate::world) fn seen_by_encoder(&self, host: usize, bytes: Bytes) -> Bytes {
+        let is_faulty = self.placed.faulty_encoder == Some(host);
+        Bytes {
+            seed: bytes.seed ^ u64::from(is_faulty) << 59,
+            ..bytes
+        }
     }
 
     /// Why a block does not yet have exactly the shards of its code. Nodes that cannot hold it must

@@ -35,6 +35,7 @@ fn edit(bucket: &Bucket, key: usize, action: Action) -> ClientRequest {
             ..bucket.delete(key).write
         },
         bytes: None,
+        seems_ordered: false,
     }
 }
 

@@ -1,0 +1,340 @@
+//! Decides which nodes get the pieces of an ordered write, and when enough of them have pinned
+//! theirs (proposal 0078).
+//!
+//! 1. A block with an erasure code is pushed as shards. The write may be submitted when **all** of
+//!    them are pinned. If one node fails or is late, whole copies follow.
+//! 2. Any other block goes to all its replicas. The write may be submitted when two nodes have
+//!    pinned it. It also waits for this node unless that is late, and for a replica in a second
+//!    zone for as long as that answers.
+//! 3. If too few replicas are healthy, the next nodes in the block's ranking take their places.
+//! 4. Only this node and the nodes that it trusts are asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::health::{PeerHealth, is_reachable};
+use crate::io::WriteError;
+use crate::model::blocks::Block;
+use crate::model::error::StoreError;
+use crate::model::ids::NodeId;
+use crate::model::layout::code::{Code, Piece};
+use crate::model::layout::holdings::Holdings;
+use crate::model::time::Instant;
+use crate::placement::PushTarget;
+use crate::placement::transfer::SMALL;
+use crate::planted::{Bug, is_planted};
+use crate::store::Store;
+use crate::writes::Context;
+
+/// The state of the request to pin one piece at one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// The node is yet to be asked, with the bytes or without.
+    Due {
+        has_bytes: bool,
+    },
+    Asked(Instant),
+    /// The answer is overdue, and no longer counted on.
+    Late,
+    /// The node has pinned this piece, for the write's present period.
+    Held(Piece),
+    NoRoom,
+    Failed(Instant),
+}
+
+/// What a write does next.
+#[derive(Debug)]
+pub(super) enum Step {
+    /// It makes the attempts that are due, and waits for their answers.
+    Continue,
+    Submit,
+    Fail(WriteError),
+}
+
+/// The pins of one write.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) block: Block,
+    /// The code that the block is to have.
+    pub(super) code: Option<Code>,
+    /// See [`crate::io::Write::is_staged`].
+    pub(super) is_staged: bool,
+    /// Whether the client will count acknowledged copies, of which the first is this node's.
+    pub(super) counts_copies: bool,
+    pub(super) attempts: BTreeMap<(NodeId, Piece), Attempt>,
+}
+
+impl Attempt {
+    /// Returns whether the write still expects this attempt to succeed soon.
+    fn is_pending(self) -> bool {
+        matches!(self, Self::Due { .. } | Self::Asked(_))
+    }
+
+    /// Returns whether the node has been asked, and has not answered.
+    pub(super) fn is_running(self) -> bool {
+        matches!(self, Self::Asked(_) | Self::Late)
+    }
+}
+
+/// Returns whether a write with a block of `size` bytes has to look for another node. An only voter
+/// does without one if no peer could take the bytes.
+pub(super) fn needs_peer(cx: &Context<'_, impl Store>, size: u64) -> bool {
+    !cx.log.is_only_voter() || !cx.placement.eligible_peers(cx.members, size).is_empty()
+}
+
+impl Plan {
+    pub(super) fn is_large(&self) -> bool {
+        self.block.size > SMALL
+    }
+
+    /// Returns the pieces that are pinned.
+    fn holdings(&self) -> Holdings {
+        let mut holdings = Holdings::default();
+        for (&(node, _), attempt) in &self.attempts {
+            if let Attempt::Held(piece) = attempt {
+                holdings.0.insert((node, *piece));
+            }
+        }
+        holdings
+    }
+
+    /// Returns whether a node other than `me` has pinned a piece.
+    pub(super) fn is_held_elsewhere(&self, me: NodeId) -> bool {
+        self.holdings().nodes().iter().any(|node| *node != me)
+    }
+
+    /// Returns the nodes whose attempts at a whole copy pass `test`.
+    fn whole_attempts(&self, test: impl Fn(Attempt) -> bool) -> impl Iterator<Item = NodeId> {
+        self.attempts
+            .iter()
+            .filter(move |((_, piece), attempt)| *piece == Piece::Whole && test(**attempt))
+            .map(|((node, _), _)| *node)
+    }
+
+    /// Returns whether this node must be among those with a whole copy. An only voter later waits
+    /// for an ack like a plain write, which counts this node's copy as the first.
+    fn must_keep_here(&self, cx: &Context<'_, impl Store>) -> bool {
+        cx.log.is_only_voter() || self.counts_copies || !self.is_staged
+    }
+
+    /// Begins the attempts for a new period. A node that has pinned its piece is asked again,
+    /// without the bytes.
+    pub(super) fn begin(&mut self, cx: &Context<'_, impl Store>, health: &PeerHealth) {
+        if self.attempts.is_empty() {
+            return self.plan_shards(cx, health);
+        }
+        for attempt in self.attempts.values_mut() {
+            if matches!(attempt, Attempt::Held(_)) {
+                *attempt = Attempt::Due { has_bytes: false };
+            }
+        }
+    }
+
+    /// Plans to push shards, if the block has a code and all its replicas are healthy.
+    fn plan_shards(&mut self, cx: &Context<'_, impl Store>, health: &PeerHealth) {
+        if let Some(code) = self.code
+            && !self.must_keep_here(cx)
+            && let Some(targets) = cx.placement.shard_targets(cx.members, self.block, code)
+            && targets.keys().all(|id| health.is_good(cx, *id, self.block))
+        {
+            for (node, shard) in targets {
+                let due = Attempt::Due { has_bytes: true };
+                self.attempts.insert((node, Piece::Shard(shard)), due);
+            }
+        }
+    }
+
+    /// Decides what the write does next, and adds the attempts that it needs.
+    pub(super) fn advance(&mut self, cx: &Context<'_, impl Store>, health: &PeerHealth) -> Step {
+        let holdings = self.holdings();
+        if let Some(code) = self.code
+            && !self.must_keep_here(cx)
+            && !holdings.shards().is_empty()
+        {
+            let is_early = is_planted(Bug::ShardsNotAwaited) && holdings.copies() > 0;
+            if is_early || cx.placement.are_enough_pieces(code, &holdings) {
+                return Step::Submit;
+            }
+        }
+        if self.awaits_shards() {
+            return Step::Continue;
+        }
+        // The shards that were not sent yet are of no use any more.
+        for ((_, piece), attempt) in &mut self.attempts {
+            if *piece != Piece::Whole && matches!(attempt, Attempt::Due { .. }) {
+                *attempt = Attempt::Failed(cx.now.instant);
+            }
+        }
+        self.advance_copies(cx, health, &holdings.wholes().collect())
+    }
+
+    /// Returns whether shards are on their way, and all of them may still be pinned in time.
+    fn awaits_shards(&self) -> bool {
+        let mut is_any_pending = false;
+        for ((_, piece), attempt) in &self.attempts {
+            if *piece == Piece::Whole || matches!(attempt, Attempt::Held(_)) {
+                continue;
+            }
+            if !attempt.is_pending() {
+                return false;
+            }
+            is_any_pending = true;
+        }
+        is_any_pending
+    }
+
+    /// Decides what a write does next that needs whole copies, of which `holders` have pinned one.
+    fn advance_copies(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        health: &PeerHealth,
+        holders: &BTreeSet<NodeId>,
+    ) -> Step {
+        let me = cx.me();
+        let is_alone = !needs_peer(cx, self.block.size);
+        let needs_one = is_alone || cx.placement.keeps_one_copy() || is_planted(Bug::OneCopy);
+        let needed = if needs_one { 1 } else { 2 };
+        let lacks_own_copy = self.must_keep_here(cx) && !holders.contains(&me);
+        if holders.len() >= needed && !lacks_own_copy {
+            let awaits_own_copy = self.whole_attempts(Attempt::is_pending).any(|id| id == me);
+            return if awaits_own_copy || (needed > 1 && self.seeks_second_zone(cx, health, holders))
+            {
+                Step::Continue
+            } else {
+                Step::Submit
+            };
+        }
+        if lacks_own_copy && let Some(Attempt::NoRoom) = self.attempts.get(&(me, Piece::Whole)) {
+            let why = "this node cannot store the upload; its log says why".to_owned();
+            return Step::Fail(WriteError::Store(StoreError(why)));
+        }
+
+        let mut targets = cx.placement.push_targets(cx.members, self.block);
+        targets.retain(|target| target.id == me || !is_alone);
+        self.add_attempts(cx, health, &targets, holders, needed);
+
+        let is_stuck = self.whole_attempts(Attempt::is_pending).next().is_none();
+        if !is_stuck {
+            Step::Continue
+        } else if cx.log.is_only_voter() && !lacks_own_copy {
+            Step::Submit
+        } else if targets.len() >= needed && self.count_with_room(&targets) < needed {
+            Step::Fail(WriteError::NoRoom)
+        } else {
+            Step::Continue
+        }
+    }
+
+    /// Returns whether the write should wait for a copy outside the zone of all its `holders`. Asks
+    /// a replica there if none was asked, even one that has been slow.
+    fn seeks_second_zone(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        health: &PeerHealth,
+        holders: &BTreeSet<NodeId>,
+    ) -> bool {
+        let is_elsewhere = |node: NodeId| {
+            let mut holders = holders.iter();
+            !holders.all(|holder| cx.placement.share_zone(*holder, node))
+        };
+        if holders.iter().any(|holder| is_elsewhere(*holder)) {
+            return false;
+        }
+
+        if !self.whole_attempts(|_| true).any(is_elsewhere) {
+            let mut targets = cx.placement.push_targets(cx.members, self.block);
+            targets.retain(|it| it.is_replica && is_elsewhere(it.id) && is_reachable(cx, it.id));
+            if let Some(target) = self.best_untried(cx, health, &targets, holders) {
+                self.add_attempt(target.id);
+            }
+        }
+        // A large piece may be late only because the link between the zones is narrow.
+        let is_large = self.is_large();
+        self.whole_attempts(|it| it.is_pending() || (is_large && it.is_running()))
+            .any(|node| is_elsewhere(node) && is_reachable(cx, node))
+    }
+
+    /// Plans to ask `node` for a whole copy. A block that is stored here already is probably stored
+    /// there too, so its bytes are not sent at first.
+    fn add_attempt(&mut self, node: NodeId) {
+        let has_bytes = self.is_staged;
+        self.attempts
+            .insert((node, Piece::Whole), Attempt::Due { has_bytes });
+    }
+
+    /// Counts the `targets` that have the block, or may have room for it.
+    fn count_with_room(&self, targets: &[PushTarget]) -> usize {
+        let has_room = |target: &&PushTarget| match self.attempts.get(&(target.id, Piece::Whole)) {
+            Some(attempt) => *attempt != Attempt::NoRoom,
+            None => target.has_room,
+        };
+        targets.iter().filter(has_room).count()
+    }
+
+    /// Plans whole copies for the healthy replicas among the `targets`, and for as many other
+    /// nodes as it takes to get `needed` copies.
+    fn add_attempts(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        health: &PeerHealth,
+        targets: &[PushTarget],
+        holders: &BTreeSet<NodeId>,
+        needed: usize,
+    ) {
+        // Further whole copies would be wasted on a block that will get shards.
+        let wanted = match self.code {
+            Some(_) => needed,
+            None => needed.max(cx.placement.pushed_copies()),
+        };
+        let mut chosen = holders.clone();
+        chosen.extend(self.whole_attempts(Attempt::is_pending));
+        // If it is this node's link that makes large pushes late, further ones would only slow them
+        // down.
+        let late = self
+            .whole_attempts(|attempt| attempt == Attempt::Late)
+            .count();
+        let most = if self.is_large() {
+            (wanted + 2).saturating_sub(late)
+        } else {
+            usize::MAX
+        };
+
+        while let Some(target) = self.best_untried(cx, health, targets, &chosen) {
+            let is_own_copy = target.id == cx.me() && self.must_keep_here(cx);
+            let is_good_replica = target.is_replica && health.is_good(cx, target.id, self.block);
+            let limit = if is_good_replica { wanted } else { needed };
+            if !is_own_copy && chosen.len() >= limit.min(most) {
+                return;
+            }
+            self.add_attempt(target.id);
+            chosen.insert(target.id);
+        }
+    }
+
+    /// Returns the best of the `targets` to ask next. Prefers healthy nodes, then replicas, then
+    /// zones in which no `chosen` node is, and among replicas the near ones.
+    fn best_untried(
+        &self,
+        cx: &Context<'_, impl Store>,
+        health: &PeerHealth,
+        targets: &[PushTarget],
+        chosen: &BTreeSet<NodeId>,
+    ) -> Option<PushTarget> {
+        let untried = targets.iter().copied().filter(|target| {
+            let is_tried = self.attempts.contains_key(&(target.id, Piece::Whole));
+            target.has_room && !is_tried && !chosen.contains(&target.id)
+        });
+        untried.min_by_key(|&PushTarget { id, is_replica, .. }| {
+            let is_me = id == cx.me();
+            (
+                !(is_me && self.must_keep_here(cx)),
+                !health.is_good(cx, id, self.block),
+                !is_replica,
+                !(is_me && is_replica),
+                chosen
+                    .iter()
+                    .any(|other| cx.placement.share_zone(id, *other)),
+                is_replica.then(|| health.round_trip(id)),
+            )
+        })
+    }
+}
