@@ -13,6 +13,7 @@ mod locks;
 mod messages;
 mod network;
 mod placement;
+mod pushes;
 mod readiness;
 mod recovery;
 mod second_copy;

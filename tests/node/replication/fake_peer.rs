@@ -87,6 +87,15 @@ impl FakePeer {
         envelope(self.id, &body)
     }
 
+    /// Makes a call of that `kind`, whose message is followed by `bytes`.
+    pub fn push(&self, node: &Node, kind: &str, body: &Value, bytes: &[u8]) -> Answer {
+        let url = format!("{}/gossip/{kind}", self.voice.to(node));
+        let message = format!("{}\n", envelope(self.id, body));
+        let headers = [("content-type", "application/octet-stream")];
+        let body = [message.as_bytes(), bytes].concat();
+        send("POST", &url, &headers, Some(&body))
+    }
+
     /// Introduces itself to a node.
     pub fn meet(&self, node: &Node) {
         let answer = self.post(
