@@ -51,6 +51,10 @@ class S3Cluster:
     `authorities`, `folders` and `processes` have an entry for each server, in the order of `hosts`.
     """
 
+    scheme = "http"
+    # The file of the servers' certificate, if they use TLS.
+    certificate = None
+
     def __init__(self, folder, hosts, key, bucket):
         self.hosts = hosts
         self.key = key
@@ -84,11 +88,16 @@ class S3Cluster:
 
     def _bucket_status(self, authority, *options):
         """Sends a signed request for the bucket, and returns its status, or 0 without an answer."""
+        options += "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(self.key)
+        options += "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"
+        return self._status(authority, f"/{self.bucket}", *options)
+
+    def _status(self, authority, path, *options):
         command = ["curl", "--silent", "--noproxy", "*", "--max-time", "30", *options]
-        command += ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(self.key)]
-        command += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+        if self.certificate:
+            command += ["--cacert", self.certificate]
         command += ["--output", os.devnull, "--write-out", "%{http_code}"]
-        command += [f"http://{authority}/{self.bucket}"]
+        command += [f"{self.scheme}://{authority}{path}"]
         return int(subprocess.run(command, stdout=subprocess.PIPE).stdout)
 
     def _has_bucket(self):
@@ -166,9 +175,18 @@ class Garage(S3Cluster):
 
 
 class Minio(S3Cluster):
-    """MinIO with one drive for each server. Several servers store two parity shards."""
+    """MinIO with one drive for each server. Several servers store two parity shards.
+
+    Its servers and its clients share a port, so either all of them use TLS or none.
+    """
 
     program = "minio"
+
+    def __init__(self, folder, hosts, key, bucket, has_tls=False):
+        super().__init__(folder, hosts, key, bucket)
+        if has_tls:
+            self.scheme = "https"
+            self.certificate = folder.absolute() / "certificates" / "public.crt"
 
     def _set_up(self):
         environment = os.environ | {
@@ -182,23 +200,36 @@ class Minio(S3Cluster):
         drives = self.folders
         if is_distributed:
             environment["MINIO_STORAGE_CLASS_STANDARD"] = "EC:2"
-            drives = [f"http://{at}{folder}" for at, folder in zip(self.authorities, self.folders)]
+            places = zip(self.authorities, self.folders)
+            drives = [f"{self.scheme}://{at}{folder}" for at, folder in places]
+        command = ["server", "--quiet"]
+        if self.certificate:
+            self._create_certificate()
+            command += ["--certs-dir", self.certificate.parent]
         for server, authority in enumerate(self.authorities):
-            self._spawn(server, ["server", "--quiet", "--address", authority, *drives], environment)
+            self._spawn(server, [*command, "--address", authority, *drives], environment)
 
         wait_until("MinIO creates the bucket", self._create_bucket)
         if is_distributed:
             # MinIO accepts writes before its servers have found all drives.
-            wait_until("MinIO has all its drives", self._can_spare_each_server)
+            wait_until("MinIO has all its drives", self.can_spare_each_server)
+
+    def _create_certificate(self):
+        """Creates one certificate for all servers. MinIO trusts its own."""
+        self.certificate.parent.mkdir()
+        names = ",".join(f"IP:{host.address}" for host in self.hosts)
+        command = ["openssl", "req", "-x509", "-nodes", "-subj", "/CN=minio"]
+        command += ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
+        command += ["-addext", f"subjectAltName={names}", "-out", self.certificate]
+        command += ["-keyout", self.certificate.with_name("private.key")]
+        subprocess.run(command, capture_output=True, check=True)
 
     def _create_bucket(self):
         return self._bucket_status(self.authorities[0], "-X", "PUT", "-d", "") in (200, 409)
 
-    def _can_spare_each_server(self):
+    def can_spare_each_server(self):
         path = "/minio/health/cluster?maintenance=true"
-        return all(
-            harness.Connection(at, 30).send("GET", path).status == 200 for at in self.authorities
-        )
+        return all(self._status(server, path) == 200 for server in self.authorities)
 
 
 class Nginx:

@@ -3,9 +3,12 @@ empty bucket.
 """
 
 import os
+import re
 import shutil
+import ssl
 import subprocess
 import tempfile
+from collections import Counter
 from pathlib import Path
 
 import peer_servers
@@ -24,6 +27,9 @@ class Product:
     """A cluster that keeps `copies` copies of each object. `authorities` are the S3 addresses of
     its servers.
     """
+
+    # The `SSLContext` for its clients, if it accepts only TLS.
+    tls = None
 
     def __init__(self, hosts, copies, options):
         self.hosts, self.copies, self.options = hosts, copies, options
@@ -66,6 +72,21 @@ class Product:
     def empty_caches(self):
         """The next read of an erasure-coded object needs its shards."""
 
+    def use_shards(self):
+        """Chooses the code 4+2, unless the product decides by itself."""
+
+    def has_repaired(self):
+        """Whether no server knows of a piece that it must still fetch or hand off."""
+        return True
+
+    def peer_calls(self):
+        """How many calls the servers have answered for each other, by route, if they tell."""
+        return Counter()
+
+    def followers(self):
+        """The numbers of the servers that are not the leader."""
+        return list(range(len(self.hosts)))
+
 
 class Peer(Product):
     """A product of another project. `servers` returns its cluster of `peer_servers`."""
@@ -86,6 +107,9 @@ class Peer(Product):
 
     def kill(self, server):
         self.cluster.processes[server].kill()
+
+    def processes(self):
+        return self.cluster.processes
 
 
 class Garage(Peer):
@@ -111,6 +135,20 @@ class Minio(Peer):
 
     def servers(self):
         return peer_servers.Minio(self.folder, self.hosts, self.key, BUCKET)
+
+    def await_whole(self):
+        wait_until("MinIO has all its drives", self.cluster.can_spare_each_server)
+
+
+class MinioWithTls(Minio):
+    name = "MinIO with TLS"
+
+    def servers(self):
+        return peer_servers.Minio(self.folder, self.hosts, self.key, BUCKET, has_tls=True)
+
+    def start(self):
+        super().start()
+        self.tls = ssl.create_default_context(cafile=self.cluster.certificate)
 
 
 class Nodes(Product):
@@ -163,6 +201,39 @@ class Nodes(Product):
     def kill(self, server):
         self.nodes[server].stop()
 
+    def processes(self):
+        return [node.process for node in self.nodes]
+
+    def await_whole(self):
+        wait_until("all nodes see each other", self.cluster.is_whole)
+
+    def use_shards(self):
+        self.cluster.set_code("4+2")
+
+    def empty_caches(self):
+        self.cluster.empty_caches()
+
+    def has_repaired(self):
+        # The metrics would tell this too, but reading them makes a node count all copies.
+        def is_done(node):
+            placement = node.placement()
+            return not (placement["open"] or placement["short"] or node.status()["wanted"])
+
+        return all(map(is_done, self.nodes))
+
+    def peer_calls(self):
+        series = r'^gossip_cdn_requests_total\{api="peer",operation="([^"]*)".*\} (\d+)'
+        calls = Counter()
+        for node in self.nodes:
+            metrics = node.request("GET", "/metrics").body.decode()
+            for route, count in re.findall(series, metrics, re.MULTILINE):
+                calls[route] += int(count)
+        return calls
+
+    def followers(self):
+        leader = wait_until("a node leads", self.cluster.leader)
+        return [node.number for node in self.nodes if node is not leader]
+
     def await_copies(self, count):
         kept = lambda: sum(node.placement()["kept"] for node in self.cluster.running())
         wait_until("exactly the right copies are kept", lambda: kept() == count * self.copies)
@@ -177,10 +248,7 @@ class CodedNodes(Nodes):
 
     def start(self):
         super().start()
-        self.cluster.set_code("4+2")
-
-    def empty_caches(self):
-        self.cluster.empty_caches()
+        self.use_shards()
 
 
 class Baseline(Nodes):
