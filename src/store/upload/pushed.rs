@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::{Stored, Upload};
 use crate::blocks::guards::BlockGuard;
 use crate::blocks::writer::run_to_end;
-use crate::{ReceiveError, Shared, Store, Striping};
+use crate::{INLINE_MAX, ReceiveError, Shared, Store, Striping};
 
 /// The length of a hash in bytes.
 const HASH: usize = 32;
@@ -96,6 +96,11 @@ impl Store {
         let mut head = Vec::new();
         let mut upload = self.upload();
         let body_length = length - (hash_count * HASH) as u64;
+        // A piece that cannot fit would first take all the room that is left.
+        let needs_file = body_length > INLINE_MAX as u64;
+        if needs_file && !self.room_for(body_length).map_err(ReceiveError::Local)? {
+            return Err(ReceiveError::Local(io::ErrorKind::StorageFull.into()));
+        }
         // A sender must not take more room by its word alone than a usual block needs.
         let booking = upload.book(body_length.min(BLOCK_SIZE));
         booking.await.map_err(ReceiveError::Local)?;
