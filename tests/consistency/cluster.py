@@ -105,8 +105,13 @@ class Member(harness.Node):
         found = set()
         for path in self.data.glob("blocks/*/" + "?" * 64):
             with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
-                file.seek(harness.block_size(file.seek(0, os.SEEK_END)) - 51)
-                label = file.read(51)
+                size = file.seek(0, os.SEEK_END)
+                # The earlier builds that the benchmarks compare with have no tree after the label.
+                for end in harness.block_size(size), size:
+                    file.seek(end - 51)
+                    label = file.read(51)
+                    if label.endswith(b"gcshard1"):
+                        break
                 found.add((label[:32].hex(), tuple(label[40:43])) if label.endswith(b"gcshard1") else (path.name, None))
         return found
 
