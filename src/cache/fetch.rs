@@ -6,6 +6,7 @@
 //! 3. A response below 500 replaces or removes the entry that could have answered its request.
 //!    Otherwise an outage would bring back a page that the origin has withdrawn.
 
+use std::future::pending;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use gossip_cdn_protocol::model::purge::PurgeTarget;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::entries::{Body, Entry, MAX_INLINE, Slices};
+use crate::entries::{Body, Entries, Entry, MAX_INLINE, Slices};
 use crate::fill::{FillWriter, Next, Subscription};
 use crate::flights::{FlightGuard, FlightResult};
 use crate::id::Id;
@@ -68,23 +69,58 @@ struct StoragePlan {
     slices: Slices,
 }
 
+impl Fetched {
+    /// Makes sure that the response is stored, although no client reads it.
+    async fn complete_without_client(self, entries: &Entries) {
+        let Self::Entry(entry, Some(mut subscription), _) = self else {
+            return;
+        };
+
+        // A download without readers soon stops. A resumable body can be completed later by range
+        // requests, but any other is stored only as a whole, so it is read here in place of a
+        // client.
+        let needs_reader = entry.slices().is_some_and(|slices| !slices.is_resumable());
+        if !needs_reader {
+            return;
+        }
+        let reading = async {
+            let limit = entries.allowance() / ALLOWANCE_DIVISOR;
+            let mut position = 0;
+            while position < limit {
+                let Next::Bytes(bytes) = subscription.read(position).await else {
+                    return;
+                };
+                position += bytes.len() as u64;
+            }
+        };
+        timeout(MAX_BACKGROUND, reading).await.ok();
+    }
+}
+
 impl Fetch {
     /// Runs the fetch, and sends its result to the request that began it. The fetch is cancelled
-    /// once that request has gone, and no other one waits.
+    /// once that request has gone and no other one waits, unless it was moved to the background.
     pub(crate) async fn run_while_awaited(
         self,
         mut requester: oneshot::Sender<Result<Fetched, CacheError>>,
     ) {
         let flight = Arc::clone(&self.guard.flight);
+        let entries = Arc::clone(&self.request.cache().entries);
         let abandoned = async {
             requester.closed().await;
             flight.abandoned().await;
-        };
-        tokio::select! {
-            fetched = Box::pin(self.run()) => {
-                requester.send(fetched).ok();
+            if flight.is_in_background() {
+                pending::<()>().await;
             }
-            () = abandoned => {}
+        };
+        let result = tokio::select! {
+            result = Box::pin(self.run()) => result,
+            () = abandoned => return,
+        };
+        if let Err(Ok(unclaimed)) = requester.send(result)
+            && flight.is_in_background()
+        {
+            unclaimed.complete_without_client(&entries).await;
         }
     }
 
@@ -134,28 +170,9 @@ impl Fetch {
     /// Revalidates an entry without a client.
     pub(crate) async fn run_in_background(self) {
         let entries = Arc::clone(&self.request.cache().entries);
-        let Ok(Fetched::Entry(entry, Some(mut subscription), _)) = self.run().await else {
-            return;
-        };
-
-        // A download without readers soon stops. A resumable body can be completed later by range
-        // requests, but any other is stored only as a whole, so it is read here in place of a
-        // client.
-        let needs_reader = entry.slices().is_some_and(|slices| !slices.is_resumable());
-        if !needs_reader {
-            return;
+        if let Ok(fetched) = self.run().await {
+            fetched.complete_without_client(&entries).await;
         }
-        let reading = async {
-            let limit = entries.allowance() / ALLOWANCE_DIVISOR;
-            let mut position = 0;
-            while position < limit {
-                let Next::Bytes(bytes) = subscription.read(position).await else {
-                    return;
-                };
-                position += bytes.len() as u64;
-            }
-        };
-        timeout(MAX_BACKGROUND, reading).await.ok();
     }
 
     /// Sends the request. A direct fetch, whose response is expected to serve only this client,

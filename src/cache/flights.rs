@@ -7,12 +7,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::purge::PurgeNumber;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use crate::entries::Entry;
 use crate::fill::Fill;
@@ -24,6 +26,9 @@ use crate::status::CacheError;
 const UNSTORABLE_FOR: u64 = 60_000;
 /// The most such classes that a node remembers.
 const MAX_UNSTORABLE: usize = 65_536;
+/// A fetch is *slow* if it has no result after this time. It is as long as an origin may be silent
+/// before it is probed.
+const SLOW_AFTER: Duration = Duration::from_secs(3);
 
 /// The result of a fetch, for the requests that wait for it.
 #[derive(Clone)]
@@ -43,6 +48,10 @@ pub(crate) struct Flight {
     pub(crate) begun: PurgeNumber,
     /// Whether the URL was written to since it began, so that its response may be outdated.
     is_invalidated: AtomicBool,
+    /// From when on it counts as slow.
+    slow_at: Instant,
+    /// Whether it goes on without any client, because one was served a stale entry in its place.
+    is_in_background: AtomicBool,
     result: watch::Sender<Option<FlightResult>>,
 }
 
@@ -78,6 +87,15 @@ impl Flight {
     /// Returns the result, or `None` while the fetch still waits for the headers of its response.
     pub(crate) fn result(&self) -> Option<FlightResult> {
         self.result.borrow().clone()
+    }
+
+    /// Waits until the fetch is slow, whether or not it gets a result before.
+    pub(crate) async fn until_slow(&self) {
+        sleep_until(self.slow_at).await;
+    }
+
+    pub(crate) fn is_in_background(&self) -> bool {
+        self.is_in_background.load(Ordering::SeqCst)
     }
 
     /// Waits until no other request waits for this fetch.
@@ -154,6 +172,8 @@ impl Flights {
             class,
             begun,
             is_invalidated: AtomicBool::new(false),
+            slow_at: Instant::now() + SLOW_AFTER,
+            is_in_background: AtomicBool::new(false),
             result: watch::Sender::new(None),
         });
         flights.push(Arc::clone(&flight));
@@ -162,6 +182,16 @@ impl Flights {
             key,
             flight,
         })
+    }
+
+    /// Lets a fetch of the URL `key` go on and store its response, even if no request waits for it.
+    /// Does nothing if another fetch of its class is in the background already.
+    pub(crate) fn move_to_background(&self, key: Id, flight: &Flight) {
+        let running = self.running.lock();
+        let mut flights = running.get(&key).into_iter().flatten();
+        if !flights.any(|other| other.class == flight.class && other.is_in_background()) {
+            flight.is_in_background.store(true, Ordering::SeqCst);
+        }
     }
 
     /// Keeps the running fetches of a URL from being stored or joined.

@@ -3,7 +3,11 @@
 //!
 //! Requests share a response only if it may be stored, is fresh, is not purged, and matches their
 //! headers. Otherwise they all go on at once.
+//!
+//! A stale entry that may cover an outage also covers a slow fetch, which then goes on without the
+//! request.
 
+use std::future::pending;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -169,20 +173,52 @@ impl Request {
             return Err(AttemptError::Failed(CacheError::NotShared));
         }
 
-        let guard = match self.join(mode) {
-            Role::Lead(guard) => guard,
-            Role::Follow(flight) => return self.follow(&flight).await,
-        };
+        match self.join(mode) {
+            Role::Lead(guard) => self.lead(self.new_fetch(guard, mode, stored), stored).await,
+            Role::Follow(flight) => self.follow(&flight, stored).await,
+        }
+    }
+
+    /// Starts a fetch, and answers with its response.
+    async fn lead(
+        self: &Rc<Self>,
+        fetch: Fetch,
+        stored: Option<&Arc<Entry>>,
+    ) -> Result<Answer, AttemptError> {
+        let flight = Arc::clone(&fetch.guard.flight);
         // The fetch has a task of its own, so that it goes on for the others if this client leaves.
-        let fetch = self.new_fetch(guard, mode, stored);
         let (sender, receiver) = oneshot::channel();
         actix_rt::spawn(Box::pin(fetch.run_while_awaited(sender)));
-        match receiver.await.unwrap_or(Err(CacheError::Truncated))? {
+        let result = tokio::select! {
+            biased;
+            result = receiver => result.unwrap_or(Err(CacheError::Truncated)),
+            stale = self.give_up_when_slow(&flight, stored) => {
+                return Ok(self.reply(stale, None, Status::IN_PLACE_OF_ERROR).await?);
+            }
+        };
+        match result? {
             Fetched::Entry(entry, subscription, status) => {
                 Ok(self.reply(&entry, subscription, status).await?)
             }
             Fetched::NotStored(response) => Ok((self.pass_on(*response), Status::NOT_STORED)),
         }
+    }
+
+    /// Completes when a fetch is slow, if the `stored` entry may answer in its place. Returns that
+    /// entry, and moves the fetch to the background. Without such an entry, it never completes.
+    async fn give_up_when_slow<'e>(
+        &self,
+        flight: &Flight,
+        stored: Option<&'e Arc<Entry>>,
+    ) -> &'e Arc<Entry> {
+        if let Some(stale) = stored {
+            flight.until_slow().await;
+            if self.may_replace_error(stale) && self.has_whole_body(stale) {
+                self.cache().flights.move_to_background(self.key, flight);
+                return stale;
+            }
+        }
+        pending().await
     }
 
     /// Adjusts the mode of a fetch to what earlier responses for this URL have shown.
@@ -237,8 +273,19 @@ impl Request {
     }
 
     /// Waits for another request's fetch, and answers with its response if that can be shared.
-    async fn follow(self: &Rc<Self>, flight: &Flight) -> Result<Answer, AttemptError> {
-        match flight.wait().await {
+    async fn follow(
+        self: &Rc<Self>,
+        flight: &Flight,
+        stored: Option<&Arc<Entry>>,
+    ) -> Result<Answer, AttemptError> {
+        let result = tokio::select! {
+            biased;
+            result = flight.wait() => result,
+            stale = self.give_up_when_slow(flight, stored) => {
+                return Ok(self.reply(stale, None, Status::IN_PLACE_OF_ERROR).await?);
+            }
+        };
+        match result {
             FlightResult::Stored(entry, fill) => {
                 self.check_shareable(&entry, fill.as_ref())?;
                 let subscription = fill.as_ref().map(Fill::subscribe);

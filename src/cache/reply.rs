@@ -52,6 +52,17 @@ impl Request {
         gap.is_none()
     }
 
+    /// Returns whether the whole body of an entry is at this node, so that it needs no origin.
+    pub(crate) fn has_whole_body(&self, entry: &Entry) -> bool {
+        let Body::Sliced(slices) = &entry.body else {
+            return true;
+        };
+        let entries = &self.cache().entries;
+        slices
+            .length
+            .is_some_and(|length| entries.first_gap(slices.id, &(0..length)).is_none())
+    }
+
     /// Builds the response from an entry, applying the client's conditions and range.
     /// `subscription` supplies the body if that is still arriving.
     pub(crate) async fn reply(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use gossip_cdn_cluster::{Node, alive, eventually, send};
 use gossip_cdn_world::net::TcpListener;
 use gossip_cdn_world::thread;
+use gossip_cdn_world::time::Instant;
 
 use super::origin::{FRESH, NAME, Origin, Step, get, how, network_with, node_with};
 use crate::sites::folder::admin;
@@ -120,6 +121,70 @@ fn every_node_says_that_a_response_is_stale_during_an_outage() {
             (answer.text().as_str(), how(&answer)),
             ("page", "fwd=stale; detail=stale-if-error")
         );
+    }
+}
+
+/// Returns a page, how the cache has answered, and after how many whole seconds.
+fn timed_get(node: &Node, path: &str) -> (String, String, u64) {
+    let start = Instant::now();
+    let answer = get(node, path);
+    let seconds = start.elapsed().as_secs();
+    (answer.text(), how(&answer).to_owned(), seconds)
+}
+
+/// Starts an origin that sends its first page at once, and every later one after 20 s.
+fn origin_that_hangs(headers: &'static str) -> Origin {
+    let pages = Step::default();
+    Origin::start(move |_, wire| {
+        pages.raise();
+        if pages.get() == 1 {
+            wire.respond(200, headers, "old");
+        } else {
+            thread::sleep(Duration::from_secs(20));
+            wire.respond(200, FRESH, "new");
+        }
+    })
+}
+
+#[test]
+fn a_stale_page_goes_out_while_its_fetch_hangs_and_that_fetch_renews_it() {
+    let _world = virtual_time();
+    let origin = origin_that_hangs("cache-control: max-age=2");
+    let nodes = origin.network();
+    for node in &nodes {
+        get(node, "/a.css");
+    }
+    thread::sleep(Duration::from_secs(2));
+
+    let stale = |seconds| {
+        let status = "fwd=stale; detail=stale-if-error";
+        ("old".to_owned(), status.to_owned(), seconds)
+    };
+    assert_eq!(timed_get(&nodes[0], "/a.css"), stale(3));
+    for node in &nodes {
+        assert_eq!(timed_get(node, "/a.css"), stale(0));
+        assert_eq!(down(node), 0);
+    }
+    thread::sleep(Duration::from_secs(20));
+    for node in &nodes {
+        assert_eq!(get(node, "/a.css").text(), "new");
+    }
+    assert_eq!(origin.count(), 2);
+}
+
+#[test]
+fn a_visitor_waits_for_a_slow_fetch_if_the_page_must_not_be_stale() {
+    let _world = virtual_time();
+    for headers in [
+        "cache-control: max-age=1, must-revalidate",
+        "cache-control: max-age=1, stale-if-error=0",
+    ] {
+        let origin = origin_that_hangs(headers);
+        let node = node_with(&origin.site());
+        get(&node, "/page");
+        thread::sleep(Duration::from_secs(2));
+        let (page, _, seconds) = timed_get(&node, "/page");
+        assert_eq!((page.as_str(), seconds), ("new", 20), "{headers}");
     }
 }
 
