@@ -9,6 +9,7 @@
 
 pub mod acme;
 mod address;
+mod address_file;
 mod announcer;
 mod archive;
 pub mod config;

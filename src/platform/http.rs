@@ -4,6 +4,7 @@
 //! 2. `ClientResponse::timeout` must not be used, because it computes its deadline from the
 //!    machine's real clock. Wrap the reading of a body in `tokio::time::timeout` instead.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,17 +20,25 @@ use crate::host;
 use crate::net::{self, Socket};
 use crate::stream::Stream;
 
-/// Opens a connection to the host and the port of `url`. It tries each address of the host in turn,
-/// and fails with the error of the last one.
+/// Opens a connection to the host and the port of `url`.
 pub async fn connect(url: &Uri) -> Result<Socket, ConnectError> {
-    let port = actix_tls::connect::Host::port(url).unwrap_or(0);
-    let addresses = net::resolve(&format!("{}:{port}", url.hostname()))
+    let addresses = net::resolve(&host_and_port(url))
         .await
         .map_err(|error| ConnectError::Resolver(Box::new(error)))?;
+    connect_to_any(&addresses).await
+}
 
+/// Returns `host:port` for `url`, with the default port of its scheme if it has none.
+pub fn host_and_port(url: &Uri) -> String {
+    let port = actix_tls::connect::Host::port(url).unwrap_or(0);
+    format!("{}:{port}", url.hostname())
+}
+
+/// Tries to connect to each address in turn. Fails with the error of the last one.
+pub async fn connect_to_any(addresses: &[SocketAddr]) -> Result<Socket, ConnectError> {
     let mut last_error = ConnectError::NoRecords;
     for address in addresses {
-        match Socket::connect(address).await {
+        match Socket::connect(*address).await {
             Ok(socket) => return Ok(socket),
             Err(error) => last_error = ConnectError::Io(error),
         }

@@ -16,6 +16,7 @@
 //! 7. A callback tests the direct path as it is now, so it uses neither a relay nor a pooled
 //!    connection.
 
+pub mod address_book;
 mod announcement;
 mod clients;
 mod combiner;
@@ -117,9 +118,9 @@ impl Peers {
             nodes: Clients::new(own, routes.clone(), MAX_CONNECTIONS),
             pins: Clients::new(own, routes.clone(), MAX_CLIENT_CONNECTIONS),
             barriers: Clients::new(own, routes.clone(), MAX_CLIENT_CONNECTIONS),
-            owner_calls: Clients::new(own, routes, MAX_OWNER_CONNECTIONS),
+            owner_calls: Clients::new(own, routes.clone(), MAX_OWNER_CONNECTIONS),
             // A callback tests the direct path, so it must not know of any relay.
-            callbacks: Clients::new(own, Routes::default(), MAX_CONNECTIONS),
+            callbacks: Clients::new(own, routes.without_relays(), MAX_CONNECTIONS),
             bootstraps: build_client(Connector::default(), MAX_CONNECTIONS),
         }
     }

@@ -18,6 +18,7 @@
 //!
 //! ```text
 //! acme/            TLS certificates obtained by ACME, with their keys
+//! addresses.json   the last known addresses of the members that have host names
 //! cache/           the HTTP cache in front of origins, and its purges
 //! messages-*       the messages of logs that the node has left
 //! join-state.json  how far the node has joined its network

@@ -1,5 +1,6 @@
 //! Tests networks of several nodes: membership, gossip, transfers, placement and consensus.
 
+mod dns_outages;
 pub(crate) mod fake_peer;
 mod faults;
 mod forget;

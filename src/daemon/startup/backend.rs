@@ -20,7 +20,7 @@ use crate::config::NodeConfig;
 use crate::enrolment::state_file::StateFile;
 use crate::jobs::Jobs;
 use crate::threads::{Health, RunningWriter, spawn_driver, spawn_writer};
-use crate::{StartError, archive, remote_tier, wall};
+use crate::{StartError, address_file, archive, remote_tier, wall};
 
 /// The store and the protocol core of a node, with their threads.
 pub(super) struct Backend {
@@ -67,6 +67,7 @@ impl Backend {
         let driver_thread = EventLoop::start("driver")?;
 
         let jobs = Jobs::new(jobs_thread.clone());
+        address_file::attach(&driver.routes().address_book, dir, &jobs);
         remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
         let mut event_loops = vec![jobs_thread, driver_thread.clone()];
         for worker in transfer_workers {

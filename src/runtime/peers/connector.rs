@@ -4,14 +4,17 @@
 //! 2. Pooled connections are keyed by the ids of both nodes as well as the address, so a connection
 //!    is never reused for a different node.
 //! 3. A connection to a hidden node takes whichever path gets through first ([`crate::relays`]).
+//! 4. An address that DNS has not confirmed is used only for a node whose key is known, and another
+//!    node at that address proves nothing about the expected one.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use awc::http::Uri;
 use futures_util::future::select_ok;
 use gossip_cdn_platform::http::{self, ConnectError, Connector};
-use gossip_cdn_platform::net::Socket;
+use gossip_cdn_platform::net::{self, Socket};
 use gossip_cdn_platform::stream::{BufferedSocket, Stream};
 use gossip_cdn_platform::tls::{self, OwnKey};
 use gossip_cdn_protocol::NodeId;
@@ -126,14 +129,30 @@ impl Dialer {
         if self.routes.uplink.is_cut() {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
-        let socket = http::connect(url)
-            .await
-            .map_err(|error| io::Error::other(error.to_string()))?;
+        let name = http::host_and_port(url);
+        if expected.is_none() {
+            return connect_at(tls, &net::resolve(&name).await?, expected).await;
+        }
 
-        // Nagle's algorithm would hold a request back until the end of the handshake is
-        // acknowledged.
-        socket.set_nodelay()?;
-        handshake(tls, socket, expected).await
+        let book = &self.routes.address_book;
+        let look_up = {
+            let name = name.clone();
+            async move { net::resolve(&name).await }
+        };
+        let resolved = book.resolve(&name, look_up).await?;
+        match connect_at(tls, &resolved.addresses, expected).await {
+            Ok(stream) => {
+                book.on_connected(&name, resolved.addresses);
+                Ok(stream)
+            }
+            Err(error) if resolved.is_current => Err(error),
+            // The error may be `AnotherNode`, which would mean that the expected node was replaced.
+            // But it may only have moved.
+            Err(_) => Err(io::Error::new(
+                io::ErrorKind::HostUnreachable,
+                "the node's name does not resolve, and it is not at its last address",
+            )),
+        }
     }
 
     /// Connects to the node with that `key`, which may be reachable only through a relay, over
@@ -189,6 +208,20 @@ impl Dialer {
         self.routes.on_connected(key, path, begun.elapsed());
         Ok(stream)
     }
+}
+
+/// Opens a TLS connection to the first of `addresses` that accepts one.
+async fn connect_at(
+    tls: &TlsConnector,
+    addresses: &[SocketAddr],
+    expected: Option<NodeId>,
+) -> io::Result<Stream> {
+    let socket = http::connect_to_any(addresses)
+        .await
+        .map_err(|error| io::Error::other(error.to_string()))?;
+    // Nagle's algorithm would hold a request back until the end of the handshake is acknowledged.
+    socket.set_nodelay()?;
+    handshake(tls, socket, expected).await
 }
 
 /// Runs the TLS handshake on `socket`. Fails with [`AnotherNode`] if a node other than the

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::relay::Standbys;
+use crate::peers::address_book::AddressBook;
 use crate::uplink::Uplink;
 
 /// How long a relay that has won goes first.
@@ -114,7 +115,7 @@ pub(crate) struct HiddenMember {
     pub(crate) has_trusted_relay: bool,
 }
 
-/// The routes to hidden members. Clones share them.
+/// How this node reaches the members. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Routes {
     /// By the key of the member.
@@ -125,9 +126,19 @@ pub struct Routes {
     pub(crate) standbys: Arc<Standbys>,
     /// While it is cut, no route leads to any node.
     pub uplink: Uplink,
+    /// The last known addresses of the members that have host names.
+    pub address_book: AddressBook,
 }
 
 impl Routes {
+    /// Returns routes that reach every member directly.
+    pub(crate) fn without_relays(&self) -> Self {
+        Self {
+            address_book: self.address_book.clone(),
+            ..Self::default()
+        }
+    }
+
     /// Updates the routes to other members, and this node's own relays, from the member list.
     pub(crate) fn update(&self, members: &Membership) {
         let me = members.me();

@@ -98,14 +98,18 @@ impl Host for Simulated {
         Box::pin(async move { Ok(connecting.await?.into_socket()) })
     }
 
-    /// The only name is `localhost`.
+    /// The only names are `localhost` and those under `.test`, and all stand for 127.0.0.1.
     fn resolve(&self, authority: &str) -> io::Result<Vec<SocketAddr>> {
-        let address = match authority.strip_prefix("localhost:") {
-            Some(port) => port
+        let is_known = |host: &str| match host.rsplit_once('.') {
+            Some((_, domain)) => domain == "test" && self.machine.has_dns(),
+            None => host == "localhost",
+        };
+        let address = match authority.rsplit_once(':') {
+            Some((host, port)) if is_known(host) => port
                 .parse()
                 .ok()
                 .map(|port| (Ipv4Addr::LOCALHOST, port).into()),
-            None => authority.parse().ok(),
+            Some(_) | None => authority.parse().ok(),
         };
         match address {
             Some(address) => Ok(vec![address]),

@@ -37,6 +37,7 @@ struct Faults {
     space: Space,
     /// The folders in which accesses of one kind fail.
     failing: Vec<(PathBuf, Access)>,
+    has_dns: bool,
 }
 
 impl Machine {
@@ -58,6 +59,7 @@ impl Machine {
             clock_offset: 0,
             space: USUAL_SPACE,
             failing: Vec::new(),
+            has_dns: true,
         };
         Self {
             id,
@@ -86,6 +88,11 @@ impl Machine {
     /// Returns how many bytes its processes have read from the network so far.
     pub fn received_bytes(&self) -> usize {
         self.network.received_bytes(self.id)
+    }
+
+    /// Decides whether it can resolve the names under `.test`.
+    pub fn set_dns(&self, works: bool) {
+        self.faults.lock().has_dns = works;
     }
 
     /// Sets the wall clock `millis` ahead of the true time, or behind it if that is negative.
@@ -118,6 +125,10 @@ impl Machine {
 
     pub(crate) fn clock_offset(&self) -> i64 {
         self.faults.lock().clock_offset
+    }
+
+    pub(crate) fn has_dns(&self) -> bool {
+        self.faults.lock().has_dns
     }
 
     pub(crate) fn space(&self) -> Space {
