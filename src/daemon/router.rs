@@ -9,7 +9,7 @@ use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use gossip_cdn_cache as cache;
 use gossip_cdn_http as http;
 use gossip_cdn_runtime::gossip::{self, PeerContext};
-use gossip_cdn_runtime::owner_calls::OwnerCall;
+use gossip_cdn_runtime::owner_calls::{JobQuestion, OwnerCall, read_question};
 use gossip_cdn_runtime::uplink::Uplink;
 use gossip_cdn_s3 as s3;
 use gossip_cdn_schema::site::traffic::Subject;
@@ -186,12 +186,23 @@ async fn serve_owner_call(
             OwnerCall::Traffic => http::on_traffic(&request, body).await,
             OwnerCall::Tail => http::on_tail(&request, body).await,
             OwnerCall::Probe => http::on_probe(&request).await,
+            OwnerCall::Job => on_job(&service, body).await,
             OwnerCall::Certificates => sharing::answer(body, https.certificates.as_deref()).await,
         },
         Err(refusal) => Err(refusal),
     };
     let response = result.unwrap_or_else(HttpResponse::from_error);
     Ok(ServiceResponse::new(request, response))
+}
+
+/// Answers an [`OwnerCall::Job`].
+async fn on_job(service: &Service, body: Payload) -> Result<HttpResponse, Problem> {
+    let JobQuestion { job } = read_question(body).await?;
+    if service.is_able_to(&job).await {
+        Ok(HttpResponse::NoContent().finish())
+    } else {
+        Ok(HttpResponse::Conflict().finish())
+    }
 }
 
 /// Returns the site that has the host name of a request, if there is one.

@@ -19,6 +19,7 @@ use actix_web::web::Payload;
 use gossip_cdn_protocol::wire::VERSION;
 use gossip_cdn_server::problem::Problem;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 /// The largest JSON body of a call, in bytes.
@@ -43,6 +44,16 @@ pub enum OwnerCall {
     Traffic,
     /// Asks for the latest requests that a node has served.
     Tail,
+    /// Asks whether a node is able to do a job that one node does for all. The answer is 204 if it
+    /// is, and otherwise 409.
+    Job,
+}
+
+/// The body of an [`OwnerCall::Job`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct JobQuestion {
+    /// The name of the job.
+    pub job: String,
 }
 
 /// What the table says about a call.
@@ -58,7 +69,7 @@ pub(crate) struct Row {
 }
 
 impl OwnerCall {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Cache,
         Self::Purges,
         Self::Certificates,
@@ -66,6 +77,7 @@ impl OwnerCall {
         Self::Probe,
         Self::Traffic,
         Self::Tail,
+        Self::Job,
     ];
 
     /// Returns the row of the table for this call.
@@ -117,6 +129,12 @@ impl OwnerCall {
                 operation: "rollout",
                 is_secret: false,
                 refusal: SITES,
+            },
+            Self::Job => Row {
+                path: "/gossip/job",
+                operation: "job",
+                is_secret: false,
+                refusal: "Only the nodes of one owner share their jobs.",
             },
         }
     }

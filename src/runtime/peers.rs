@@ -70,7 +70,7 @@ pub(crate) use self::push::WITH_BYTES;
 pub use self::remote_block::RemoteBlock;
 pub use self::remote_reader::{ReadAheadBudget, RemoteReader};
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
-use crate::owner_calls::OwnerCall;
+use crate::owner_calls::{JobQuestion, OwnerCall};
 use crate::relays::Routes;
 
 /// Largest status that a node may send, in bytes. A guess: it has some 5 KB, and more with every
@@ -249,6 +249,16 @@ impl Peers {
             problem.state(),
             Unreadiness::Stopping | Unreadiness::CatchingUp
         )
+    }
+
+    /// Returns whether the node `to` answers that it is able to do `job`.
+    pub async fn is_able_to(&self, from: NodeId, to: &Target, job: &str) -> bool {
+        let request = self.request(Method::POST, from, to, OwnerCall::Job);
+        let question = JobQuestion {
+            job: job.to_owned(),
+        };
+        let response = request.timeout(SMALL_CALL).send_json(&question).await;
+        response.is_ok_and(|response| response.status() == StatusCode::NO_CONTENT)
     }
 
     /// Asks a member for the newest version of a blob whose bytes it has.

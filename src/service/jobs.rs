@@ -1,5 +1,6 @@
 //! The states of all background jobs, and the jobs that remove what has expired or was overwritten.
 
+mod assignment;
 mod expiry;
 
 use std::collections::BTreeMap;
@@ -7,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use gossip_cdn_protocol::NodeId;
 use gossip_cdn_schema::status::JobState;
 use gossip_cdn_store::Store;
 use parking_lot::Mutex;
 
-use crate::{Error, Service};
+pub(crate) use self::assignment::Assignments;
+pub use self::assignment::rank;
+use crate::Service;
 
 /// The state of each background job that this node has started. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -27,26 +29,6 @@ impl JobStates {
     /// Returns the states of all jobs, by name.
     pub fn all(&self) -> BTreeMap<String, JobState> {
         self.0.lock().clone()
-    }
-}
-
-/// Returns the rank of a node for work that one node does for all, such as ordering a certificate.
-/// The node with the highest rank does the work. This is rendezvous hashing, so different kinds of
-/// work are spread evenly.
-pub fn rank(work: &str, node: NodeId) -> [u8; 32] {
-    *blake3::hash(format!("{node} {work}").as_bytes()).as_bytes()
-}
-
-impl Service {
-    /// Returns whether this node is the one to do `work`: whether it has the highest [`rank`] among
-    /// the live nodes of its owner.
-    pub(crate) async fn is_in_charge(&self, work: &str) -> Result<bool, Error> {
-        let own_rank = rank(work, self.id());
-        let others = self.own_nodes(None).await?;
-        Ok(others
-            .iter()
-            .filter_map(|other| other.id)
-            .all(|other| rank(work, other) < own_rank))
     }
 }
 

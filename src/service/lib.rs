@@ -70,6 +70,7 @@ use self::blobs::Blobs;
 use self::buckets::Buckets;
 pub use self::error::{Error, ErrorKind};
 use self::health::{DataHealth, FileChecker};
+use self::jobs::Assignments;
 use self::multipart::MultipartUploads;
 use self::pools::Pools;
 use self::read::capture_times::CaptureTimes;
@@ -115,6 +116,8 @@ pub struct Service {
     reports: Arc<Reports>,
     /// The state of the links to other nodes.
     links: Links,
+    /// How this node fares with the jobs that one node does for all.
+    assignments: Assignments,
     /// The cache of the times at which photos and videos were taken.
     capture_times: CaptureTimes,
     started: Instant,
@@ -172,6 +175,7 @@ impl Service {
         let sites = Arc::new(SiteRecords::new());
         let reports = Arc::new(Reports::default());
         let links = Links::default();
+        let assignments = Assignments::default();
         let capture_times = CaptureTimes::default();
         let started = Instant::now();
 
@@ -201,6 +205,7 @@ impl Service {
                 backups: Arc::clone(&backups),
                 reports: Arc::clone(&reports),
                 links: links.clone(),
+                assignments: assignments.clone(),
                 capture_times: capture_times.clone(),
                 started,
             }

@@ -119,6 +119,13 @@ impl Service {
         Ok(obstacle)
     }
 
+    /// Returns whether this node follows the writes of its network, as far as it can tell. A node
+    /// that is drained or about to stop still does.
+    pub(crate) async fn has_current_data(&self) -> bool {
+        let indicators = self.indicators().await;
+        indicators.is_ok_and(|indicators| indicators.obstacle().is_none())
+    }
+
     /// Reads the indicators. If that takes too long, reports that the disk hangs, because the core
     /// reads from the disk and hangs with it.
     async fn indicators(&self) -> Result<Indicators, Error> {

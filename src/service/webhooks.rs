@@ -1,6 +1,7 @@
 //! Webhooks: the receivers of bucket events (proposal 0064). The nodes call their URLs, so the
 //! caller of a change has checked that its client is an admin of the whole network.
 
+mod backlog;
 mod delivery;
 mod message;
 
@@ -9,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::bucket::events::{EventRule, is_webhook_name};
 use gossip_cdn_protocol::model::grant::Secret;
-use gossip_cdn_protocol::model::owner::system::{OwnerSettings, Webhook};
+use gossip_cdn_protocol::model::owner::system::{OwnerSettings, QUEUE_START, Webhook};
 use gossip_cdn_schema::setup::webhooks::{WebhookRequest, WebhookResponse};
 
 pub use self::delivery::deliver_events;
@@ -125,7 +126,7 @@ impl Service {
         let mut queues = Vec::new();
         for (name, webhook) in self.owner_settings()?.webhooks {
             let waiting = self.store.waiting_events(owner, &name)?;
-            let oldest_batches = self.store.event_batches(owner, &name, 1)?;
+            let oldest_batches = self.store.event_batches(owner, &name, QUEUE_START, 1)?;
             let oldest_event = oldest_batches.iter().find_map(|batch| batch.events.first());
             let delay_millis =
                 oldest_event.map_or(0, |event| self.now().0.saturating_sub(event.time.0));
@@ -135,7 +136,8 @@ impl Service {
                 max_waiting: webhook.max_waiting,
                 delay_seconds: delay_millis / 1000,
                 dropped: webhook.dropped,
-                error: webhook.error,
+                // A node that has lost the job may have reported its error after the last delivery.
+                error: webhook.error.filter(|_| waiting > 0),
             });
         }
         Ok(queues)

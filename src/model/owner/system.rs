@@ -74,15 +74,21 @@ pub struct Webhook {
     pub error: Option<String>,
 }
 
+/// The place of a batch in its queue: the time at which the log was founded, and the slot. The
+/// slots begin again in each log, as after a restore or a recovery.
+pub type Position = (WallTime, u64);
+
+/// The position that precedes every batch.
+pub const QUEUE_START: Position = (WallTime(0), 0);
+
 /// The events that one slot of the log has made for one webhook, in the order of their writes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventBatch {
     /// The name of the webhook.
     pub webhook: String,
-    /// The time at which the log was founded, and the slot. Batches are delivered in this order.
-    /// The slots begin again in each log, as after a restore or a recovery.
-    pub position: (WallTime, u64),
+    /// Batches are delivered in this order.
+    pub position: Position,
     /// A random name. A recovery may keep two proposals for one slot.
     pub id: Uuid,
     /// At least one event.

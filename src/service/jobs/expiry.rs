@@ -30,6 +30,8 @@ use crate::buckets::versions::if_unchanged;
 use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
+/// The name under which one node is in charge of expiry.
+const JOB: &str = "expiry";
 /// How often the schedule is read.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How many tasks, or keys of a bucket whose rules have changed, are examined at once.
@@ -57,6 +59,7 @@ pub(crate) async fn run(service: &Service) {
             Ok(false) => tokio::time::sleep(INTERVAL).await,
             Err(error) => {
                 tracing::debug!("expiry is postponed: {}", error.message());
+                service.assignments.on_failure(JOB);
                 tokio::time::sleep(INTERVAL).await;
             }
         }
@@ -73,8 +76,9 @@ async fn examine_due_tasks(service: &Service) -> Result<bool, Error> {
         return Ok(false);
     }
     service.settings.joining.check(Duty::Jobs)?;
-    let is_in_charge = service.is_in_charge("expiry").await?;
+    let is_in_charge = service.is_in_charge(JOB).await?;
     let Some(now) = service.agreed_time().await? else {
+        service.assignments.on_failure(JOB);
         return Ok(false);
     };
     let sweep = Sweep {
@@ -111,6 +115,12 @@ impl Sweep<'_> {
     /// Returns when to examine again what this sweep does not finish.
     fn retry_time(&self) -> WallTime {
         WallTime(self.now.0 + RETRY_MILLIS)
+    }
+
+    /// Records whether a delete has succeeded, so that the job can pass to another node if none
+    /// does. Returns that result.
+    fn record<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        self.service.assignments.record(JOB, result)
     }
 
     /// Performs one task of the schedule, and returns its follow-up tasks.
@@ -309,9 +319,8 @@ impl Sweep<'_> {
             return Ok(vec![(self.retry_time(), subject)]);
         }
 
-        blobs
-            .delete(&Principal::Admin, blob, &if_unchanged(winner.stamp))
-            .await?;
+        let options = if_unchanged(winner.stamp);
+        self.record(blobs.delete(&Principal::Admin, blob, &options).await)?;
         blobs.counts.expired.inc();
         Ok(vec![])
     }
@@ -391,9 +400,10 @@ impl Sweep<'_> {
 
         if matches!(standing, Standing::Current(_)) {
             let blob = buckets.id(bucket, &listed.key);
-            buckets
+            let result = buckets
                 .delete(&Principal::Admin, bucket, blob, &options)
-                .await?;
+                .await;
+            self.record(result)?;
         } else {
             let clearance = Clearance {
                 now: self.now,
@@ -412,7 +422,7 @@ impl Sweep<'_> {
                 action: Action::Destroy(listed.id),
                 clearance,
             };
-            buckets.submit(&Principal::Admin, edit, &options).await?;
+            self.record(buckets.submit(&Principal::Admin, edit, &options).await)?;
         }
         self.service.blobs.counts.expired.inc();
         Ok(None)

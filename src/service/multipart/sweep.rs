@@ -19,6 +19,8 @@ use gossip_cdn_protocol::{NetworkTime, WallTime};
 
 use crate::{Error, Service};
 
+/// The name under which one node is in charge of the uploads of nodes that are down.
+const JOB: &str = "unfinished uploads";
 /// An upload is removed after this many milliseconds without a new part.
 const ABANDONED_MILLIS: u64 = 7 * DAY;
 /// A node that seems to be down may still be receiving an upload. Other nodes remove the upload
@@ -70,6 +72,12 @@ impl Service {
         if !self.is_responsible_for(id).await? {
             return Ok(());
         }
+        let result = self.remove_upload(id, sightings).await;
+        self.assignments.record(JOB, result)
+    }
+
+    /// Removes an upload and its parts, if it has ended and no request is using it.
+    async fn remove_upload(&self, id: UploadId, sightings: &mut Sightings) -> Result<(), Error> {
         // A request that holds the lock may be completing the upload.
         let Ok(_lock) = self.multipart.lock_of(id).try_write_owned() else {
             return Ok(());
@@ -106,7 +114,7 @@ impl Service {
             let is_node_down = self.own_nodes(Some(id.node)).await?.is_empty();
             Ok(is_node_down
                 && self.has_no_part_for(id, INTERRUPTED_MILLIS)?
-                && self.is_in_charge("unfinished uploads").await?)
+                && self.is_in_charge(JOB).await?)
         } else {
             // The upload's node is gone for good, so every node removes its own records of the
             // parts. Another node's deletion might never take effect here: it is merged only after

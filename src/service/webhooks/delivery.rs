@@ -6,18 +6,20 @@
 //!    has seen before a read barrier, and reads the queue again after that.
 //! 3. A batch is deleted only after the receiver has accepted all its events, or after they were
 //!    counted as dropped.
+//! 4. A failure that keeps coming soon stops counting against this node. So a key that the receiver
+//!    always refuses does not keep the job moving from node to node.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
-use gossip_cdn_protocol::model::owner::system::{EventBatch, Webhook};
+use futures_util::stream::{self, FuturesUnordered, StreamExt as _, TryStreamExt as _};
+use gossip_cdn_protocol::model::owner::system::{EventBatch, Position, QUEUE_START, Webhook};
 use tokio::time::{Instant, sleep};
-use uuid::Uuid;
 
 use super::WebhookMessage;
+use super::backlog::{Backlog, Event, Held};
 use crate::auth::Principal;
 use crate::blobs::WriteOptions;
 use crate::readiness::joining::Duty;
@@ -25,15 +27,18 @@ use crate::{Error, Service};
 
 /// How often a node looks for events.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The pause after a failure doubles up to this.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// About how many events a round sends. A node that dies causes at most this many duplicates.
+/// How often it looks while whole pages of them wait. The pause lets other jobs run.
+const BUSY_INTERVAL: Duration = Duration::from_millis(1);
+/// How often it looks while it cannot send them, as when another node is in charge.
+const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
+/// About how many events a round sends. A node that dies causes at most this many duplicates,
+/// besides the events that share a batch with those of a held key.
 const PAGE: usize = 512;
 /// After this time a round begins no further request, so that a slow receiver cannot delay the
 /// check for an overflow.
 const LONGEST_ROUND: Duration = Duration::from_secs(10);
-/// The maximum number of concurrent requests to one webhook. A round also ends after this many
-/// failures.
+/// The maximum number of concurrent requests to one webhook. A round also stops sending after this
+/// many failures.
 const REQUESTS_AT_ONCE: usize = 8;
 
 /// The queue of one webhook.
@@ -43,8 +48,33 @@ struct EventQueue<'a, P> {
     post: &'a P,
     /// The name of the webhook.
     name: String,
-    /// The events of the oldest batches that the receiver has accepted, by batch and index.
-    accepted: RefCell<BTreeSet<(Uuid, usize)>>,
+    /// The name under which one node is in charge of it.
+    job: String,
+    backlog: RefCell<Backlog>,
+    /// The error that this node has last written into the webhook's settings.
+    reported_error: RefCell<Option<String>>,
+}
+
+/// The requests of one step of a round.
+struct Tally {
+    /// No request begins after this time.
+    deadline: Instant,
+    accepted: Cell<usize>,
+    failed: Cell<usize>,
+}
+
+impl Tally {
+    fn new() -> Self {
+        Self {
+            deadline: Instant::now() + LONGEST_ROUND,
+            accepted: Cell::default(),
+            failed: Cell::default(),
+        }
+    }
+
+    fn should_stop(&self) -> bool {
+        self.failed.get() >= REQUESTS_AT_ONCE || Instant::now() > self.deadline
+    }
 }
 
 /// Runs the job that delivers events, with one concurrent loop for each webhook that has any.
@@ -63,8 +93,10 @@ pub async fn deliver_events(
                 let queue = EventQueue {
                     service: &service,
                     post: &post,
+                    job: format!("webhook {name}"),
                     name,
-                    accepted: RefCell::default(),
+                    backlog: RefCell::new(Backlog::new(service.buckets.owner)),
+                    reported_error: RefCell::default(),
                 };
                 active_queues.push(queue.drain());
             }
@@ -79,34 +111,18 @@ pub async fn deliver_events(
 }
 
 impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
-    /// Runs rounds until the queue is empty, with exponential backoff after a round without
-    /// progress. Then returns the name of the webhook.
+    /// Runs rounds until the queue is empty. Then returns the name of the webhook.
     async fn drain(self) -> String {
-        let mut pause = INTERVAL;
         loop {
-            let has_progressed = match self.round().await {
-                Ok(has_progressed) => has_progressed,
-                Err(error) => {
-                    tracing::debug!(
-                        webhook = self.name,
-                        "events are postponed: {}",
-                        error.message()
-                    );
-                    false
-                }
-            };
-            pause = if has_progressed {
-                INTERVAL
-            } else {
-                LONGEST_PAUSE.min(2 * pause)
-            };
-
-            // The pause is skipped only while deliveries succeed and a full page is waiting.
-            let waiting = self.waiting_events().unwrap_or_default();
-            if !has_progressed || waiting < PAGE as u64 {
-                sleep(pause).await;
-            }
-            if waiting == 0 {
+            let pause = self.round().await.unwrap_or_else(|error| {
+                let why = error.message();
+                tracing::debug!(webhook = self.name, "events are postponed: {why}");
+                self.service.assignments.on_failure(&self.job);
+                STANDBY_INTERVAL
+            });
+            let is_empty = self.waiting_events().unwrap_or_default() == 0;
+            sleep(pause).await;
+            if is_empty {
                 return self.name;
             }
         }
@@ -118,152 +134,180 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         Ok(self.service.store.waiting_events(owner, &self.name)?)
     }
 
-    /// Returns the oldest batches: as many as it takes to have `events` events, or all of them.
-    fn oldest_batches(&self, events: usize) -> Result<Vec<EventBatch>, Error> {
+    /// Returns the batches from a position on: as many as it takes to have `events` events, or all
+    /// of them.
+    fn batches_from(&self, position: Position, events: usize) -> Result<Vec<EventBatch>, Error> {
         let owner = self.service.buckets.owner;
-        Ok(self
-            .service
-            .store
-            .event_batches(owner, &self.name, events)?)
+        let store = &self.service.store;
+        Ok(store.event_batches(owner, &self.name, position, events)?)
     }
 
-    /// Delivers the oldest events, if this node is in charge of the webhook. Returns `false` if the
-    /// next round should back off.
-    async fn round(&self) -> Result<bool, Error> {
+    /// Delivers a page of events, and tries failed ones again, if this node is in charge of the
+    /// webhook. Returns the pause before the next round.
+    async fn round(&self) -> Result<Duration, Error> {
         let Self { service, name, .. } = self;
-        service.settings.joining.check(Duty::Jobs)?;
-        if !service.is_in_charge(&format!("webhook {name}")).await? {
-            return Ok(false);
+        let cursor = self.backlog.borrow().cursor();
+        let seen = self.batches_from(cursor, PAGE)?;
+        if seen.is_empty() && self.backlog.borrow().due().is_empty() {
+            return Ok(INTERVAL);
+        }
+        // A node that is still joining has not failed. It tells the others that it is unable.
+        let is_joining = service.settings.joining.check(Duty::Jobs).is_err();
+        if is_joining || !service.is_in_charge(&self.job).await? {
+            return Ok(STANDBY_INTERVAL);
         }
 
         // Events must be sent in order, but gossip may bring a batch before an earlier one. So note
         // the last batch, catch up with the log, and send only the batches up to that one: among
         // those, none can be missing.
-        let last_seen = self
-            .oldest_batches(PAGE)?
-            .last()
-            .map(|batch| batch.position);
+        let last_seen = seen.last().map(|batch| batch.position);
         service.barriers.pass().await?;
-        let webhook = service.owner_settings()?.webhooks.remove(name);
-        if let Some(webhook) = &webhook {
-            self.drop_overflow(webhook).await?;
-        }
-        let mut batches = self.oldest_batches(PAGE)?;
-        batches.retain(|batch| last_seen.is_some_and(|last| batch.position <= last));
-
-        let Some(webhook) = webhook else {
-            tracing::warn!(
-                webhook = name,
-                events = count_events(&batches),
-                "dropping the events of a webhook that was removed"
-            );
-            self.delete(&batches).await?;
-            return Ok(true);
+        let Some(webhook) = service.owner_settings()?.webhooks.remove(name) else {
+            self.drop_orphans().await?;
+            return Ok(INTERVAL);
         };
-        if batches.is_empty() {
-            return Ok(true);
-        }
-        self.deliver(&webhook, batches).await
+        self.drop_overflow(&webhook).await?;
+        let mut batches = self.batches_from(cursor, PAGE)?;
+        batches.retain(|batch| last_seen.is_some_and(|last| batch.position <= last));
+        self.deliver(&webhook, &batches).await
     }
 
-    /// Sends the events of `batches`, and deletes the batches that the receiver has fully accepted.
-    /// Returns `false` if a request failed and no batch was finished.
-    async fn deliver(
-        &self,
-        webhook: &Webhook,
-        mut batches: Vec<EventBatch>,
-    ) -> Result<bool, Error> {
-        // Forget the accepted events of batches that are gone.
-        let ids: BTreeSet<Uuid> = batches.iter().map(|batch| batch.id).collect();
-        self.accepted
-            .borrow_mut()
-            .retain(|(id, _)| ids.contains(id));
+    /// Sends the events of `batches`, which begin at the cursor, and those that are due for another
+    /// attempt. Returns the pause before the next round.
+    async fn deliver(&self, webhook: &Webhook, batches: &[EventBatch]) -> Result<Duration, Error> {
+        let first_attempts = self.send(webhook, batches).await;
+        self.report_error(webhook).await?;
+        self.delete_accepted(batches).await?;
+        self.backlog.borrow_mut().advance(batches);
 
-        let error = self.send(webhook, &batches).await;
-        // The webhook's settings show its latest error, so update them when that changes.
-        if error != webhook.error {
-            if let Some(error) = &error {
-                tracing::warn!(
-                    webhook = self.name,
-                    error,
-                    "cannot deliver events; they wait, and are sent again"
-                );
-            }
-            self.service
-                .change_webhook(&self.name, |webhook| webhook.error.clone_from(&error))
-                .await?;
+        // This comes last, because a success moves the cursor back.
+        let retries = self.retry(webhook).await?;
+        if retries.accepted.get() == 0 && retries.should_stop() {
+            self.backlog.borrow_mut().pause_retries();
         }
 
-        batches.retain(|batch| self.is_fully_accepted(batch));
-        self.delete(&batches).await?;
-        Ok(error.is_none() || !batches.is_empty())
+        let has_more = count_events(batches) >= PAGE && first_attempts.failed.get() == 0;
+        if self.backlog.borrow().is_full() {
+            Ok(STANDBY_INTERVAL)
+        } else if has_more {
+            Ok(BUSY_INTERVAL)
+        } else {
+            Ok(INTERVAL)
+        }
     }
 
-    fn is_accepted(&self, batch: &EventBatch, index: usize) -> bool {
-        self.accepted.borrow().contains(&(batch.id, index))
-    }
-
-    fn is_fully_accepted(&self, batch: &EventBatch) -> bool {
-        (0..batch.events.len()).all(|index| self.is_accepted(batch, index))
-    }
-
-    /// Sends the events that the receiver has not accepted yet: those of one key in order, and
-    /// those of different keys concurrently. Returns one of the errors, if any request failed.
-    async fn send(&self, webhook: &Webhook, batches: &[EventBatch]) -> Option<String> {
-        let deadline = Instant::now() + LONGEST_ROUND;
-        let errors = RefCell::new(Vec::new());
-        stream::iter(self.unsent_by_key(batches))
-            .for_each_concurrent(REQUESTS_AT_ONCE, |events| {
-                self.send_in_order(webhook, events, deadline, &errors)
+    /// Sends the events of `batches` that are not held up: those of one key in order until one
+    /// fails, and those of different keys concurrently.
+    async fn send(&self, webhook: &Webhook, batches: &[EventBatch]) -> Tally {
+        let tally = Tally::new();
+        let lists = self.backlog.borrow().sendable_by_key(batches);
+        stream::iter(lists)
+            .for_each_concurrent(REQUESTS_AT_ONCE, async |events| {
+                for event in events {
+                    if tally.should_stop() || !self.send_one(webhook, event, &tally).await {
+                        return;
+                    }
+                }
             })
             .await;
-        // The minimum does not depend on the order in which the requests failed.
-        errors.into_inner().into_iter().min()
+        tally
     }
 
-    /// Sends the events of one key, each given by its batch and its index there. Stops at the first
-    /// failure, and adds it to `errors`. Also stops at the deadline, or when the round has too many
-    /// errors.
-    async fn send_in_order(
-        &self,
-        webhook: &Webhook,
-        events: Vec<(&EventBatch, usize)>,
-        deadline: Instant,
-        errors: &RefCell<Vec<String>>,
-    ) {
-        let owner = self.service.buckets.owner;
-        for (batch, index) in events {
-            if errors.borrow().len() >= REQUESTS_AT_ONCE || Instant::now() > deadline {
-                return;
-            }
-            let message = WebhookMessage::new(webhook, owner, batch, index, self.service.now());
-            if let Err(error) = (self.post)(message).await {
-                errors.borrow_mut().push(error);
-                return;
-            }
-            self.accepted.borrow_mut().insert((batch.id, index));
-        }
-    }
-
-    /// Groups the events that the receiver has not accepted by their keys. Each event is given by
-    /// its batch and its index there. The key that has waited longest comes first.
-    fn unsent_by_key<'b>(&self, batches: &'b [EventBatch]) -> Vec<Vec<(&'b EventBatch, usize)>> {
-        let mut by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for batch in batches {
-            for (index, event) in batch.events.iter().enumerate() {
-                if !self.is_accepted(batch, index) {
-                    let key = (&event.bucket, &event.key);
-                    by_key.entry(key).or_default().push((batch, index));
+    /// Sends the failed events again whose pause has ended.
+    async fn retry(&self, webhook: &Webhook) -> Result<Tally, Error> {
+        let tally = Tally::new();
+        let due: Vec<Held> = {
+            let backlog = self.backlog.borrow();
+            backlog.due().into_iter().take(PAGE).cloned().collect()
+        };
+        stream::iter(due.iter().map(Ok))
+            .try_for_each_concurrent(REQUESTS_AT_ONCE, async |held| {
+                if tally.should_stop() {
+                    return Ok(());
                 }
+                let record = self.service.store.blob(held.blob)?;
+                if let Some(batch) = record.as_ref().and_then(EventBatch::of) {
+                    self.send_one(webhook, (batch, held.index), &tally).await;
+                } else {
+                    self.backlog.borrow_mut().on_gone(held);
+                }
+                Ok::<_, Error>(())
+            })
+            .await?;
+        Ok(tally)
+    }
+
+    /// Sends one event, and records the result. Returns whether the receiver has accepted it.
+    async fn send_one(&self, webhook: &Webhook, event: Event<'_>, tally: &Tally) -> bool {
+        let (batch, index) = event;
+        let owner = self.service.buckets.owner;
+        let message = WebhookMessage::new(webhook, owner, batch, index, self.service.now());
+        match (self.post)(message).await {
+            Ok(()) => {
+                self.backlog.borrow_mut().on_accepted(event);
+                self.service.assignments.on_success(&self.job);
+                tally.accepted.update(|count| count + 1);
+                true
+            }
+            Err(error) => {
+                let is_new = self.backlog.borrow_mut().on_failed(event, error);
+                if is_new {
+                    self.service.assignments.on_failure(&self.job);
+                }
+                tally.failed.update(|count| count + 1);
+                false
             }
         }
+    }
 
-        let mut groups: Vec<_> = by_key.into_values().collect();
-        groups.sort_by_key(|events| {
-            let (first_batch, first_index) = events[0];
-            (first_batch.position, first_index)
-        });
-        groups
+    /// Updates the error in the webhook's settings. While several nodes fail, each for a reason of
+    /// its own, they do not keep replacing each other's.
+    async fn report_error(&self, webhook: &Webhook) -> Result<(), Error> {
+        let error = self.backlog.borrow().error().map(str::to_owned);
+        let is_reported = webhook.error.is_some() && error == *self.reported_error.borrow();
+        if error == webhook.error || (error.is_some() && is_reported) {
+            return Ok(());
+        }
+        if let Some(error) = &error {
+            tracing::warn!(
+                webhook = self.name,
+                error,
+                "cannot deliver events; they wait, and are sent again"
+            );
+        }
+        self.service
+            .change_webhook(&self.name, |webhook| webhook.error.clone_from(&error))
+            .await?;
+        self.reported_error.replace(error);
+        Ok(())
+    }
+
+    /// Deletes those of `batches` whose events the receiver has all accepted.
+    async fn delete_accepted(&self, batches: &[EventBatch]) -> Result<(), Error> {
+        let finished = batches
+            .iter()
+            .filter(|batch| self.backlog.borrow().is_fully_accepted(batch));
+        try_join_all(finished.map(|batch| self.delete_batch(batch))).await?;
+        // Another node may have deleted batches too.
+        if let Some(oldest) = self.batches_from(QUEUE_START, 1)?.first() {
+            self.backlog.borrow_mut().forget_before(oldest.position);
+        }
+        Ok(())
+    }
+
+    /// Drops a page of the events of a webhook that was removed.
+    async fn drop_orphans(&self) -> Result<(), Error> {
+        let batches = self.batches_from(QUEUE_START, PAGE)?;
+        tracing::warn!(
+            webhook = self.name,
+            events = count_events(&batches),
+            "dropping the events of a webhook that was removed"
+        );
+        self.delete(&batches).await?;
+        self.backlog
+            .replace(Backlog::new(self.service.buckets.owner));
+        self.service.assignments.forget(&self.job);
+        Ok(())
     }
 
     /// If the queue is longer than the webhook's limit, drops its oldest batches, and adds their
@@ -272,7 +316,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         let over_limit = self.waiting_events()?.saturating_sub(webhook.max_waiting);
         let mut excess = usize::try_from(over_limit).unwrap_or(usize::MAX);
         while excess > 0 {
-            let batches = self.oldest_batches(excess.min(PAGE))?;
+            let batches = self.batches_from(QUEUE_START, excess.min(PAGE))?;
             let events = count_events(&batches);
             if events == 0 {
                 break;
@@ -307,7 +351,10 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
             .delete(&Principal::Admin, blob, &options)
             .await
         {
-            Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => Ok(()),
+            Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => {
+                self.backlog.borrow_mut().on_deleted(batch);
+                Ok(())
+            }
             Err(error) => Err(error),
         }
     }

@@ -5,7 +5,7 @@
 //! ```
 
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::model::owner::system::EventBatch;
+use gossip_cdn_protocol::model::owner::system::{EventBatch, Position};
 use gossip_cdn_protocol::{BlobId, Record, StoreError};
 use uuid::Uuid;
 
@@ -18,12 +18,18 @@ const OWNER_LENGTH: usize = 4;
 /// waits for delivery.
 pub(crate) fn index_key(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
     let batch = EventBatch::of(record)?;
-    let (founded, slot) = batch.position;
-    let mut key = queue_start(blob.owner()?, &batch.webhook);
-    key.extend_from_slice(&founded.0.to_be_bytes());
-    key.extend_from_slice(&slot.to_be_bytes());
+    let mut key = position_start(blob.owner()?, &batch.webhook, batch.position);
     key.extend_from_slice(blob.0.as_bytes());
     Some(key)
+}
+
+/// Returns the prefix of the keys of a webhook's batches at `position`.
+fn position_start(owner: OwnerId, webhook: &str, position: Position) -> Vec<u8> {
+    let (founded, slot) = position;
+    let mut key = queue_start(owner, webhook);
+    key.extend_from_slice(&founded.0.to_be_bytes());
+    key.extend_from_slice(&slot.to_be_bytes());
+    key
 }
 
 /// Returns the prefix of all keys of a webhook.
@@ -74,32 +80,33 @@ impl Store {
         })
     }
 
-    /// Returns the oldest batches that wait for a webhook. Stops as soon as they contain at least
-    /// `enough` events.
+    /// Returns the batches that wait for a webhook, from the position `from` on. Stops once they
+    /// contain at least `enough` events, but never between two batches with the same position.
     pub fn event_batches(
         &self,
         owner: OwnerId,
         webhook: &str,
+        from: Position,
         enough: usize,
     ) -> Result<Vec<EventBatch>, StoreError> {
-        let start = queue_start(owner, webhook);
+        let start = position_start(owner, webhook, from);
         let end = queue_end(owner, webhook);
         reading(|| {
             let view = self.shared.view()?;
-            let mut batches = Vec::new();
+            let mut batches: Vec<EventBatch> = Vec::new();
             let mut events = 0;
             for row in view.range(tables::EVENTS, &start[..]..&end[..])? {
                 let (key, _) = row?;
-                let blob = blob_of(key.value());
-                if let Some(record) = view.record(self.key(blob))?
-                    && let Some(batch) = EventBatch::of(&record)
-                {
-                    events += batch.events.len();
-                    batches.push(batch.clone());
-                }
-                if events >= enough {
+                let record = view.record(self.key(blob_of(key.value())))?;
+                let Some(batch) = record.as_ref().and_then(EventBatch::of) else {
+                    continue;
+                };
+                let last_position = batches.last().map(|last| last.position);
+                if events >= enough && last_position != Some(batch.position) {
                     break;
                 }
+                events += batch.events.len();
+                batches.push(batch.clone());
             }
             Ok(batches)
         })

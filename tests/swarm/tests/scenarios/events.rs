@@ -1,5 +1,5 @@
-//! Clients write and delete in a bucket with versions, while the nodes are killed in turn and the
-//! receiver of the bucket's events is down.
+//! Clients write and delete in a bucket with versions, while the nodes are killed in turn, and the
+//! receiver of the bucket's events is down, out of a node's reach, or refuses some of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_cluster::peers::Peers;
 use gossip_cdn_cluster::{Node, PATIENCE, eventually, within};
+use gossip_cdn_world::Machine;
 use gossip_cdn_world::net::{TcpListener, TcpStream};
 use gossip_cdn_world::thread::{self, sleep};
 use gossip_cdn_world::time::Instant;
@@ -49,6 +50,8 @@ struct Delivery {
 #[derive(Default)]
 struct Receiver {
     is_down: AtomicBool,
+    /// Whether it answers 400 to the events of the keys that are numbers.
+    is_picky: AtomicBool,
     deliveries: Mutex<Vec<Delivery>>,
 }
 
@@ -86,6 +89,12 @@ impl Receiver {
                 return Ok(());
             }
             let body = String::from_utf8(body).unwrap();
+            let message: Value = serde_json::from_str(&body).unwrap();
+            let key = message["Records"][0]["s3"]["object"]["key"].as_str();
+            if self.is_picky.load(Ordering::Relaxed) && key.unwrap().parse::<u32>().is_ok() {
+                stream.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n")?;
+                continue;
+            }
             self.deliveries.lock().push(Delivery { headers, body });
             sleep(RECEIVER_DELAY);
             stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
@@ -315,4 +324,89 @@ fn writes_do_not_wait_for_a_receiver_that_is_slow_or_down() {
             "{with_events:?} with events, and {without_events:?} without"
         );
     }
+}
+
+/// Writes ten new keys, and waits until the receiver has their events.
+fn write_and_await_events(node: &Node, receiver: &Receiver, secret: &str, limit: Duration) {
+    let before = receiver.first_deliveries(secret).len();
+    for number in before..before + 10 {
+        s3::put(node, &format!("/events/new-{number}"), "content");
+    }
+    within(limit, "the events of the new keys arrive", || {
+        receiver.first_deliveries(secret).len() == before + 10
+    });
+}
+
+#[test]
+fn another_node_delivers_the_events_if_a_firewall_keeps_one_from_the_receiver() {
+    let _world = virtual_time();
+    let nodes = Peers::of(3).start_all();
+    let receiver = Arc::new(Receiver::default());
+    let secret = subscribe(&nodes[0], &receiver);
+    // One of them is in charge when its turn comes.
+    for (index, walled) in nodes.iter().enumerate() {
+        let other = &nodes[(index + 1) % nodes.len()];
+        walled.machine().cut_from(&Machine::of_test());
+        write_and_await_events(other, &receiver, &secret, Duration::from_secs(30));
+        // The job stays where it has gone.
+        sleep(Duration::from_secs(30));
+        write_and_await_events(other, &receiver, &secret, Duration::from_secs(3));
+        walled.machine().reconnect_to(&Machine::of_test());
+        sleep(Duration::from_secs(30));
+    }
+    let queue = &nodes[0].read("/-/webhooks").json()["webhooks"][0];
+    assert_eq!(
+        (&queue["waiting"], &queue["error"]),
+        (&0.into(), &Value::Null)
+    );
+}
+
+#[test]
+fn keys_that_the_receiver_refuses_hold_up_no_others_and_follow_in_order() {
+    let _world = virtual_time();
+    let nodes = Peers::of(3).start_all();
+    let receiver = Arc::new(Receiver::default());
+    receiver.is_picky.store(true, Ordering::Relaxed);
+    let secret = subscribe(&nodes[0], &receiver);
+    fill_queue(&nodes[0]);
+    for node in &nodes {
+        write_and_await_events(node, &receiver, &secret, Duration::from_secs(10));
+        sleep(Duration::from_secs(20));
+    }
+    let queue = &nodes[0].read("/-/webhooks").json()["webhooks"][0];
+    assert_eq!(queue["error"], "the receiver answered 400 Bad Request");
+
+    receiver.is_picky.store(false, Ordering::Relaxed);
+    within(4 * PATIENCE, "the queue is empty", || {
+        waiting(&nodes[0]) == 0
+    });
+    let events = receiver.first_deliveries(&secret);
+    assert_eq!(events.len(), list_changes(&nodes[0]).len());
+    check_order(&events);
+    // All nodes have failed and tried again, but only one of them goes on after a success.
+    let repeats = receiver.deliveries.lock().len() - events.len();
+    assert!(repeats < events.len() / 10, "{repeats} repeats");
+}
+
+#[test]
+fn the_job_also_passes_on_if_the_firewall_closes_amid_the_events_of_one_key() {
+    let _world = virtual_time();
+    let nodes = Peers::of(3).start_all();
+    let receiver = Arc::new(Receiver::default());
+    let secret = subscribe(&nodes[0], &receiver);
+    for (index, walled) in nodes.iter().enumerate() {
+        let other = &nodes[(index + 1) % nodes.len()];
+        for _ in 0..10 {
+            s3::put(other, "/events/hot", "content");
+        }
+        let delivered = || receiver.first_deliveries(&secret).len();
+        eventually("some have arrived", || delivered() >= 10 * index + 4);
+        walled.machine().cut_from(&Machine::of_test());
+        within(Duration::from_secs(45), "all have arrived", || {
+            delivered() == 10 * index + 10
+        });
+        walled.machine().reconnect_to(&Machine::of_test());
+        sleep(Duration::from_secs(30));
+    }
+    check_order(&receiver.first_deliveries(&secret));
 }
