@@ -6,6 +6,8 @@
 //! 2. While the replicas are too few or one of them is down, no shard is given up and no change of
 //!    the code begins. Lost shards are still rebuilt, and a new block gets one whole copy more than
 //!    the code has parity shards.
+//! 3. A replica that has just stopped answering may be down. A block with whole copies then waits a
+//!    few rounds for its shards, because computing them would only slow the next uploads.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +34,9 @@ use crate::sync::records::Records;
 const MAX_READ: usize = 16;
 /// Most nodes at which a transfer looks for shards.
 const MAX_SEARCHED: usize = 64;
+/// For how many repair rounds a block with whole copies waits for a silent replica. They take about
+/// ten seconds, in which the failure detector decides.
+const ROUNDS_FOR_SILENT: u32 = 4;
 
 impl Placement {
     /// Returns the erasure code for a block of that size. The block's records may still forbid it.
@@ -172,6 +177,10 @@ impl Placement {
             ranking.shard_replicas(wanted_code, |node| can_keep_shard(node, wanted_code));
         let can_finish = are_enough && self.are_all_live(&replicas);
 
+        if can_finish && self.awaits_silent_replica(me, block, &replicas, count, holdings) {
+            return RepairAction::Wait;
+        }
+
         let mut code = wanted_code;
         if !can_finish {
             let has_whole = holdings.wholes().next().is_some();
@@ -200,6 +209,21 @@ impl Placement {
         } else {
             RepairAction::Nothing
         }
+    }
+
+    /// Returns whether a block that is safe as whole copies should wait for one of its `replicas`,
+    /// which has not answered.
+    fn awaits_silent_replica(
+        &self,
+        me: NodeId,
+        block: Block,
+        replicas: &[NodeId],
+        count: &ReplicaCount,
+        holdings: &Holdings,
+    ) -> bool {
+        holdings.wholes().count() > 1
+            && self.repair_queue.attempts(block.hash) < ROUNDS_FOR_SILENT
+            && replicas.iter().any(|id| *id != me && count.is_silent(*id))
     }
 
     /// Returns whether a lack of room keeps a block from getting the shards of `code`, or its whole
