@@ -28,6 +28,7 @@ use crate::model::blocks::Block;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::item::sketch::Cell;
 use crate::model::item::{RecordKey, StateHash};
 use crate::model::layout::code::{Piece, Shard};
 use crate::model::layout::retention::KeepingChange;
@@ -39,6 +40,7 @@ use crate::model::summary::Root;
 use crate::model::time::{TimeMemory, WallTime};
 use crate::model::version::VersionId;
 use crate::store::Missing;
+use crate::sync::reconciliation::Scan;
 use crate::wire::{Ack, Answer, Envelope, Heartbeat, Incompatible, Introduction, Join, Request};
 
 /// An event that the runtime passes to the core.
@@ -60,6 +62,8 @@ pub enum Input {
     Fetched(TransferId, Vec<(ContentHash, Result<(), FetchError>)>),
     /// The copies of an [`Output::Inspect`] have been read, and these are intact.
     Inspected(Inquirer, Vec<ContentHash>),
+    /// An [`Output::Scan`] has ended with the result of [`Scan::run`].
+    Scanned(Box<Scan>, Result<Vec<Cell>, StoreError>),
     /// A datagram came over the local network, from any sender.
     Datagram(Vec<u8>),
 }
@@ -91,6 +95,8 @@ pub enum Output {
     Hurry(TransferId),
     /// Read every byte of these copies for a handoff; report with [`Input::Inspected`].
     Inspect(Inquirer, Vec<ContentHash>),
+    /// Call [`Scan::run`] on another thread; report with [`Input::Scanned`].
+    Scan(Box<Scan>),
     /// Send this to all nodes on the local network, as JSON.
     Heartbeat(Heartbeat),
     /// Something for logs and metrics.

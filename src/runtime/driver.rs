@@ -39,12 +39,14 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_platform::clock::{self, Clock};
+use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::calls::{OwnCall, Target};
 use gossip_cdn_protocol::io::{Fetch, FetchError, Inquirer, PieceToStore};
+use gossip_cdn_protocol::sync::reconciliation::Scan;
 use gossip_cdn_protocol::wire::{Envelope, Join, Program, Request};
 use gossip_cdn_protocol::{ContentHash, Input, Node, StoreError};
 use gossip_cdn_store::{Degraded, Room, Store};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use self::core::{Core, Message, Task};
@@ -78,6 +80,8 @@ pub struct Driver {
     lan: Option<RunningLan>,
     /// The running tasks of the core. Each resolves to the input that reports its result.
     actions: FuturesUnordered<LocalBoxFuture<'static, Input>>,
+    /// Held during a scan, so that scans leave the other processors to clients.
+    scanning: Arc<Mutex<()>>,
     /// Resolves when the writer's queue has room again; `None` unless the queue was full.
     room: Option<LocalBoxFuture<'static, Room>>,
     /// Spaces the attempts to reopen the store.
@@ -118,6 +122,7 @@ impl Driver {
             registrations: Registrations::default(),
             lan,
             actions: FuturesUnordered::new(),
+            scanning: Arc::default(),
             room: None,
             reopen_backoff: Backoff::default(),
         })
@@ -316,6 +321,7 @@ impl Driver {
             }
             Task::Store(piece) => self.start_storing(piece),
             Task::Inspect(inquirer, hashes) => self.start_inspection(inquirer, hashes),
+            Task::Scan(scan) => self.start_scan(scan),
             Task::Heartbeat(heartbeat) => {
                 if let Some(lan) = &mut self.lan {
                     lan.send(&heartbeat);
@@ -409,6 +415,20 @@ impl Driver {
                 }
             }
             Input::Inspected(inquirer, intact)
+        });
+    }
+
+    /// Starts a scan on a blocking thread, once the earlier ones have ended.
+    fn start_scan(&self, scan: Box<Scan>) {
+        let store = self.store.clone();
+        let scanning = Arc::clone(&self.scanning);
+        self.add_action(async move {
+            let _only_scan = scanning.lock().await;
+            let copy = scan.clone();
+            let cells = spawn_blocking(move || copy.run(&store))
+                .await
+                .unwrap_or_else(|error| Err(StoreError(error.to_string())));
+            Input::Scanned(scan, cells)
         });
     }
 

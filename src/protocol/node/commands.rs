@@ -373,6 +373,7 @@ impl<S: Store> Node<S> {
             | Input::Persisted(..)
             | Input::Fetched(..)
             | Input::Inspected(..)
+            | Input::Scanned(..)
             | Input::Datagram(_) => {}
         }
     }

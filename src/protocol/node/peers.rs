@@ -10,17 +10,19 @@ use crate::model::admission::NotAdmitted;
 use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
+use crate::model::item::sketch::Cell;
 use crate::model::owner::OwnerId;
 use crate::model::time::Now;
 use crate::node::{Node, Purpose};
 use crate::placement::Placement;
 use crate::store::Store;
 use crate::sync::SyncPurpose;
-use crate::sync::reconciliation::{BUSY, items_of, sketches_of};
+use crate::sync::reconciliation::{BUSY, Scan, ScanPurpose, items_of};
 use crate::sync::snapshot::page_of;
 use crate::wire::{
     Answer, Digest, Envelope, HoldsAnswer, ItemsAnswer, ItemsRequest, MemberList, MembersRequest,
-    PartitionsAnswer, Probed, Request, SnapshotAnswer, SnapshotRequest, Taken, check_version,
+    PartitionsAnswer, Probed, Request, SketchesAnswer, SketchesRequest, SnapshotAnswer,
+    SnapshotRequest, Taken, check_version,
 };
 
 /// What this node sends back for a peer's request.
@@ -149,7 +151,7 @@ impl<S: Store> Node<S> {
             Request::Submit(batch) => Answer::Submitted(self.on_submission(now, from, batch, out)),
             Request::Barrier(request) => Answer::Barrier(self.on_last_vote(request)),
             Request::Freeze(freeze) => Answer::Frozen(Box::new(self.on_freeze(now, freeze, out)?)),
-            Request::Sketches(request) => Answer::Sketches(sketches_of(&request, &self.records)?),
+            Request::Sketches(request) => return Ok(self.on_sketches(call, request, out)),
             Request::Items(request) => Answer::Items(self.on_items(&request)?),
             Request::Records(request) => Answer::Records(self.on_records(now, from, request, out)?),
             Request::Snapshot(range) => Answer::Snapshot(self.on_snapshot(&range)?),
@@ -182,6 +184,39 @@ impl<S: Store> Node<S> {
         MemberList {
             members: self.claims_to_send(now, request.full),
             fingerprint: Some(self.membership.fingerprint()),
+        }
+    }
+
+    /// Starts the scan that answers a request for sketches of partitions. Returns a response only
+    /// if it refuses.
+    fn on_sketches(
+        &mut self,
+        call: PeerCall,
+        request: SketchesRequest,
+        out: &mut Outbox,
+    ) -> Option<Response> {
+        let summary = self.records.summary();
+        match self.sync.served().begin_scan(call, request, summary) {
+            Ok(scan) => {
+                out.push(Output::Scan(Box::new(scan)));
+                None
+            }
+            Err(refusal) => Some(Err(refusal)),
+        }
+    }
+
+    /// Passes the `cells` of a scan to the peer that has asked for them, or to this node's own
+    /// reconciliation.
+    pub(super) fn on_scanned(&mut self, now: Now, scan: &Scan, cells: Vec<Cell>, out: &mut Outbox) {
+        match &scan.purpose {
+            ScanPurpose::Answer(call) => {
+                self.sync.served().on_scan_ended();
+                let answer = self.envelope(Answer::Sketches(SketchesAnswer { cells }));
+                out.push(Output::Answer(*call, Ok(answer)));
+            }
+            ScanPurpose::Compare(step, theirs) => self.with_sync(now, out, |sync, cx| {
+                sync.on_scanned(cx, step, theirs, &cells)
+            }),
         }
     }
 

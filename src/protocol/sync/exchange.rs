@@ -11,12 +11,14 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
-use super::reconciliation::{MAX_CALLS_AT_ONCE, PeerSketch, ReconciliationStep};
+use super::reconciliation::{
+    MAX_CALLS_AT_ONCE, PeerSketch, ReconciliationStep, SearchAnswer, Served,
+};
 use super::records::{MAX_PENDING, Records};
 use super::snapshot::{MAX_SOURCES, Question, is_far_behind};
 use super::{Context, Effect, RecordSync, SyncPurpose};
 use crate::calls::Target;
-use crate::io::Refusal;
+use crate::io::{Output, Refusal};
 use crate::membership::Membership;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
@@ -298,13 +300,30 @@ impl RecordSync {
         step: &ReconciliationStep,
         answer: Answer,
     ) -> Result<(), StoreError> {
-        let matches_request =
-            self.reconciliation
-                .on_search_answer(step, answer, cx.records, cx.counters)?;
-        if !matches_request {
-            self.on_mismatch(cx, peer);
+        let reconciliation = &mut self.reconciliation;
+        match reconciliation.on_search_answer(step, answer, cx.records, cx.counters)? {
+            SearchAnswer::Taken => {}
+            SearchAnswer::AwaitsScan(scan) => cx.effects.push(Effect::Output(Output::Scan(scan))),
+            SearchAnswer::Mismatch => self.on_mismatch(cx, peer),
         }
         Ok(())
+    }
+
+    /// Continues the reconciliation with this node's sketches for a peer's answer to `step`.
+    pub(crate) fn on_scanned(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        step: &ReconciliationStep,
+        theirs: &[Cell],
+        ours: &[Cell],
+    ) {
+        self.reconciliation
+            .on_scanned(step, theirs, ours, cx.records.summary(), cx.counters);
+    }
+
+    /// Returns the sessions and the scans of the peers that reconcile with this node.
+    pub(crate) fn served(&mut self) -> &mut Served {
+        &mut self.served
     }
 
     /// Continues the reconciliation after the node has merged the records in a peer's answer.

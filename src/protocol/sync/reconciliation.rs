@@ -34,14 +34,17 @@
 //!    out. A late answer from the first peer is still merged.
 
 mod finding;
+mod scan;
 mod serving;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use finding::{Finding, Search, SearchKind};
+pub use scan::Scan;
+pub(crate) use scan::ScanPurpose;
 pub(crate) use serving::common_end;
-pub use serving::{BUSY, MAX_SERVED, Served, fill, items_of, records_of, sketches_of};
+pub use serving::{BUSY, MAX_SERVED, Served, fill, items_of, records_of};
 
 use crate::calls::Target;
 use crate::io::Counters;
@@ -49,7 +52,7 @@ use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::sketch::{Cell, Side};
 use crate::model::item::{KeyHash, RecordKey};
-use crate::model::summary::Root;
+use crate::model::summary::{Root, Summary};
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -82,17 +85,28 @@ pub struct PeerSketch<'a> {
 }
 
 /// Identifies a call of a reconciliation. The node hands it back with the answer.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReconciliationStep {
     session: u64,
     request: StepRequest,
 }
 
 /// What a call of a reconciliation has asked for.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum StepRequest {
     Search(Search),
     Records(Vec<KeyHash>),
+}
+
+/// What has become of an answer in the search for differences.
+#[derive(Debug)]
+pub(crate) enum SearchAnswer {
+    /// It has been used, or its reconciliation has ended.
+    Taken,
+    /// It will be compared with the result of this scan.
+    AwaitsScan(Box<Scan>),
+    /// It does not match its request.
+    Mismatch,
 }
 
 /// One reconciliation with one peer.
@@ -105,6 +119,7 @@ struct Session {
     to_request: VecDeque<KeyHash>,
     /// The records to send to the peer.
     to_send: VecDeque<KeyHash>,
+    /// The calls without an answer, and those whose answer waits for a scan.
     calls_in_flight: usize,
     calls_made: u32,
     /// How many differences have been found.
@@ -231,25 +246,23 @@ impl Reconciliation {
     }
 
     /// Handles an answer with cells, roots or items, and queues the differences that it reveals.
-    /// Returns `false` if the answer does not match the request. An answer for a reconciliation
-    /// that has ended is ignored.
-    pub fn on_search_answer<S: Store>(
+    /// An answer for a reconciliation that has ended is ignored.
+    pub(crate) fn on_search_answer<S: Store>(
         &mut self,
         step: &ReconciliationStep,
         answer: Answer,
         records: &Records<S>,
         counters: &mut Counters,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<SearchAnswer, StoreError> {
         let Some(session) = self.session_of(step) else {
-            return Ok(true);
+            return Ok(SearchAnswer::Taken);
         };
-        session.calls_in_flight -= 1;
         let finding = &mut session.finding;
         if is_planted(Bug::CellsOfTwoInstants) {
             finding.copy_sketch_again(records.summary());
         }
         let StepRequest::Search(Search { kind, partitions }) = &step.request else {
-            return Ok(false);
+            return Ok(SearchAnswer::Mismatch);
         };
 
         let differences = match (*kind, answer) {
@@ -265,15 +278,45 @@ impl Reconciliation {
             (SearchKind::Sketches { cells }, Answer::Sketches(answer))
                 if answer.cells.len().is_multiple_of(cells) =>
             {
-                finding.on_sketches(partitions, cells, &answer.cells, records, counters)?
+                let answered = partitions.iter().take(answer.cells.len() / cells);
+                return Ok(SearchAnswer::AwaitsScan(Box::new(Scan {
+                    partitions: answered.copied().collect(),
+                    length: cells,
+                    hasher: records.summary().sketch().hasher().clone(),
+                    purpose: ScanPurpose::Compare(step.clone(), answer.cells),
+                })));
             }
             (SearchKind::Items { from }, Answer::Items(answer)) => {
                 finding.on_items(partitions, from, &answer, records, counters)?
             }
-            _ => return Ok(false),
+            _ => return Ok(SearchAnswer::Mismatch),
         };
+        session.calls_in_flight -= 1;
         session.queue_differences(differences, counters);
-        Ok(true)
+        Ok(SearchAnswer::Taken)
+    }
+
+    /// Compares the sketches that a peer has answered to `step` with this node's, and queues the
+    /// differences.
+    pub(crate) fn on_scanned(
+        &mut self,
+        step: &ReconciliationStep,
+        theirs: &[Cell],
+        ours: &[Cell],
+        summary: &Summary,
+        counters: &mut Counters,
+    ) {
+        if let Some(session) = self.session_of(step)
+            && let StepRequest::Search(Search { kind, partitions }) = &step.request
+            && let SearchKind::Sketches { cells } = *kind
+        {
+            let hasher = summary.sketch().hasher();
+            let finding = &mut session.finding;
+            let differences =
+                finding.on_sketches(partitions, cells, theirs, ours, hasher, counters);
+            session.calls_in_flight -= 1;
+            session.queue_differences(differences, counters);
+        }
     }
 
     /// Handles an answer with records, after the node has merged them. `changed` holds the keys of

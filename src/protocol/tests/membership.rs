@@ -121,6 +121,7 @@ impl Played {
                 | Output::FetchShard(_)
                 | Output::Hurry(_)
                 | Output::Inspect(..)
+                | Output::Scan(_)
                 | Output::Heartbeat(_)
                 | Output::Event(_)
                 | Output::Stop(_)

@@ -41,7 +41,7 @@ pub(super) enum Message {
     ),
 }
 
-/// An output of the core that needs the network, or reads blocks.
+/// An output of the core that needs the network, or reads much from the disk.
 pub(super) enum Task {
     Call(OwnCall, Target, Envelope<Request>),
     Join(OwnCall, String, Box<Envelope<Join>>),
@@ -50,6 +50,7 @@ pub(super) enum Task {
     Store(protocol::io::PieceToStore),
     Hurry(protocol::calls::TransferId),
     Inspect(protocol::io::Inquirer, Vec<protocol::ContentHash>),
+    Scan(Box<protocol::sync::reconciliation::Scan>),
     Heartbeat(Heartbeat),
 }
 
@@ -365,6 +366,7 @@ impl Core {
                 self.tasks.push(Task::Join(call, address, Box::new(join)))
             }
             Output::Inspect(call, hashes) => self.tasks.push(Task::Inspect(call, hashes)),
+            Output::Scan(scan) => self.tasks.push(Task::Scan(scan)),
             Output::Fetch(fetch) => self.tasks.push(Task::Fetch(fetch)),
             Output::FetchShard(fetch) => self.tasks.push(Task::FetchShard(fetch)),
             Output::Store(piece) => self.tasks.push(Task::Store(piece)),

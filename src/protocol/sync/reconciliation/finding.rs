@@ -14,10 +14,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::MAX_CALLS_AT_ONCE;
-use super::serving::{MAX_SCANNED, common_end, scan_all, sketch_of};
+use super::serving::{MAX_SCANNED, common_end, scan_all};
 use crate::io::Counters;
 use crate::model::error::StoreError;
-use crate::model::item::sketch::{Cell, Decoder, MAX_CELLS, Progress, Side, Sketch, cells_for};
+use crate::model::item::sketch::{
+    Cell, Decoder, MAX_CELLS, Progress, Side, Sketch, SketchHasher, cells_for,
+};
 use crate::model::item::{Item, KeyHash};
 use crate::model::summary::{PARTITIONS, Root, Summary};
 use crate::store::Store;
@@ -288,19 +290,23 @@ impl Finding {
     /// Decodes the peer's sketches of `partitions`, and returns the differences. Queues a new
     /// request for each partition that does not decode, or that the peer has left out.
     ///
-    /// `their_cells` holds sketches of `length` cells each, for a prefix of `partitions`.
-    pub(super) fn on_sketches<S: Store>(
+    /// `their_cells` and `our_cells` hold sketches of `length` cells each, for the same prefix of
+    /// `partitions`.
+    pub(super) fn on_sketches(
         &mut self,
         partitions: &[u8],
         length: usize,
         their_cells: &[Cell],
-        records: &Records<S>,
+        our_cells: &[Cell],
+        hasher: &SketchHasher,
         counters: &mut Counters,
-    ) -> Result<Differences, StoreError> {
+    ) -> Differences {
         let mut differences = vec![];
-        let mut their_sketches = their_cells.chunks_exact(length);
+        let mut sketches = their_cells
+            .chunks_exact(length)
+            .zip(our_cells.chunks_exact(length));
         for (index, &partition) in partitions.iter().enumerate() {
-            let Some(theirs) = their_sketches.next() else {
+            let Some((theirs, ours)) = sketches.next() else {
                 // The peer has reached its limit of items for one answer. If it did so in the first
                 // partition, that partition is too large for a sketch.
                 let kind = if index == 0 {
@@ -312,9 +318,8 @@ impl Finding {
                 continue;
             };
 
-            let ours = sketch_of(partition, length, records)?;
-            let mut decoder = Decoder::new(ours.hasher().clone(), surplus(theirs, ours.cells()));
-            match decoder.extend(theirs, ours.cells()) {
+            let mut decoder = Decoder::new(hasher.clone(), surplus(theirs, ours));
+            match decoder.extend(theirs, ours) {
                 Progress::Complete => differences.extend(decoded_differences(&decoder)),
                 Progress::Incomplete => {
                     let longer = cells_for(decoder.estimate()).max(length * 3 / 2);
@@ -326,7 +331,7 @@ impl Finding {
                 }
             }
         }
-        Ok(differences)
+        differences
     }
 
     /// Compares a page of the peer's items with the same page of this node's, and returns the

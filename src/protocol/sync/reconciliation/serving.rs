@@ -13,24 +13,28 @@
 //!    requests.
 //! 3. Half of the sessions are reserved for verified members, which are the peers that have
 //!    answered a call from this node.
-//! 4. To compute one answer, this node reads at most [`MAX_SCANNED`] items (digests of records), so
-//!    that the protocol core never stalls.
+//! 4. The core reads at most one message of items (digests of records) for an answer. Sketches of
+//!    partitions come from a [`Scan`] of at most [`MAX_SCANNED`] items.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::MAX_CALLS_AT_ONCE;
+use super::scan::{Scan, ScanPurpose};
+use crate::calls::PeerCall;
 use crate::io::Refusal;
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
-use crate::model::item::sketch::{Cell, Sketch};
+use crate::model::item::sketch::Sketch;
 use crate::model::item::{Item, KeyHash, RecordKey, first_key, next_key};
 use crate::model::record::record_size;
+use crate::model::summary::Summary;
 use crate::model::time::Instant;
 use crate::store::Store;
 use crate::sync::records::Records;
 use crate::wire::{
     self, CellsAnswer, CellsRequest, ItemsAnswer, ItemsRequest, RecordEntry, RecordsAnswer,
-    SketchesAnswer, SketchesRequest,
+    SketchesRequest,
 };
 
 /// Most reconciliations served at once. Each keeps a sketch of 128 KiB.
@@ -38,11 +42,13 @@ pub const MAX_SERVED: usize = 4;
 /// If a peer does not use its session for this long, another peer may take it. A round trip takes
 /// less time.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most items read for one answer: about 50 ms of a core's time.
+/// Most items read for one answer: about 50 ms of a processor's time.
 pub(super) const MAX_SCANNED: usize = 65_536;
+/// Most scans for peers that are under way.
+const MAX_SCANS: usize = MAX_SERVED * MAX_CALLS_AT_ONCE;
 
 /// How many items a scan takes from the store at a time.
-const SCAN_PAGE: usize = 1024;
+pub(super) const SCAN_PAGE: usize = 1024;
 /// The refusal for a peer that gets no session. It says when to come back.
 pub const BUSY: Refusal = Refusal::Busy { retry_after: 1 };
 
@@ -61,6 +67,8 @@ struct PeerSession {
 #[derive(Debug, Default)]
 pub struct Served {
     sessions: BTreeMap<NodeId, PeerSession>,
+    /// How many scans for peers are under way.
+    scans: usize,
 }
 
 impl Served {
@@ -128,6 +136,39 @@ impl Served {
         })
     }
 
+    /// Returns the scan that answers a request for the sketches of partitions. It stops before the
+    /// partition that would exceed [`MAX_SCANNED`]. Refuses the peer as busy if too many scans are
+    /// under way.
+    pub(crate) fn begin_scan(
+        &mut self,
+        call: PeerCall,
+        request: SketchesRequest,
+        summary: &Summary,
+    ) -> Result<Scan, Refusal> {
+        if self.scans >= MAX_SCANS {
+            return Err(BUSY);
+        }
+        self.scans += 1;
+
+        let mut partitions = request.partitions;
+        let mut scanned: u64 = 0;
+        partitions.retain(|partition| {
+            scanned = scanned.saturating_add(summary.partitions()[usize::from(*partition)].count);
+            scanned <= MAX_SCANNED as u64
+        });
+        Ok(Scan {
+            partitions,
+            length: request.cells,
+            hasher: summary.sketch().hasher().clone(),
+            purpose: ScanPurpose::Answer(call),
+        })
+    }
+
+    /// Notes that a scan for a peer has ended.
+    pub(crate) fn on_scan_ended(&mut self) {
+        self.scans = self.scans.saturating_sub(1);
+    }
+
     /// Ends a peer's session.
     pub fn close(&mut self, peer: NodeId) {
         self.sessions.remove(&peer);
@@ -171,39 +212,6 @@ impl Served {
             "the number of reconciliation sessions must not exceed MAX_SERVED"
         );
     }
-}
-
-/// Computes the sketches of the requested partitions, in order. Stops before the partition that
-/// would exceed the limit of items to read for one answer.
-pub fn sketches_of<S: Store>(
-    request: &SketchesRequest,
-    records: &Records<S>,
-) -> Result<SketchesAnswer, StoreError> {
-    let roots = records.summary().partitions();
-    let mut cells: Vec<Cell> = Vec::new();
-    let mut scanned: u64 = 0;
-    for &partition in &request.partitions {
-        scanned = scanned.saturating_add(roots[usize::from(partition)].count);
-        if scanned > MAX_SCANNED as u64 {
-            break;
-        }
-        cells.extend(sketch_of(partition, request.cells, records)?.cells());
-    }
-    Ok(SketchesAnswer { cells })
-}
-
-/// Computes a sketch of `length` cells from the current items of one partition.
-pub(super) fn sketch_of<S: Store>(
-    partition: u8,
-    length: usize,
-    records: &Records<S>,
-) -> Result<Sketch, StoreError> {
-    let mut sketch = Sketch::new(records.summary().sketch().hasher().clone(), length);
-    let page = scan(KeyHash::first_of(partition), partition, usize::MAX, records)?;
-    for item in page.items {
-        sketch.insert(item.bits());
-    }
-    Ok(sketch)
 }
 
 /// Answers a request for the items of some partitions with one sorted page.

@@ -237,6 +237,10 @@ impl Arena {
             Output::Inspect(call, hashes) => self
                 .queue
                 .push_back((number, Input::Inspected(call, hashes))),
+            Output::Scan(scan) => {
+                let cells = scan.run(self.hosts[number].core.records().store());
+                self.queue.push_back((number, Input::Scanned(scan, cells)));
+            }
             Output::FetchShard(fetch) => self
                 .queue
                 .push_back((number, Input::Fetched(fetch.transfer, vec![]))),

@@ -50,6 +50,7 @@ impl World {
             Output::Reply(call, reply) => self.on_reply(number, call, reply),
             Output::Persist(persist) => self.persist(number, persist, writing),
             Output::Inspect(call, hashes) => self.inspect(number, call, hashes),
+            Output::Scan(scan) => self.scan(number, scan),
             Output::FetchShard(fetch) => self.begin_shard_fetch(number, fetch),
             Output::Store(piece) => self.store_piece(number, piece),
             Output::Fetch(fetch) => self.fetch(number, fetch),

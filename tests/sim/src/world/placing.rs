@@ -28,6 +28,7 @@ use gossip_cdn_protocol::model::layout::{
     CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig, SettingsChange,
 };
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::sync::reconciliation::Scan;
 use gossip_cdn_protocol::wire::{Answer, Kind, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store};
 use rand::RngExt;
@@ -345,6 +346,17 @@ impl World {
                 self.hosts[number].this_generation(),
                 Box::new(Input::Inspected(call, hashes)),
             ),
+        );
+    }
+
+    /// A host computes sketches beside its core, which takes about as long as an fsync.
+    pub(super) fn scan(&mut self, number: usize, scan: Box<Scan>) {
+        let cells = scan.run(&self.hosts[number].disk.view());
+        let at = self.now + self.fsync(number);
+        let generation = self.hosts[number].this_generation();
+        self.at(
+            at,
+            Event::Input(generation, Box::new(Input::Scanned(scan, cells))),
         );
     }
 
