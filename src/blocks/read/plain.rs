@@ -2,25 +2,34 @@
 //!
 //! A read of all bytes needs no seek table, so it can begin while the block arrives. Any other
 //! range reads the table, and then only its own frames.
+//!
+//! A decoded frame counts against the node's [`ChunkBudget`] until it is sent. A reader that finds
+//! the budget used up gets a small piece of the frame, and decodes it again for the next piece. So
+//! a client that stalls holds as little as with a plain block.
 
 use std::io;
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::stream::{LocalBoxStream, once, try_unfold};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::model::blocks::Segment;
 
 use super::at_most;
-use super::stream::{self, Source};
+use super::stream::{self, ChunkBudget, SMALL_CHUNK, Source};
 use crate::compression::{self, FRAME};
 
 type Chunks = LocalBoxStream<'static, io::Result<Bytes>>;
 
 /// Turns frames into plain bytes.
 struct Decoder {
-    stored: Chunks,
-    /// What has arrived of the next frames.
+    source: Source,
+    budget: ChunkBudget,
+    /// The range of the stored block with the frames that are still needed.
+    frames: Range<u64>,
+    /// The stored bytes after those in `buffer`; `None` until they are needed.
+    stored: Option<Chunks>,
+    /// What has arrived of those frames.
     buffer: BytesMut,
     /// The plain bytes that are still to be returned.
     rest: Range<u64>,
@@ -43,64 +52,92 @@ pub(super) fn first_needed(segment: Segment, range: &Range<u64>) -> Range<u64> {
 }
 
 /// Streams the plain bytes in `range` of a segment. `source` supplies its stored block.
-pub(super) fn read(source: Source, segment: Segment, range: Range<u64>) -> Chunks {
+pub(super) fn read(
+    source: Source,
+    segment: Segment,
+    range: Range<u64>,
+    budget: &ChunkBudget,
+) -> Chunks {
     if !segment.is_compressed() {
         return stream::read(source, range).boxed_local();
     }
-    let frames = if range == (0..segment.plain.size) {
-        stream::read(source, 0..segment.block.size).boxed_local()
-    } else {
-        read_frames(source, segment, range.clone())
+    let budget = budget.clone();
+    let open = async move {
+        let decoder = Decoder {
+            frames: find_frames(&source, segment, &range).await?,
+            source,
+            budget,
+            stored: None,
+            buffer: BytesMut::new(),
+            rest: range,
+            plain_size: segment.plain.size,
+        };
+        io::Result::Ok(try_unfold(decoder, Decoder::next))
     };
-    let decoder = Decoder {
-        stored: frames,
-        buffer: BytesMut::new(),
-        rest: range,
-        plain_size: segment.plain.size,
-    };
-    try_unfold(decoder, Decoder::next).boxed_local()
+    once(open).try_flatten().boxed_local()
 }
 
-/// Streams the compressed frames that hold the plain bytes in `range`. Reads the seek table first,
-/// in order to find them.
-fn read_frames(source: Source, segment: Segment, range: Range<u64>) -> Chunks {
+/// Returns the range of the stored block that holds the plain bytes in `range`. Unless that is all
+/// of them, it reads the seek table.
+async fn find_frames(
+    source: &Source,
+    segment: Segment,
+    range: &Range<u64>,
+) -> io::Result<Range<u64>> {
+    if *range == (0..segment.plain.size) || range.is_empty() {
+        return Ok(0..segment.block.size);
+    }
     let seek_table = stream::read(source.clone(), compression::entries_of(segment)).boxed_local();
-    let open_frames = async move {
-        let entries = seek_table.map_ok(Vec::from).try_concat().await?;
-        let stored_range = compression::frames_of(segment, &entries, &range)?;
-        io::Result::Ok(stream::read(source, stored_range))
-    };
-    once(open_frames).try_flatten().boxed_local()
+    let entries = seek_table.map_ok(Vec::from).try_concat().await?;
+    compression::frames_of(segment, &entries, range)
 }
 
 impl Decoder {
-    /// Decompresses the next frame, and returns its wanted bytes together with the decoder. Returns
-    /// `None` at the end of the range.
+    /// Decompresses the next frame, and returns wanted bytes of it together with the decoder.
+    /// Returns `None` at the end of the range.
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let frame = self.next_frame().await?;
+        let frame_length = self.buffer_frame().await?;
 
         // The last frame of a block may be shorter than `FRAME`.
         let frame_start = self.rest.start - self.rest.start % FRAME as u64;
         let plain_length = at_most(self.plain_size - frame_start, FRAME);
-        let plain = compression::decompress(&frame, plain_length)?;
+        let plain = compression::decompress(&self.buffer[..frame_length], plain_length)?;
 
         let start = at_most(self.rest.start - frame_start, FRAME);
         let end = at_most(self.rest.end - frame_start, FRAME);
-        let chunk = plain.slice(start..end);
+        let wanted = plain.slice(start..end);
+        let cost = plain.len() + self.buffer.capacity();
+        let charged = self.budget.charge(wanted.clone(), cost);
+        let must_save_memory = charged.is_none();
+        let chunk = charged.unwrap_or_else(|| {
+            Bytes::copy_from_slice(&wanted[..at_most(SMALL_CHUNK, wanted.len())])
+        });
+
         self.rest.start += chunk.len() as u64;
+        if chunk.len() == wanted.len() {
+            self.buffer.advance(frame_length);
+            self.frames.start += frame_length as u64;
+        }
+        if must_save_memory && self.source.is_local() {
+            self.stored = None;
+            self.buffer = BytesMut::new();
+        }
         Ok(Some((chunk, self)))
     }
 
-    /// Reads stored chunks until the buffer holds a complete frame, and takes that frame out.
-    async fn next_frame(&mut self) -> io::Result<BytesMut> {
+    /// Reads stored chunks until the buffer begins with a complete frame, and returns its length.
+    async fn buffer_frame(&mut self) -> io::Result<usize> {
+        let stored = self.stored.get_or_insert_with(|| {
+            stream::read(self.source.clone(), self.frames.clone()).boxed_local()
+        });
         loop {
             if let Some(length) = compression::frame_length(&self.buffer)? {
-                return Ok(self.buffer.split_to(length));
+                return Ok(length);
             }
-            let Some(chunk) = self.stored.try_next().await? else {
+            let Some(chunk) = stored.try_next().await? else {
                 return Err(compression::malformed());
             };
             self.buffer.extend_from_slice(&chunk);
@@ -147,10 +184,25 @@ mod tests {
             Source::Memory(stored.clone()),
             segment,
             range.start as u64..range.end as u64,
+            &ChunkBudget::default(),
         )
         .map_ok(Vec::from)
         .try_concat()
         .await
+    }
+
+    #[tokio::test]
+    async fn without_a_budget_the_same_bytes_come_in_small_chunks() {
+        let text = text();
+        let (stored, segment) = compressed(&text, FRAME);
+        for range in [0..text.len(), FRAME - 1..2 * FRAME + 1] {
+            let source = Source::Memory(stored.clone());
+            let wanted = range.start as u64..range.end as u64;
+            let stream = read(source, segment, wanted, &ChunkBudget::used_up());
+            let chunks: Vec<_> = stream.try_collect().await.unwrap();
+            assert!(chunks.iter().all(|it| it.len() as u64 <= SMALL_CHUNK));
+            assert!(chunks.concat() == text[range]);
+        }
     }
 
     #[tokio::test]

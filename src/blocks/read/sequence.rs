@@ -148,7 +148,13 @@ impl Sequence {
 
         let chunks = match steps.front() {
             Some(step) if Some(step.segment) == opened_segment => {
-                Some(plain::read(opened_source, step.segment, step.range.clone()))
+                let budget = &self.reader.blocks().budgets.chunks;
+                Some(plain::read(
+                    opened_source,
+                    step.segment,
+                    step.range.clone(),
+                    budget,
+                ))
             }
             Some(_) | None => None,
         };
@@ -176,7 +182,8 @@ impl Progress {
                 Some(chunks) => chunks,
                 None => {
                     let source = Box::pin(self.open(step)).await.map_err(read_error)?;
-                    let chunks = plain::read(source, step.segment, step.range.clone());
+                    let budget = &self.reader.blocks().budgets.chunks;
+                    let chunks = plain::read(source, step.segment, step.range.clone(), budget);
                     self.chunks.insert(chunks)
                 }
             };

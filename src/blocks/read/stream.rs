@@ -32,7 +32,7 @@ const MAX_CHUNK: u64 = 1 << 20;
 pub(super) const MAX_MEMORY_CHUNK: usize = 128 << 10;
 /// The chunk of a reader that gets nothing of the budget. actix-web would copy a smaller one into a
 /// buffer of this size.
-const SMALL_CHUNK: u64 = 32 << 10;
+pub(super) const SMALL_CHUNK: u64 = 32 << 10;
 
 /// The memory of a node for larger chunks that are not sent yet, in bytes. Clones share it.
 #[derive(Clone)]
@@ -42,6 +42,24 @@ impl Default for ChunkBudget {
     fn default() -> Self {
         // A guess: 256 readers at full speed from the page cache.
         Self(Arc::new(Semaphore::new(32 << 20)))
+    }
+}
+
+impl ChunkBudget {
+    /// Returns `chunk`, which counts as `cost` bytes until it is dropped. Returns `None` if the
+    /// budget is used up.
+    pub(super) fn charge(&self, chunk: Bytes, cost: usize) -> Option<Bytes> {
+        let cost = u32::try_from(cost).ok()?;
+        let permit = Arc::clone(&self.0).try_acquire_many_owned(cost).ok()?;
+        Some(Bytes::from_owner(BudgetedChunk {
+            bytes: chunk,
+            _permit: permit,
+        }))
+    }
+
+    #[cfg(test)]
+    pub(super) fn used_up() -> Self {
+        Self(Arc::new(Semaphore::new(0)))
     }
 }
 
@@ -74,6 +92,11 @@ pub(super) enum Source {
 }
 
 impl Source {
+    /// Returns whether bytes can be read a second time without a call to another machine.
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self, Self::Memory(_)) || self.budget().is_some()
+    }
+
     /// Returns the node's budget if each chunk is read from its disk. Only such chunks are made
     /// smaller to save memory, because any other chunk costs a round trip.
     fn budget(&self) -> Option<&ChunkBudget> {
