@@ -433,6 +433,7 @@ fn report_of(join: &Join, now: WallTime) -> Report {
         history: join.log,
         root: Some(join.root.to_string()),
         unready: None,
+        unwritable: None,
         reported: Some(rfc3339(now)),
     }
 }

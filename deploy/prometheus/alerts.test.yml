@@ -283,6 +283,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="GossipCdnDamageFound", instance="b"}', value: 1}
 
+  - name: overload fires after five minutes, and a short burst does not
+    interval: 1m
+    input_series:
+      - {series: 'gossip_cdn_overloaded{job="gossip-cdn", instance="a"}', values: 1x6}
+      - {series: 'gossip_cdn_overloaded{job="gossip-cdn", instance="b"}', values: 1 1 0 1 1 1 1}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="GossipCdnOverloaded", instance="a"}', value: 1}
+
   - name: a certificate fires if it is missing or has six days left, but not with eight
     interval: 1m
     input_series:

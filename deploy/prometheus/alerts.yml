@@ -182,6 +182,14 @@ groups:
           description: >-
             The node replaces them if another node has a copy. Check its disk, and run `gossip-cdn data scrub`.
 
+      - alert: GossipCdnOverloaded
+        expr: gossip_cdn_overloaded == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} gets more uploads than it can complete'
+          description: Let clients send fewer uploads at once, spread them over all nodes, or add nodes.
+
       - alert: GossipCdnCertificateExpiring
         expr: gossip_cdn_certificate_expiry_timestamp_seconds < time() + 7 * 24 * 3600
         for: 30m

@@ -10,6 +10,7 @@ use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Payload, Sha256Digest, Store as _};
+use gossip_cdn_server::write_queue::Ticket;
 use gossip_cdn_store::Generation;
 
 use crate::local::LocalBlock;
@@ -25,6 +26,8 @@ pub struct Kept {
     /// The write of these bytes cannot have more copies than this.
     pub most_copies: usize,
     guard: Guard,
+    /// Keeps the upload's places in the write queue, because a write outlives a client that leaves.
+    pub(crate) ticket: Ticket,
 }
 
 /// What protects the blocks of a [`Kept`] from garbage collection.
@@ -45,6 +48,7 @@ impl Kept {
             sha256: None,
             most_copies: usize::MAX,
             guard: Guard::Here(block),
+            ticket: Ticket::default(),
         }
     }
 
@@ -56,6 +60,7 @@ impl Kept {
             sha256: None,
             most_copies,
             guard: Guard::Parts(parts),
+            ticket: Ticket::default(),
         }
     }
 
@@ -67,6 +72,7 @@ impl Kept {
             sha256: None,
             most_copies: usize::MAX,
             guard: Guard::Records(records),
+            ticket: Ticket::default(),
         }
     }
 
@@ -148,7 +154,7 @@ impl Blocks {
         let mut parts = self.part_writer(target)?;
         for segment in extent.segments() {
             let block = self.pin_or_fetch(segment.block).await?;
-            parts.add(segment, block).await?;
+            parts.add(segment, block, None).await?;
         }
         let mut kept = parts.finish().await?;
         kept.extent = extent.clone();

@@ -43,6 +43,7 @@ use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::{BlobId, StoreError};
 use gossip_cdn_runtime::driver::{Handle, Stopped};
 use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_server::write_queue::Shed;
 use gossip_cdn_store::Store;
 use parking_lot::Mutex;
 
@@ -102,6 +103,8 @@ pub enum Error {
     TooManyBlocks,
     /// The disk is full, but the remote tier is emptying it.
     Offloading,
+    /// The write queue has refused the upload.
+    Shed(Shed),
     /// A part could not be written.
     Write(WriteError),
     /// The disk is full, or has failed.

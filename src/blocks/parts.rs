@@ -23,6 +23,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::wire::Ack;
 use gossip_cdn_protocol::{BlobId, Payload};
+use gossip_cdn_server::write_queue::Place;
 use gossip_cdn_store::Generation;
 use tokio::sync::oneshot;
 
@@ -193,7 +194,13 @@ impl PartWriter {
     }
 
     /// Starts to write the next block as a part. Waits first if [`IN_FLIGHT`] parts are under way.
-    pub(crate) async fn add(&mut self, segment: Segment, block: LocalBlock) -> Result<(), Error> {
+    /// The block keeps its `place` in the write queue until it has its copies.
+    pub(crate) async fn add(
+        &mut self,
+        segment: Segment,
+        block: LocalBlock,
+        place: Option<Place>,
+    ) -> Result<(), Error> {
         if self.count() >= MAX_BLOCKS {
             return Err(Error::TooManyBlocks);
         }
@@ -208,7 +215,10 @@ impl PartWriter {
             ..copies
         });
         let parts = Arc::clone(&self.parts);
-        let writing = async move { parts.blocks.write_part(write, block, wanted_copies).await };
+        let writing = async move {
+            let _place = place;
+            parts.blocks.write_part(write, block, wanted_copies).await
+        };
         self.in_flight
             .push_back(self.parts.blocks.tasks.spawn(writing));
         self.written.push(segment);

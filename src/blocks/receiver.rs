@@ -5,6 +5,8 @@
 //!    needs room for only a few blocks, and the client is slowed down if the other nodes lag.
 //! 3. The digests of the whole file are computed only if the caller asks for them, beside the
 //!    storing of its blocks.
+//! 4. Each block takes its places in the node's write queue before it is stored, and keeps them
+//!    until its write is decided.
 
 mod block_writer;
 
@@ -16,6 +18,7 @@ use gossip_cdn_platform::sha256::Sha256;
 use gossip_cdn_platform::stage::{Stage, Stages};
 use gossip_cdn_protocol::model::blocks::{Cutting, Extent};
 use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreError};
+use gossip_cdn_server::write_queue::Ticket;
 
 use self::block_writer::BlockWriter;
 use crate::parts::PartWriter;
@@ -27,6 +30,7 @@ type MayCompress<'a> = &'a (dyn Fn() -> Result<bool, StoreError> + Sync);
 /// An upload that is arriving. It leaves nothing behind if it is dropped.
 pub struct Receiver<'a> {
     blocks: &'a Blocks,
+    ticket: &'a Ticket,
     target: Target,
     cutting: Cutting,
     /// The block that is arriving now.
@@ -60,6 +64,7 @@ impl Blocks {
     /// computed. `may_compress` is called for each block that is large enough to compress.
     pub fn receiver<'a>(
         &'a self,
+        ticket: &'a Ticket,
         target: Target,
         cutting: Cutting,
         needs_digests: bool,
@@ -69,6 +74,7 @@ impl Blocks {
         let current = BlockWriter::new(self, target, may_compress);
         Receiver {
             blocks: self,
+            ticket,
             target,
             cutting,
             current,
@@ -92,6 +98,7 @@ impl<'a> Receiver<'a> {
 
     /// Appends `bytes` to the current block, and begins a new block whenever that one is full.
     async fn write_unboxed(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        self.ticket.on_bytes(bytes.len());
         if let Some(hashers) = &mut self.hashers {
             poll_fn(|context| hashers.poll_ready(context))
                 .await
@@ -119,6 +126,7 @@ impl<'a> Receiver<'a> {
 
     /// Finishes the current block, starts to write it as a part, and begins the next block.
     async fn begin_next_block(&mut self) -> Result<(), Error> {
+        self.take_places().await?;
         let next = self.current.successor();
         let full_block = std::mem::replace(&mut self.current, next);
         let (segment, block) = full_block.finish().await?;
@@ -130,7 +138,13 @@ impl<'a> Receiver<'a> {
                 self.parts.insert(Box::new(parts))
             }
         };
-        parts.add(segment, block).await
+        parts.add(segment, block, self.ticket.take_place()).await
+    }
+
+    /// Waits until the node has time to write the current block, which is complete.
+    async fn take_places(&mut self) -> Result<(), Error> {
+        let places = self.ticket.on_block(self.current.plain_size());
+        self.current.wait_for(places).await?.map_err(Error::Shed)
     }
 
     /// Ends the upload, and waits until its parts have their copies.
@@ -143,14 +157,16 @@ impl<'a> Receiver<'a> {
         if let Some(hashers) = &mut self.hashers {
             hashers.flush();
         }
+        self.take_places().await?;
         let (segment, block) = self.current.finish().await?;
         let mut kept = match self.parts {
             None => Kept::here(Extent::join([segment])?, block),
             Some(mut parts) => {
-                Box::pin(parts.add(segment, block)).await?;
+                Box::pin(parts.add(segment, block, self.ticket.take_place())).await?;
                 Box::pin(parts.finish()).await?
             }
         };
+        kept.ticket = self.ticket.clone();
 
         if let Some(mut hashers) = self.hashers {
             let Hashers { blake3, sha256 } = poll_fn(|context| hashers.poll_finish(context))

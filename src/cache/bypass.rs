@@ -12,7 +12,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use bytes::BytesMut;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::purge::PurgeTarget;
-use gossip_cdn_server::body::{Body, RefusedBody};
+use gossip_cdn_server::body::{Body, RefusedBody, most_bytes};
 use gossip_cdn_server::timeout::ClientTimeout;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -32,6 +32,9 @@ const WEBSOCKET: ClientTimeout = ClientTimeout {
 };
 /// The size of the buffer for each read from the origin's side of a WebSocket, in bytes.
 const WEBSOCKET_BUFFER: usize = 8 << 10;
+/// A body of at most so many bytes is read before the origin is asked. So forms and logins do not
+/// wait among slow uploads, and take no connection to the origin if they stall.
+const SMALL_BODY: u64 = 16 << 10;
 
 /// Returns whether the headers of a client's request announce a body.
 pub(crate) fn has_body(client: &HttpRequest) -> bool {
@@ -68,10 +71,18 @@ impl Request {
             incoming,
             self.worker.service.settings.client_timeout,
         );
-        let upload = body_to_upload(client, &mut body).await;
+        let length = forwarding::stated_length(client.headers());
+        let upload = match length {
+            Some(1..=SMALL_BODY) => {
+                Some((Lane::Passthrough, self.buffer(client, &mut body).await?))
+            }
+            Some(_) | None => {
+                let upload = body_to_upload(client, &mut body).await;
+                upload.map(|upload| (Lane::Upload, upload))
+            }
+        };
         let is_http1_upload = upload.is_some() && client.version() != Version::HTTP_2;
 
-        let length = forwarding::stated_length(client.headers());
         let exchange = Rc::clone(self).exchange(upload, length);
         // A write takes effect even if its client leaves, so it has a task of its own.
         let response = if self.method.is_safe() {
@@ -94,15 +105,25 @@ impl Request {
         Ok(self.pass_on(response?))
     }
 
-    /// Sends the request to the origin, with `body` if it has one. After a write, invalidates the
-    /// entries that it may have changed.
+    /// Reads the whole of a small body.
+    async fn buffer(&self, client: &HttpRequest, body: &mut Body) -> Result<Upload, CacheError> {
+        let pools = &self.worker.service.pools;
+        let memory = pools
+            .admit_body(self.pool_client(), most_bytes(client, usize::MAX))
+            .map_err(|_| CacheError::Busy)?;
+        let bytes = body.buffer(memory).await.map_err(|_| CacheError::Closed)?;
+        Ok(stream::iter([Ok(bytes)]).boxed_local())
+    }
+
+    /// Sends the request to the origin. `body` is its lane and its body, if it has one. After a
+    /// write, invalidates the entries that it may have changed.
     async fn exchange(
         self: Rc<Self>,
-        body: Option<Upload>,
+        body: Option<(Lane, Upload)>,
         length: Option<u64>,
     ) -> Result<Response, CacheError> {
         let response = match body {
-            Some(body) => self.upload(body, length).await?,
+            Some((lane, body)) => self.upload(lane, body, length).await?,
             None => {
                 let mut headers = self.passthrough_headers();
                 // Keep the client's `Content-Length: 0`.

@@ -211,6 +211,10 @@ impl Worker {
 /// Reads a message from the body of a request. Returns `None` if the body is too slow, too large or
 /// malformed.
 async fn read_message(body: Payload) -> Option<PurgeMessage> {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the caller is a node of this owner"
+    )]
     let reading = body.to_bytes_limited(MAX_MESSAGE);
     let Ok(Ok(Ok(json))) = timeout(TIMEOUT, reading).await else {
         return None;

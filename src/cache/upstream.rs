@@ -177,9 +177,11 @@ impl Request {
     }
 
     /// Sends this request to the origin with the client's body, which has `length` bytes if that is
-    /// known. Times out if the body pauses, or has ended, and no response arrives.
+    /// known. Times out if it gets no turn in `lane`, or if the body pauses or has ended, and no
+    /// response arrives.
     pub(crate) async fn upload(
         &self,
+        lane: Lane,
         body: Upload,
         length: Option<u64>,
     ) -> Result<Response, CacheError> {
@@ -211,9 +213,13 @@ impl Request {
             body: Some(Rc::new(RefCell::new(body.boxed_local()))),
             has_fallback: false,
         };
-        let sent = self.now();
+        let asking = Box::pin(async {
+            let sent = self.now();
+            let answer = self.send(&request).await?;
+            Ok(self.convert_response(answer, sent))
+        });
         tokio::select! {
-            answer = self.send(&request) => Ok(self.convert_response(answer?, sent)),
+            response = self.origin.lanes.run(lane, self.pool_client(), asking) => response,
             () = silence => Err(CacheError::Timeout),
         }
     }

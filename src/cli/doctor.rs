@@ -15,6 +15,7 @@ mod origins;
 mod reachability;
 mod readiness;
 mod storage;
+mod uploads;
 mod versions;
 mod webhooks;
 
@@ -202,6 +203,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     let placement: Option<PlacementResponse> = client.json("/-/placement").await.ok();
 
     let mut findings = vec![check_version(&status)];
+    findings.extend(uploads::check(&status));
     findings.extend(inspect_storage(&status, placement.as_ref(), stored));
     match inspect_network(client, &status, placement.as_ref()).await {
         Ok(network_findings) => findings.extend(network_findings),
@@ -405,7 +407,8 @@ async fn check_access_logs(client: &Client) -> Option<Finding> {
     } else {
         return None;
     };
-    let remedy = "check the buckets in `gossip-cdn access-log ls`, and their quotas";
+    let remedy = "check the buckets in `gossip-cdn site access-log ls`, their quotas, and the \
+                  free space. A log that has used its share of a day needs a larger --max-size";
     Some(Finding::warning("logs", detail, remedy))
 }
 

@@ -8,13 +8,14 @@ use std::io;
 
 use actix_multipart::MultipartError;
 use actix_web::error::PayloadError;
+use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
-use actix_web::web::Json;
+use actix_web::web::{Bytes, Json, Payload};
 use actix_web::{FromRequest, HttpRequest, dev};
 use futures_util::StreamExt as _;
 use futures_util::future::LocalBoxFuture;
-use gossip_cdn_server::body::Body;
-use gossip_cdn_server::pool::Permit;
+use gossip_cdn_server::body::{Body, most_bytes};
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::client_of;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_service::Error;
@@ -28,15 +29,25 @@ const MAX_EPILOGUE: u64 = 64 << 10;
 /// The limit of actix-web for a JSON body, in bytes.
 const MAX_JSON: usize = 2 << 20;
 
-/// Reserves memory from the client's share, for a body that is buffered as a whole and has at most
+/// Reads a whole body into memory from its client's share. Returns `None` if it has more than
 /// `max_bytes`.
-pub(crate) fn reserve(request: &HttpRequest, max_bytes: usize) -> Result<Permit, Error> {
-    let announced =
-        content_length(request.headers()).and_then(|length| usize::try_from(length).ok());
-    let bytes = announced.unwrap_or(max_bytes).min(max_bytes);
-    service_of(request)?
+pub(crate) async fn buffer(
+    request: &HttpRequest,
+    body: &mut Body,
+    max_bytes: usize,
+) -> Result<Option<Bytes>, Error> {
+    if content_length(request.headers()).is_some_and(|length| length > max_bytes as u64) {
+        return Ok(None);
+    }
+    let service = service_of(request)?;
+    let memory = service
         .pools
-        .admit_body(client_of(request), bytes)
+        .admit_body(client_of(request), most_bytes(request, max_bytes))?;
+    match body.buffer(memory).await {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(PayloadError::Overflow) => Ok(None),
+        Err(error) => Err(read_error(error, service.settings.client_timeout)),
+    }
 }
 
 /// Extracts a JSON body like [`Json`], but within the client's share of memory, and with a time
@@ -49,17 +60,19 @@ impl<T: DeserializeOwned + 'static> FromRequest for JsonBody<T> {
 
     fn from_request(request: &HttpRequest, payload: &mut dev::Payload) -> Self::Future {
         let request = request.clone();
-        let mut payload = payload.take();
+        let payload = Payload::from_request(&request, payload);
         Box::pin(async move {
-            let _memory = reserve(&request, MAX_JSON).map_err(HttpError::from)?;
             let service = service_of(&request).map_err(HttpError::from)?;
-            let client_timeout = service.settings.client_timeout;
-
-            let parsing = Json::<T>::from_request(&request, &mut payload);
-            match tokio::time::timeout(client_timeout.idle, parsing).await {
-                Ok(json) => Ok(Self(json?.into_inner())),
-                Err(_elapsed) => Err(HttpError::from(Error::BodyStalled(client_timeout)).into()),
-            }
+            let mut body = Body::new(&request, payload.await?, service.settings.client_timeout);
+            let Some(bytes) = buffer(&request, &mut body, MAX_JSON)
+                .await
+                .map_err(HttpError::from)?
+            else {
+                let why = format!("A JSON body may have at most {MAX_JSON} bytes.");
+                return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).into());
+            };
+            let json = Json::<T>::from_request(&request, &mut bytes.into()).await?;
+            Ok(Self(json.into_inner()))
         })
     }
 }

@@ -9,13 +9,11 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
 use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post, put};
-use futures_util::StreamExt as _;
 use gossip_cdn_protocol::io::Say;
 use gossip_cdn_protocol::log::message::{Body, Channel, MAX_BODY};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::messages::{AcceptedMessage, HistoryPage, MessageResponse};
 use gossip_cdn_server::body::Body as Incoming;
-use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_service::media::media_type;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
@@ -25,7 +23,6 @@ use crate::auth::may::{MayAdmin, MayCreate, MayRead, Membership};
 use crate::blobs::list::page_limit;
 use crate::blobs::upload::content_type;
 use crate::body;
-use crate::body::content_length;
 use crate::errors::{HttpError, bad_query, refuse_upload};
 use crate::uncached_json;
 
@@ -111,17 +108,15 @@ pub(crate) async fn say(
 ) -> Result<HttpResponse, HttpError> {
     let media_type = message_type(request.headers())?;
     let (channel, wait) = parse_query(&query)?;
-    if content_length(request.headers()).is_some_and(|length| length > MAX_BODY as u64) {
-        return Err(Error::MessageTooLarge.into());
-    }
 
-    let client_timeout = service.settings.client_timeout;
-    let _memory = body::reserve(&request, MAX_BODY)?;
-    let incoming = Incoming::new(&request, payload, client_timeout);
-    let body = match read_body(incoming.clone(), client_timeout).await {
-        Ok(bytes) => Body::of(bytes),
+    let mut incoming = Incoming::new(&request, payload, service.settings.client_timeout);
+    let bytes = match body::buffer(&request, &mut incoming, MAX_BODY).await {
+        Ok(Some(bytes)) => bytes,
+        Ok(None) => return Ok(refuse_upload(&request, Error::MessageTooLarge, incoming)),
         Err(error) => return Ok(refuse_upload(&request, error, incoming)),
     };
+    // `bytes` stays, because it holds the reservation for this copy.
+    let body = Body::of(bytes.to_vec());
     let is_utf8 = !matches!(body, Body::Base64(_));
     if !is_utf8 && is_text_type(&media_type) {
         let detail =
@@ -188,22 +183,6 @@ fn parse_query(query: &SendQuery) -> Result<(Channel, Option<Duration>), Error> 
 fn is_text_type(media_type: &str) -> bool {
     let essence = essence(media_type);
     essence.starts_with("text/") || essence == "application/json" || essence.ends_with("+json")
-}
-
-/// Reads the whole body of a message. Fails as soon as it exceeds [`MAX_BODY`].
-async fn read_body(
-    mut incoming: Incoming,
-    client_timeout: ClientTimeout,
-) -> Result<Vec<u8>, Error> {
-    let mut body = Vec::new();
-    while let Some(chunk) = incoming.next().await {
-        let chunk = chunk.map_err(|error| body::read_error(error, client_timeout))?;
-        if body.len() + chunk.len() > MAX_BODY {
-            return Err(Error::MessageTooLarge);
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok(body)
 }
 
 /// Lists messages in the order in which this node delivered them.

@@ -3,7 +3,7 @@
 
 mod buffered;
 
-use std::io;
+use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -77,6 +77,19 @@ impl Stream {
         match &mut **tls {
             TlsStream::Client(tls) => tls.get_mut().1.set_buffer_limit(limit),
             TlsStream::Server(tls) => tls.get_mut().1.set_buffer_limit(limit),
+        }
+    }
+
+    /// Encrypts as much of `slices` as fits into the buffer of a server's TLS session, and returns
+    /// how much that was. The bytes are sent by the next write or flush. Other streams take none.
+    pub fn gather(&mut self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        self.prepare_write(0);
+        match self {
+            Self::Tls(tls) => match &mut **tls {
+                TlsStream::Server(tls) => tls.get_mut().1.writer().write_vectored(slices),
+                TlsStream::Client(_) => Ok(0),
+            },
+            Self::Plain(_) => Ok(0),
         }
     }
 

@@ -160,6 +160,10 @@ pub async fn read_question<T: DeserializeOwned>(body: Payload) -> Result<T, Prob
             "The body is not what this call needs.",
         )
     };
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the caller is a node of this owner"
+    )]
     let reading = timeout(QUESTION_TIMEOUT, body.to_bytes_limited(MAX_QUESTION));
     let Ok(Ok(Ok(json))) = reading.await else {
         return Err(malformed());

@@ -298,6 +298,16 @@ impl Peers {
         Ok(())
     }
 
+    /// Returns whether a new connection to a node can be opened, and closes it again.
+    pub async fn can_connect(&self, from: NodeId, to: &Target) -> bool {
+        let Ok(url) = url(from, to, "/").parse() else {
+            return false;
+        };
+        let connecting = self.nodes.dialer.connect(&url);
+        let result = timeout_at(Instant::now() + CONNECT_TIMEOUT, connecting).await;
+        matches!(result, Ok(Ok(_)))
+    }
+
     /// Fetches the status of the node `to`, as JSON. Returns `None` if it does not arrive in time,
     /// or is too long.
     async fn status(&self, from: NodeId, to: &Target, time_limit: Duration) -> Option<Bytes> {

@@ -18,7 +18,7 @@ use gossip_cdn_platform::stage::Stage;
 use gossip_cdn_protocol::Sha256Digest;
 use gossip_cdn_protocol::model::blocks::upload::Digests;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, ChecksumType, Digest};
-use gossip_cdn_server::pool::Permit;
+use gossip_cdn_server::write_queue::Ticket;
 use gossip_cdn_service::Error;
 use s3s::dto::StreamingBlob;
 use s3s::{StdError, TrailingHeaders};
@@ -254,8 +254,7 @@ pub(super) struct BodyVerifier<'a> {
     /// The SHA-256 that the request declares for its own body, in hexadecimal digits.
     declared_sha256: Option<&'a str>,
     hashers: Stage<BodyHashers>,
-    /// Counts towards the limit on concurrent uploads.
-    _permit: Permit,
+    pub(super) ticket: Ticket,
 }
 
 impl<'a> BodyVerifier<'a> {
@@ -298,7 +297,7 @@ impl<'a> BodyVerifier<'a> {
         let min_length = declared_length.unwrap_or(0);
         blobs.check_size(min_length)?;
         let algorithm = requested_algorithm(&call.request)?.or(default_algorithm);
-        let permit = blobs.admit(call.request.client(), min_length).await?;
+        let ticket = blobs.admit(call.request.uploader(), min_length).await?;
 
         let hashers = BodyHashers::new(algorithm, declared_sha256.is_some());
         Ok(Self {
@@ -307,7 +306,7 @@ impl<'a> BodyVerifier<'a> {
             length: 0,
             declared_sha256,
             hashers: blobs.stages().begin(hashers, BodyHashers::update),
-            _permit: permit,
+            ticket,
         })
     }
 

@@ -162,7 +162,7 @@ async fn copy_by_reference(
         return Ok(None);
     }
 
-    let _permit = blobs.admit(call.request.client(), 0).await?;
+    let _ticket = blobs.admit(call.request.uploader(), 0).await?;
     let target = write_target(call, &new.object)?;
     let respond = |result| {
         let headers = acknowledge(call, result)?;

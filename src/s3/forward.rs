@@ -83,7 +83,7 @@ async fn to_home(
         return Ok(None);
     }
 
-    let _permit = service.blobs.admit(call.request.client(), 0).await?;
+    let _ticket = service.blobs.admit(call.request.uploader(), 0).await?;
     let is_completion = kind == UploadRequest::Completion;
     let is_completed = || {
         service

@@ -118,12 +118,19 @@ async fn store_part(
         .meter(&call.principal, length, || Some(demand))
         .await?;
 
+    let ticket = verifier.ticket.clone();
     let chunks = verifier
         .watch(chunks)
         .map(|chunk| meter.take(chunk?).map_err(ApiError::from));
     let kept = service
         .blobs
-        .receive(target, Some(&upload.object), Shape::Part(length), chunks)
+        .receive(
+            &ticket,
+            target,
+            Some(&upload.object),
+            Shape::Part(length),
+            chunks,
+        )
         .await?;
     let digests = verifier.finish().await?;
 
@@ -249,7 +256,7 @@ async fn copy_part_by_reference(
     source.release();
     let service = &call.service;
     let (target, _) = service.multipart.target_of(upload, number);
-    let _permit = service.blobs.admit(call.request.client(), 0).await?;
+    let _ticket = service.blobs.admit(call.request.uploader(), 0).await?;
     // Refer to the source's blocks where they are. That is `None` if it would not be safe.
     let Some(kept) = service.blobs.take_over(source, extent, target).await? else {
         return Ok(None);

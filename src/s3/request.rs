@@ -12,6 +12,7 @@ use gossip_cdn_server::body::Body;
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_server::request::client_of;
+use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::prefetch::Prefetch;
@@ -38,7 +39,7 @@ pub(crate) struct Request {
 pub(crate) struct BodyMemory {
     /// How many bytes `s3s` has read and not passed on. It holds a chunk until it has verified it.
     pub(crate) buffered: Cell<usize>,
-    /// The reservation for a large body or chunk.
+    /// The reservation for a large chunk.
     permit: OnceCell<Permit>,
 }
 
@@ -148,11 +149,21 @@ impl Request {
         client_of(&self.http)
     }
 
+    /// Returns who waits in the write queue for the request.
+    pub(crate) fn uploader(&self) -> Uploader {
+        Uploader::of(&self.http)
+    }
+
+    /// Reserves `bytes` of the client's share of memory.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Permit, Error> {
+        self.service.pools.admit_body(self.client(), bytes)
+    }
+
     /// Reserves `bytes` of memory for the body until the request ends. Does nothing if the request
     /// has a reservation already.
     pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<(), Error> {
         if self.body_memory.permit.get().is_none() {
-            let permit = self.service.pools.admit_body(self.client(), bytes)?;
+            let permit = self.reserve(bytes)?;
             self.body_memory.permit.get_or_init(|| permit);
         }
         Ok(())

@@ -172,10 +172,11 @@ pub(super) async fn store_object(
         .meter(&call.principal, verifier.declared_length, demand)
         .await?;
 
+    let ticket = verifier.ticket.clone();
     let chunks = verifier.watch(chunks.map(|chunk| Ok(meter.take(chunk?)?)));
     let target = write_target(call, &new.object)?;
     let kept = blobs
-        .receive(target, Some(&new.object), Shape::File, chunks)
+        .receive(&ticket, target, Some(&new.object), Shape::File, chunks)
         .await?;
     let digests = verifier.finish().await?;
 

@@ -4,9 +4,10 @@
 //! `s3s` ignores `Content-MD5` and the checksum headers of XML bodies. It also answers 500 if such
 //! a body is too large, incomplete or has the wrong SHA-256, and clients would retry the request.
 
+use actix_web::error::PayloadError;
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use gossip_cdn_protocol::Sha256Digest;
+use gossip_cdn_server::body::most_bytes;
 use s3s::crypto::{Checksum as _, Md5, Sha256};
 
 use super::checksums::{
@@ -55,35 +56,22 @@ pub(super) async fn receive(request: &Request, operation: &str) -> Result<Option
     if xml.is_empty() {
         return Ok(None);
     }
-    Ok(Some(xml.into()))
+    Ok(Some(xml))
 }
 
 /// Reserves memory for the body and reads all of it. Fails if it is longer than [`MAX_XML`].
-async fn read(request: &Request) -> Result<Vec<u8>, ApiError> {
-    let declared_length: usize = request
-        .header("content-length")
-        .and_then(|length| length.parse().ok())
-        .unwrap_or_default();
-    let is_chunked = request.header("transfer-encoding").is_some();
-    if is_chunked {
-        request.reserve_memory(MAX_XML)?;
-    } else {
-        request.reserve_memory(declared_length.min(MAX_XML))?;
-    }
-    if declared_length > MAX_XML {
+async fn read(request: &Request) -> Result<Bytes, ApiError> {
+    let length = most_bytes(&request.http, MAX_XML + 1);
+    let is_declared = request.header("content-length").is_some();
+    if is_declared && length > MAX_XML {
         return Err(too_large());
     }
-
-    let mut body = request.body.clone();
-    let mut xml = Vec::with_capacity(declared_length);
-    while let Some(chunk) = body.next().await {
-        let chunk = chunk.map_err(|error| body_error(error.into()))?;
-        xml.extend_from_slice(&chunk);
-        if xml.len() > MAX_XML {
-            return Err(too_large());
-        }
+    let memory = request.reserve(length.min(MAX_XML))?;
+    match request.body.clone().buffer(memory).await {
+        Ok(xml) => Ok(xml),
+        Err(PayloadError::Overflow) => Err(too_large()),
+        Err(error) => Err(body_error(error.into())),
     }
-    Ok(xml)
 }
 
 fn too_large() -> ApiError {

@@ -84,6 +84,8 @@ pub struct Report {
     pub root: Option<String>,
     /// Why the member is not ready, or null if it is. A bootstrap node does not know it.
     pub unready: Option<Unreadiness>,
+    /// Why the member's disks or connections keep it from taking uploads, or null if they do not.
+    pub unwritable: Option<Unreadiness>,
     /// When the member sent this report (RFC 3339).
     pub reported: Option<String>,
 }

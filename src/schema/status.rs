@@ -13,6 +13,19 @@ use utoipa::ToSchema;
 use crate::cache::CacheResponse;
 use crate::status::readiness::Unreadiness;
 
+/// The queue in which uploads wait until a node has time for them.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
+pub struct UploadQueue {
+    /// The uploads that are waiting.
+    pub waiting: u64,
+    /// Whether, in the last 30 seconds, the queue was very long or a client has given up waiting.
+    pub overloaded: bool,
+    /// The uploads that got 503 because they had waited too long, since the node's start.
+    pub refused: u64,
+    /// The uploads whose clients have given up waiting, since the node's start.
+    pub abandoned: u64,
+}
+
 /// The status of a node.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct StatusResponse {
@@ -30,6 +43,8 @@ pub struct StatusResponse {
     pub standing: Standing,
     /// Why `/readyz` fails, or null if the node is ready.
     pub unready: Option<Unreadiness>,
+    /// Why the node's disks or connections keep it from taking uploads, or null if they do not.
+    pub unwritable: Option<Unreadiness>,
     /// Whether other members can connect to this node.
     pub reachability: ReachabilityStatus,
     /// The ids of the live members that cannot connect to this node at its address.
@@ -94,6 +109,9 @@ pub struct StatusResponse {
     pub cache: CacheResponse,
     /// The number of uploads in progress.
     pub uploads: usize,
+    /// The queue in which further uploads wait for their turn.
+    #[serde(default)]
+    pub upload_queue: UploadQueue,
     /// Whether this node's message log has caught up with a majority of the voting nodes.
     pub synchronised: bool,
     /// The node's state in the consensus protocol that orders messages.

@@ -1,5 +1,5 @@
-//! Reads a request body as a stream, with a timeout for slow clients. The body is never buffered as
-//! a whole.
+//! Reads a request body as a stream, with a timeout for slow clients. It can be buffered as a whole
+//! only with a permit for its memory.
 
 use std::cell::RefCell;
 use std::io;
@@ -9,11 +9,13 @@ use std::task::{Context, Poll};
 
 use actix_web::HttpRequest;
 use actix_web::error::PayloadError;
+use actix_web::http::{Version, header};
 use actix_web::web::{Bytes, Payload};
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_model::Sha256Digest;
 use gossip_cdn_platform::sha256::Sha256;
 
+use crate::pool::Permit;
 use crate::serve::Connection;
 use crate::timeout::ClientTimeout;
 
@@ -29,7 +31,56 @@ struct Inner {
     digest: Option<Sha256>,
 }
 
+/// The bytes of a whole body, which count against their client's memory until they are dropped.
+struct Buffered {
+    bytes: Vec<u8>,
+    _memory: Permit,
+}
+
+impl AsRef<[u8]> for Buffered {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Returns the memory to reserve for the body of `request`: its announced length, or `limit` if
+/// that is less or the length is unknown.
+pub fn most_bytes(request: &HttpRequest, limit: usize) -> usize {
+    let headers = request.headers();
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        return limit;
+    }
+    match headers.get(header::CONTENT_LENGTH) {
+        Some(length) => {
+            let length = length.to_str().ok().and_then(|text| text.parse().ok());
+            length.unwrap_or(limit).min(limit)
+        }
+        // Only HTTP/2 can send a body without announcing it.
+        None if request.version() == Version::HTTP_2 => limit,
+        None => 0,
+    }
+}
+
 impl Body {
+    /// Reads the rest of the body. The result holds `memory`, a permit for so many bytes. A longer
+    /// body fails with [`PayloadError::Overflow`].
+    pub async fn buffer(&mut self, memory: Permit) -> Result<Bytes, PayloadError> {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = self.next().await {
+            let chunk = chunk?;
+            if bytes.len() + chunk.len() > memory.amount() {
+                return Err(PayloadError::Overflow);
+            }
+            // One allocation, so that growing never takes more than the permit.
+            bytes.reserve_exact(memory.amount() - bytes.len());
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(Bytes::from_owner(Buffered {
+            bytes,
+            _memory: memory,
+        }))
+    }
+
     /// Creates a body that reads the `payload` of `request` until it ends or the client times out.
     pub fn new(request: &HttpRequest, payload: Payload, client_timeout: ClientTimeout) -> Self {
         let connection = request.conn_data::<Rc<Connection>>().cloned();
@@ -61,15 +112,15 @@ fn report_reads(
     mut payload: Payload,
     connection: Option<Rc<Connection>>,
 ) -> impl Stream<Item = Chunk> + Unpin {
-    let open_body = connection
+    let mut held_body = connection
         .as_ref()
-        .map(|connection| connection.read_ahead.open_body());
+        .map(|connection| connection.read_ahead.hold_body());
     stream::poll_fn(move |context| {
         let next = payload.poll_next_unpin(context);
         if next.is_pending()
-            && let Some(open_body) = &open_body
+            && let Some(held_body) = &mut held_body
         {
-            open_body.on_drained();
+            held_body.on_drained();
         }
         if let Poll::Ready(Some(Ok(chunk))) = &next
             && let Some(connection) = &connection

@@ -14,6 +14,7 @@
 //! - [`serve`] – the listener and the HTTP server
 //! - [`certificate`] – the certificate for browsers
 //! - [`pool`] – fair sharing of limited resources among clients
+//! - [`write_queue`] – admits uploads at the pace at which the node completes them
 //! - [`passwords`], [`limiter`] – the passwords of visitors; the rate of an address
 //! - [`tasks`] – work that must finish even if the client disconnects
 //! - [`body`], [`timeout`] – request bodies, and how long to wait for a slow client
@@ -65,3 +66,4 @@ pub mod signals;
 pub mod tasks;
 pub mod timeout;
 pub mod transport;
+pub mod write_queue;

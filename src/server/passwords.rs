@@ -4,6 +4,7 @@
 //!    browsers send it with every file.
 //! 2. An address has a budget of wrong guesses. It does not apply to a password that is remembered
 //!    for that address.
+//! 3. Addresses take turns. So a visitor waits for one guess of each other address, at most.
 
 use std::io;
 use std::net::IpAddr;
@@ -17,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::limiter::Limiter;
-use crate::pool::subnet_of;
+use crate::pool::{Client, Lines, subnet_of};
 
 /// For how long the result of a check is remembered.
 const REMEMBERED_FOR: Duration = Duration::from_mins(10);
@@ -25,7 +26,7 @@ const REMEMBERED_FOR: Duration = Duration::from_mins(10);
 const MAX_REMEMBERED: usize = 16_384;
 /// How many wrong passwords an address may try in a minute.
 const GUESSES: u32 = 10;
-/// How many checks may wait for their turn: a few seconds of work.
+/// How many addresses may wait for their turn: a few seconds of work.
 const MAX_WAITING: usize = 128;
 
 /// The recent checks at a node.
@@ -36,8 +37,10 @@ pub struct Passwords {
     guesses: Limiter,
     /// Lets one check run at a time, because a check takes 19 MiB.
     running: Semaphore,
-    /// Bounds the checks that run or wait. `guesses` bounds those of one address.
+    /// Bounds the addresses whose checks run or wait.
     waiting: Semaphore,
+    /// The further checks of those addresses, which `guesses` bounds.
+    lines: Lines,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -53,13 +56,14 @@ impl Default for Passwords {
             guesses: Limiter::new(GUESSES, Duration::from_mins(1)),
             running: Semaphore::new(1),
             waiting: Semaphore::new(MAX_WAITING),
+            lines: Lines::default(),
         }
     }
 }
 
 impl Passwords {
     /// Returns whether `hash` was made from `password`. Fails with the time to wait if `address`
-    /// has guessed wrong too often, or if too many checks are waiting.
+    /// has guessed wrong too often, or if too many addresses are waiting.
     pub async fn check(
         &self,
         password: &str,
@@ -90,10 +94,12 @@ impl Passwords {
         hash: &str,
         address: IpAddr,
     ) -> Result<CheckResult, Duration> {
+        self.guesses.take(address)?;
+        let _first_in_line = self.lines.join(Client::at(address)).await;
         let Ok(_waiting) = self.waiting.try_acquire() else {
+            self.guesses.refund(address);
             return Err(Duration::from_secs(1));
         };
-        self.guesses.take(address)?;
         let _running = self.running.acquire().await;
 
         let password = password.to_owned();
@@ -115,4 +121,44 @@ impl Passwords {
 /// guess cannot bypass the budget by hitting another visitor's cached result.
 fn cache_key(hash: &str, password: &str, address: IpAddr) -> blake3::Hash {
     blake3::hash(format!("{} {hash} {password}", subnet_of(address)).as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::pin::pin;
+
+    use futures_util::stream::FuturesUnordered;
+    use futures_util::{FutureExt as _, StreamExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_visitor_waits_for_one_guess_of_each_other_address() {
+        const GUESSERS: u32 = 14;
+        let passwords = Passwords::default();
+        let hash = passwords.hash("right".to_owned()).await.unwrap();
+        let check = async |password: String, address: u32| {
+            let address = Ipv4Addr::from_bits(address).into();
+            passwords.check(&password, &hash, address).await
+        };
+        let mut guesses: FuturesUnordered<_> = (0..GUESSERS * GUESSES)
+            .map(|number| check(number.to_string(), number % GUESSERS))
+            .collect();
+        assert!(guesses.len() > MAX_WAITING);
+        assert_eq!(guesses.next().await, Some(Ok(false)));
+
+        let mut visit = pin!(check("right".to_owned(), GUESSERS));
+        assert_eq!((&mut visit).now_or_never(), None);
+        let mut wrong = 0;
+        let result = loop {
+            tokio::select! {
+                biased;
+                result = &mut visit => break result,
+                _ = guesses.next() => wrong += 1,
+            }
+        };
+        assert_eq!(result, Ok(true));
+        assert!(wrong <= GUESSERS, "{wrong}");
+    }
 }

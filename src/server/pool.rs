@@ -13,12 +13,16 @@
 //! 4. The clients of an open node cannot be told apart, and may use the whole pool.
 //! 5. Nobody waits. A client is refused at once, and has to retry.
 
+mod lines;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use gossip_cdn_model::NodeId;
 use parking_lot::Mutex;
+
+pub use self::lines::Lines;
 
 /// How many times as much as it leaves free a client may hold.
 const RATIO: usize = 3;
@@ -109,6 +113,11 @@ impl Pool {
         })
     }
 
+    /// Returns whether [`Self::take`] would succeed now.
+    pub(crate) fn would_allow(&self, client: Client, amount: usize) -> bool {
+        self.0.lock().allows(client, amount)
+    }
+
     /// Takes `amount` units without checking the limits, for something that was admitted before a
     /// restart.
     pub fn restore(&self, client: Client, amount: usize) -> Permit {
@@ -181,6 +190,13 @@ impl Usage {
 fn is_within_share(held: usize, amount: usize, free: usize) -> bool {
     let left_free = free.saturating_sub(amount);
     held == 0 || held + amount <= left_free.saturating_mul(RATIO)
+}
+
+impl Permit {
+    /// Returns the units that the permit holds.
+    pub(crate) fn amount(&self) -> usize {
+        self.amount
+    }
 }
 
 impl Drop for Permit {

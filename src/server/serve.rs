@@ -13,6 +13,7 @@
 
 mod connection;
 mod departure;
+mod expect;
 mod framing;
 pub mod http2;
 mod long_targets;
@@ -325,6 +326,7 @@ where
             arrival,
             version,
             refusal: None,
+            has_gathered: false,
         };
         tokio::select! {
             result = self.http.call((accepted, protocol, peer)) => result,
@@ -390,6 +392,10 @@ struct Accepted {
     version: Version,
     /// Present once a request line has turned out to be too long.
     refusal: Option<Refusal>,
+    /// Whether frames of HTTP/2 wait in `stream`, so that they leave in one system call. The
+    /// library flushes after each frame, and begins each of its turns with a read. So a flush only
+    /// asks for another turn, and the read sends the frames.
+    has_gathered: bool,
 }
 
 /// The version of HTTP on a connection, with what limits its reading.
@@ -410,6 +416,22 @@ impl Accepted {
             data.insert(Relayed);
         }
     }
+
+    /// Returns the result of a write that does not go to the socket now: a `100 Continue` that is
+    /// not due, or frames that are gathered.
+    fn intercept_write(
+        &mut self,
+        context: &Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Option<Poll<io::Result<usize>>> {
+        if let Version::Http1(pipeline) = &self.version {
+            let length = slices.iter().map(|slice| slice.len()).sum();
+            return pipeline.interim.intercept(context, length);
+        }
+        let gathered = self.stream.gather(slices);
+        self.has_gathered = !matches!(gathered, Ok(0));
+        self.has_gathered.then_some(Poll::Ready(gathered))
+    }
 }
 
 impl AsyncRead for Accepted {
@@ -425,6 +447,7 @@ impl AsyncRead for Accepted {
             connection,
             version,
             refusal,
+            has_gathered,
             ..
         } = &mut *self;
         let start = buffer.filled().len();
@@ -447,11 +470,16 @@ impl AsyncRead for Accepted {
                     // While the pipeline holds back bytes of later requests, reads do not report
                     // the end of the stream. So tell the handler directly that its client may have
                     // left.
-                    connection.departure.advance(Phase::HalfClosed);
+                    connection.departure.begin();
                 }
                 ready!(read)?;
             }
             Version::Http2(frames) => {
+                if std::mem::take(has_gathered)
+                    && let Poll::Ready(flushed) = Pin::new(&mut *stream).poll_flush(context)
+                {
+                    flushed?;
+                }
                 stream.set_read_ahead(connection.read_ahead.for_http2());
                 ready!(Pin::new(stream).poll_read(context, buffer))?;
                 if !frames.on_read(&buffer.filled()[start..]) {
@@ -472,6 +500,9 @@ impl AsyncWrite for Accepted {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        if let Some(result) = self.intercept_write(context, &[io::IoSlice::new(bytes)]) {
+            return result;
+        }
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -480,6 +511,9 @@ impl AsyncWrite for Accepted {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let Some(result) = self.intercept_write(context, slices) {
+            return result;
+        }
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 
@@ -490,6 +524,10 @@ impl AsyncWrite for Accepted {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.has_gathered {
+            context.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         if let Version::Http1(pipeline) = &self.version {
             pipeline.on_flushed();

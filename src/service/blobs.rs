@@ -27,6 +27,7 @@ pub use gossip_cdn_blocks::{Copies, Kept, Opened, Target};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_server::pool::Pool;
 use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_server::write_queue::{QueueStatus, WriteQueue};
 use gossip_cdn_store::Store;
 use prometheus_client::metrics::counter::Counter;
 
@@ -44,7 +45,9 @@ pub struct Blobs {
     /// Runs writes to their end even if the client disconnects.
     pub(crate) tasks: Tasks,
     limits: Limits,
+    /// The slots of the uploads that `queue` has admitted.
     pub(crate) uploads: Pool,
+    queue: WriteQueue,
     pub(crate) barriers: Barriers,
     undecided: names::UndecidedRequests,
     pub(crate) recent: RecentUploads,
@@ -89,6 +92,7 @@ impl Blobs {
     /// Creates the blob operations for a store, and for the protocol core behind `driver`.
     pub fn new(store: Store, driver: Handle, tasks: Tasks, limits: Limits) -> Self {
         let barriers = Barriers::new(store.clone(), driver.clone());
+        let uploads = Pool::new(limits.max_uploads);
         Self {
             quotas: Quotas::new(store.clone(), driver.clone(), barriers.clone()),
             blocks: Blocks::new(store.clone(), driver.clone(), tasks.clone()),
@@ -96,7 +100,8 @@ impl Blobs {
             store,
             driver,
             tasks,
-            uploads: Pool::new(limits.max_uploads),
+            queue: WriteQueue::new(uploads.clone()),
+            uploads,
             limits,
             undecided: Default::default(),
             recent: RecentUploads::default(),
@@ -113,8 +118,13 @@ impl Blobs {
         opened
     }
 
-    /// Returns how many uploads are being received.
+    /// Returns how many uploads have been admitted, and have not ended.
     pub fn uploads_running(&self) -> usize {
         self.uploads.used()
+    }
+
+    /// Returns the state of the queue in which uploads wait for their turn.
+    pub fn queue_status(&self) -> QueueStatus {
+        self.queue.status()
     }
 }

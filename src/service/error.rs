@@ -23,6 +23,7 @@ use gossip_cdn_protocol::{ContentHash, StoreError, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
 use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_server::timeout::ClientTimeout;
+use gossip_cdn_server::write_queue::Shed;
 use gossip_cdn_store::ListError;
 use rustix::io::Errno;
 
@@ -89,8 +90,10 @@ pub enum Error {
     DiskFull,
     /// The network has no capacity for the upload.
     NoPlace(NoPlace),
-    /// Too many uploads are running.
+    /// The client runs as many uploads as it may.
     TooManyUploads,
+    /// More uploads arrive than this node can complete.
+    Overloaded,
     /// Another limit is reached. Has the seconds after which to retry, and a sentence.
     Busy(u32, String),
     /// This node cannot order a write, or cannot tell what the latest state is.
@@ -358,6 +361,13 @@ impl Error {
                 "too-many-uploads",
                 "This client has used up its share of the node's limit on concurrent uploads \
                  (--max-uploads); try again later."
+                    .into(),
+            ),
+            Self::Overloaded => (
+                ErrorKind::Busy(1),
+                "overloaded",
+                "More uploads arrive than this node can complete; nothing was written. Try again \
+                 later, or with fewer uploads at once."
                     .into(),
             ),
             Self::Busy(seconds, why) => (ErrorKind::Busy(*seconds), "busy", why.clone()),
@@ -745,6 +755,15 @@ impl From<Rejection> for Error {
     }
 }
 
+impl From<Shed> for Error {
+    fn from(why: Shed) -> Self {
+        match why {
+            Shed::NoSlot => Self::TooManyUploads,
+            Shed::Overload | Shed::Abandoned => Self::Overloaded,
+        }
+    }
+}
+
 impl From<gossip_cdn_blocks::Error> for Error {
     fn from(error: gossip_cdn_blocks::Error) -> Self {
         use gossip_cdn_blocks::Error as Blocks;
@@ -764,6 +783,7 @@ impl From<gossip_cdn_blocks::Error> for Error {
                  store; try again later."
                     .into(),
             ),
+            Blocks::Shed(why) => why.into(),
             Blocks::Write(error) => error.into(),
             Blocks::Disk(error) => Self::of_disk(error),
             Blocks::Store(error) => error.into(),

@@ -27,6 +27,9 @@ const MAX_DISK_DELAY: Duration = Duration::from_secs(10);
 /// A node whose clock is off by more than this cannot check the signatures of S3 clients.
 const MAX_CLOCK_ERROR: Duration = Duration::from_mins(15);
 
+/// A node whose disks have no room for so many bytes counts as taking no uploads.
+const SMALL_UPLOAD: u64 = 64 << 10;
+
 /// The facts on which the readiness of a node depends.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Indicators {
@@ -100,8 +103,8 @@ impl Service {
         Ok(None)
     }
 
-    /// Returns the result of [`Self::obstacle`], but fails if a node with current data reaches no
-    /// majority of the voters.
+    /// Returns the result of [`Self::obstacle`], or else that of [`Self::obstacle_to_uploads`].
+    /// Fails if a node with current data reaches no majority of the voters.
     pub async fn obstacle_to_strong_buckets(
         &self,
         store_ready: &Ready,
@@ -116,7 +119,25 @@ impl Service {
         if is_healthy {
             self.driver.barrier(Barrier::Quorum).await?;
         }
-        Ok(obstacle)
+        Ok(obstacle.or_else(|| self.obstacle_to_uploads()))
+    }
+
+    /// Returns why this node's disks or connections keep it from taking uploads, as a state and a
+    /// message, or `None` if they do not. Such a node can still serve downloads.
+    pub(crate) fn obstacle_to_uploads(&self) -> Option<(Unreadiness, String)> {
+        let has_room = self.store.room_for(SMALL_UPLOAD).unwrap_or(false)
+            || self.store.expects_room_for(SMALL_UPLOAD);
+        if !has_room {
+            let why = "No disk of this node takes uploads: each is full, read-only or offline, or \
+                       the node has reached its --space limit.";
+            return Some((Unreadiness::NoRoom, why.to_owned()));
+        }
+        if self.links.cannot_connect() {
+            let why = "This node cannot open new connections to the other members, so uploads may \
+                       get no second copy.";
+            return Some((Unreadiness::NoConnections, why.to_owned()));
+        }
+        None
     }
 
     /// Returns whether this node follows the writes of its network, as far as it can tell. A node

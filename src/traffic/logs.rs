@@ -6,6 +6,7 @@
 //!    room for the others.
 //! 3. Lines that are still waiting when the node stops are saved locally, and stored after its next
 //!    start.
+//! 4. The lines of a batch that do not fit into the size limit of its log are dropped and counted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use gossip_cdn_protocol::model::owner::access_log::{AccessLog, LineFormat};
 use gossip_cdn_schema::site::requests::RequestLine;
 use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -278,10 +279,7 @@ impl Traffic {
     async fn store_queue(&self, service: &Service, subject: &Subject, due_by: Instant) {
         while let Some(batch) = self.logs.start_attempt(subject, due_by) {
             let bucket = &batch.log.to;
-            if let Err(error) = service
-                .store_log_file(bucket, &batch.key, batch.text.into())
-                .await
-            {
+            if let Err(error) = self.store_batch(service, subject, &batch).await {
                 let (_, _, reason) = error.describe();
                 let why =
                     format!("cannot store the access log of the {subject} in {bucket}: {reason}");
@@ -300,6 +298,38 @@ impl Traffic {
             self.logs.remove_first(subject);
         }
     }
+
+    /// Stores as many lines of a batch as its log has room for, and counts the others as dropped.
+    async fn store_batch(
+        &self,
+        service: &Service,
+        subject: &Subject,
+        batch: &Batch,
+    ) -> Result<(), Error> {
+        let Batch { log, key, .. } = batch;
+        let name = subject.name().unwrap_or_default();
+        let day = key.rsplit('/').nth(1).unwrap_or_default();
+        let room = service.room_for_log_file(name, log, day, key).await?;
+
+        let (kept, dropped) = split_lines(&batch.text, room);
+        if !kept.is_empty() {
+            let lines = kept.to_owned().into();
+            service.store_log_file(&log.to, key, lines).await?;
+        }
+        if !dropped.is_empty() {
+            self.count_dropped(subject, service.now(), dropped.lines().count() as u64);
+        }
+        Ok(())
+    }
+}
+
+/// Splits `text` after the last whole line that ends within `room` bytes.
+fn split_lines(text: &str, room: u64) -> (&str, &str) {
+    let room = usize::try_from(room).unwrap_or(usize::MAX).min(text.len());
+    let last_break = text.as_bytes()[..room]
+        .iter()
+        .rposition(|byte| *byte == b'\n');
+    text.split_at(last_break.map_or(0, |at| at + 1))
 }
 
 /// Returns a unique key for a log file whose first line is from `start`, such as
@@ -397,6 +427,7 @@ mod tests {
             to: "logs".to_owned(),
             format: LineFormat::Json,
             days: 1,
+            max_bytes: None,
         };
         let line = line(&"a".repeat((1 << 20) - 1000));
         let fill = |site: &str| {

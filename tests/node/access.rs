@@ -11,7 +11,7 @@ mod owner_calls;
 mod owners;
 pub(crate) mod peers;
 mod plain_keys;
-mod pools;
+pub(crate) mod pools;
 mod public;
 mod quotas;
 mod rejoining;

@@ -13,6 +13,7 @@ mod lan;
 mod locks;
 mod messages;
 mod network;
+mod overload;
 mod placement;
 mod pushes;
 mod readiness;

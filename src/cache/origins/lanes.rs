@@ -4,15 +4,12 @@
 //! 1. A request first waits for its *turn*. The requests of one address get their turns in their
 //!    order.
 //! 2. A request that the origin has left waiting for [`SLOW`] moves to a larger limit. So long
-//!    polls hold up nobody.
+//!    polls hold up nobody. An upload does not, because it may be its client that is slow.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use gossip_cdn_server::pool::{Client, Permit, Pool};
-use parking_lot::Mutex;
+use gossip_cdn_server::pool::{Client, Lines, Permit, Pool};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -20,6 +17,8 @@ use crate::status::CacheError;
 
 /// The capacity for the requests that have their turn, in each lane. A lone address gets 288 of it.
 const RUNNING: usize = 512;
+/// The same for uploads. A lone address gets 144 of it.
+const UPLOADING: usize = 256;
 /// The capacity for all requests, whether they wait for their turn, have it, or are slow.
 const ADMITTED: usize = 16_384;
 /// After this time a request counts as slow. A guess: few pages take longer.
@@ -27,21 +26,23 @@ const SLOW: Duration = Duration::from_secs(2);
 /// The capacity for slow requests.
 const MAX_SLOW: usize = 4096;
 
-/// Requests without a body have two separate limits, so that private pages cannot hold up the
-/// cache's own fetches.
-#[derive(Debug, Clone, Copy)]
+/// Each lane has its own limit, so that private pages cannot hold up the cache's own fetches, and
+/// slow uploads can hold up neither.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
     /// The response is expected to be stored.
     Caching,
     /// It is expected to be for one client.
     Passthrough,
+    /// The request's body is still arriving from its client.
+    Upload,
 }
 
 /// The limits of one origin.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     admitted: Pool,
-    queues: [Queue; 2],
+    queues: [Queue; 3],
     slow: Pool,
 }
 
@@ -50,9 +51,8 @@ struct Queue {
     running: Pool,
     /// Signals that a permit of `running` has been released.
     freed: Notify,
-    /// A lock for each client that has waiting requests. Only the request that holds it competes
-    /// for a permit, so a client's requests run in their order.
-    lines: Mutex<BTreeMap<Client, Weak<tokio::sync::Mutex<()>>>>,
+    /// Only the first request of each client competes for a permit.
+    lines: Lines,
 }
 
 /// A request's place among the running ones.
@@ -63,14 +63,14 @@ struct Turn<'a> {
 
 impl Lanes {
     pub(super) fn new() -> Self {
-        let queue = || Queue {
-            running: Pool::new(RUNNING),
+        let queue = |capacity| Queue {
+            running: Pool::new(capacity),
             freed: Notify::new(),
-            lines: Mutex::default(),
+            lines: Lines::default(),
         };
         Self {
             admitted: Pool::new(ADMITTED),
-            queues: [queue(), queue()],
+            queues: [queue(RUNNING), queue(RUNNING), queue(UPLOADING)],
             slow: Pool::new(MAX_SLOW),
         }
     }
@@ -85,6 +85,9 @@ impl Lanes {
     ) -> Result<T, CacheError> {
         let _admitted = self.admitted.take(client, 1).ok_or(CacheError::Busy)?;
         let turn = self.queues[lane as usize].wait_for_turn(client).await;
+        if lane == Lane::Upload {
+            return request.await;
+        }
         let mut request = pin!(request);
         if let Ok(response) = timeout(SLOW, &mut request).await {
             return response;
@@ -103,8 +106,7 @@ impl Lanes {
 impl Queue {
     /// Waits until the client's earlier requests have had their turn, and a permit is free.
     async fn wait_for_turn(&self, client: Client) -> Turn<'_> {
-        let line = self.line_of(client);
-        let _first_in_line = line.lock().await;
+        let _first_in_line = self.lines.join(client).await;
         loop {
             // Subscribe before trying, so that no release is missed.
             let freed = self.freed.notified();
@@ -116,18 +118,6 @@ impl Queue {
             }
             freed.await;
         }
-    }
-
-    /// Returns the lock on which the requests of a client queue up, and creates it if necessary.
-    fn line_of(&self, client: Client) -> Arc<tokio::sync::Mutex<()>> {
-        let mut lines = self.lines.lock();
-        if let Some(line) = lines.get(&client).and_then(Weak::upgrade) {
-            return line;
-        }
-        lines.retain(|_, line| line.strong_count() > 0);
-        let line = Arc::default();
-        lines.insert(client, Arc::downgrade(&line));
-        line
     }
 }
 

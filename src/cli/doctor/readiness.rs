@@ -91,6 +91,8 @@ pub(super) async fn check(client: &Client) -> Finding {
         | Unreadiness::LinksStalled
         | Unreadiness::WrongClock
         | Unreadiness::NoMajority
+        | Unreadiness::NoRoom
+        | Unreadiness::NoConnections
         | Unreadiness::Other => {
             Finding::fault(CHECK, detail, "see the other checks and the node's log")
         }
@@ -134,7 +136,7 @@ pub(super) fn check_members(known: &Members, map: &Map) -> Vec<Finding> {
             continue;
         }
         if let Some(node) = map.node(&member.id)
-            && let Some(state) = node.report.unready
+            && let Some(state) = node.report.unready.or(node.report.unwritable)
             && let Some(problem) = describe_lasting_problem(state)
         {
             let id = &member.id;
@@ -157,6 +159,8 @@ fn describe_lasting_problem(state: Unreadiness) -> Option<&'static str> {
         Unreadiness::LinksStalled => Some("its links drop large packets"),
         Unreadiness::WrongClock => Some("its clock is wrong"),
         Unreadiness::SetupPending => Some("it has not applied its setup file"),
+        Unreadiness::NoRoom => Some("none of its disks takes uploads"),
+        Unreadiness::NoConnections => Some("it cannot open connections to the other members"),
         Unreadiness::Refused => Some("other members refuse it"),
         Unreadiness::TakingOver
         | Unreadiness::WaitingForPeers

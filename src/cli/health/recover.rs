@@ -112,11 +112,13 @@ async fn check_majority(client: &Client) -> Result<(), CommandError> {
     let response = client.answer(client.read("/readyz?strong").send()).await?;
     let status = response.status();
     let body = collect(response).await?;
-    // A draining node is never ready, but it gives that reason only if a majority answers.
-    let is_drained = client
+    // A node that is draining or full is not ready, but says so only if a majority answers.
+    let takes_no_uploads = client
         .parse::<ReadinessProblem>(&body)
-        .is_ok_and(|problem| problem.state() == Unreadiness::Draining);
-    if status.is_success() || is_drained {
+        .is_ok_and(|problem| {
+            matches!(problem.state(), Unreadiness::Draining | Unreadiness::NoRoom)
+        });
+    if status.is_success() || takes_no_uploads {
         Ok(())
     } else {
         Err(CommandError::Failed(explain(status, &body)))

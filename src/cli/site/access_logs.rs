@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use gossip_cdn_model::owner::access_log::{AccessLog, DEFAULT_DAYS, LineFormat};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::requests::AccessLogsResponse;
+use gossip_cdn_schema::size::Size;
 
 use crate::error::Tally;
 use crate::screen::{Screen, Verbatim, header_row, table};
@@ -41,6 +42,10 @@ pub struct SetArgs {
     /// After how many days the files expire, including those that exist
     #[arg(long, value_name = "N", default_value_t = DEFAULT_DAYS)]
     days: u32,
+    /// The most space for all its files, in equal shares for each day [default: a tenth of the
+    /// network's space]
+    #[arg(long, value_name = "SIZE")]
+    max_size: Option<Size>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -78,6 +83,7 @@ async fn set(screen: &Screen, arguments: SetArgs) -> Outcome {
         to: arguments.to,
         format,
         days: arguments.days,
+        max_bytes: arguments.max_size.map(|Size(bytes)| bytes),
     };
 
     let client = arguments.connection.admin().await?;
@@ -98,11 +104,16 @@ async fn list(screen: &Screen, connection: Connection) -> Outcome {
     let client = connection.admin().await?;
     let listing: Verbatim<AccessLogsResponse> = client.json("/-/access-logs").await?;
 
-    let mut rows = vec![header_row(&["NAME", "FOLDER", "FORMAT", "DAYS"])];
+    let mut rows = vec![header_row(&[
+        "NAME", "FOLDER", "FORMAT", "DAYS", "MAX SIZE",
+    ])];
     for (name, log) in listing.read.access_logs {
         let folder = format!("{}/{}", log.to, AccessLog::folder(&name));
         let format = format!("{:?}", log.format).to_lowercase();
-        rows.push(vec![name, folder, format, log.days.to_string()]);
+        let max_size = log
+            .max_bytes
+            .map_or("default".to_owned(), |bytes| Size(bytes).to_string());
+        rows.push(vec![name, folder, format, log.days.to_string(), max_size]);
     }
     screen.show(&listing.json, &table(&rows))?;
     Ok(Tally::default())

@@ -22,6 +22,7 @@ use gossip_cdn_schema::status::disks::{DiskState, DisksResponse};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::exposition::{self, Samples, register_gauges};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
+use gossip_cdn_server::write_queue::QueueStatus;
 use gossip_cdn_service::admin::{self, NodeSnapshot, StoreSnapshot};
 use gossip_cdn_service::blobs::Counts;
 use gossip_cdn_service::network::is_answering;
@@ -86,6 +87,7 @@ pub(crate) async fn metrics(
     crate::origins::register(&mut registry, &sites.describe_cache());
     register_members(&mut registry, status, members);
     register_pools(&mut registry, &service, state);
+    register_upload_queue(&mut registry, service.blobs.queue_status());
     register_store(&mut registry, store);
     register_repair(&mut registry, store, placement);
     register_scrub(&mut registry, state);
@@ -382,6 +384,40 @@ fn register_pools(registry: &mut Registry, service: &Service, state: &State) {
         "Requests with a wrong secret or signature, an unknown key id or a forged link",
         failed_logins,
     );
+}
+
+/// Registers the state of the queue in which uploads wait for their turn.
+fn register_upload_queue(registry: &mut Registry, queue: QueueStatus) {
+    let gauges = [
+        (
+            "uploads_waiting",
+            "Uploads that wait for their turn",
+            queue.waiting,
+        ),
+        (
+            "write_places",
+            "Small blocks that the node writes at once; a large block takes several places",
+            queue.places,
+        ),
+        (
+            "write_places_used",
+            "Places that uploads hold",
+            queue.places_used,
+        ),
+        (
+            "overloaded",
+            "1 while the node refuses uploads that have waited for some seconds",
+            u64::from(queue.is_overloaded),
+        ),
+    ];
+    register_gauges(registry, &gauges);
+
+    let shed = Family::<[(&str, &str); 1], Counter>::default();
+    for (reason, count) in [("refused", queue.refused), ("abandoned", queue.abandoned)] {
+        shed.get_or_create(&[("reason", reason)]).inc_by(count);
+    }
+    let help = "Uploads that waited so long that the node refused them, or their clients left";
+    registry.register("uploads_shed", help, shed);
 }
 
 /// Registers what the store holds, and the state of its remote tier.

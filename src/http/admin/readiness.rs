@@ -18,7 +18,8 @@ use crate::syntax::flags::is_set;
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ReadinessQuery {
-    /// Also checks that a majority of the voting nodes answers, which strong buckets need.
+    /// Also checks that the node can take writes: a majority of the voting nodes answers, a disk
+    /// has room, and connections to other members can be opened.
     strong: Option<String>,
 }
 

@@ -7,7 +7,7 @@ use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_schema::blobs::BlobResponse;
-use gossip_cdn_server::request::client_of;
+use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::Service;
 use serde::Deserialize;
 
@@ -91,7 +91,7 @@ pub(crate) async fn salvage(
         service.now(),
     );
     if query.confirm {
-        Box::pin(service.salvage(principal(&request), client_of(&request), survivor)).await?;
+        Box::pin(service.salvage(principal(&request), Uploader::of(&request), survivor)).await?;
     }
     Ok(uncached_json(older_version))
 }

@@ -14,6 +14,7 @@ use gossip_cdn_schema::site::admin::{
     ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse,
 };
 use gossip_cdn_schema::site::{Series, split_url};
+use gossip_cdn_server::body::Body;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::{Error, Service};
@@ -22,7 +23,6 @@ use gossip_cdn_sites::admission::{
 };
 use gossip_cdn_sites::{Rollout, Sites};
 use serde::Deserialize;
-use tokio::time::timeout;
 
 use crate::auth::may::{May, MayAdmin, MayCreate, MayRead, PartOfBucket, WholeBucket};
 use crate::blobs::upload::content_type;
@@ -460,14 +460,11 @@ fn name_for_admin(
 
 /// Reads the settings of a site from a TOML or JSON body, and hashes their passwords.
 async fn read_site(request: &HttpRequest, body: Payload) -> Result<SiteSettings, Error> {
-    let _memory = body::reserve(request, MAX_FILE)?;
     let client_timeout = auth::service_of(request)?.settings.client_timeout;
-    let bytes = match timeout(client_timeout.idle, body.to_bytes_limited(MAX_FILE)).await {
-        Ok(Ok(Ok(bytes))) => bytes,
-        Ok(Ok(Err(_read_error))) => return Err(wrong_site("the body is incomplete")),
-        Ok(Err(_limit_exceeded)) => return Err(Error::TooLarge(MAX_FILE as u64)),
-        Err(_elapsed) => return Err(Error::BodyStalled(client_timeout)),
-    };
+    let mut body = Body::new(request, body, client_timeout);
+    let bytes = body::buffer(request, &mut body, MAX_FILE)
+        .await?
+        .ok_or(Error::TooLarge(MAX_FILE as u64))?;
 
     let text = str::from_utf8(&bytes).map_err(|_| wrong_site("a site file must be UTF-8"))?;
     let media_type = content_type(request.headers())?;

@@ -28,7 +28,7 @@ use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::time::Span;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::preconditions::preconditions_of;
-use gossip_cdn_server::request::client_of;
+use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::auth::{Denial, Resource};
 use gossip_cdn_service::blobs::{Arrived, Copies, Shape, WriteOptions};
 use gossip_cdn_service::buckets::RequiredBucket;
@@ -413,9 +413,9 @@ async fn store_raw(upload: &Upload, target: Target) -> Result<HttpResponse, Erro
     let mut meter = quotas.meter(&author, length, bucket_demand).await?;
 
     // Receive the body.
-    let permit = service
+    let ticket = service
         .blobs
-        .admit(client_of(request), length.unwrap_or(0))
+        .admit(Uploader::of(request), length.unwrap_or(0))
         .await?;
     let client_timeout = service.settings.client_timeout;
     let chunks = body.clone().map(|chunk| {
@@ -427,9 +427,8 @@ async fn store_raw(upload: &Upload, target: Target) -> Result<HttpResponse, Erro
     let destination = service.blobs.target(target.blob, bucket, &options)?;
     let kept = service
         .blobs
-        .receive(destination, object, Shape::DigestedFile, chunks)
+        .receive(&ticket, destination, object, Shape::DigestedFile, chunks)
         .await?;
-    drop(permit);
     check_digest(&expected_digests, kept.sha256)?;
 
     // Write the version that makes the content visible.

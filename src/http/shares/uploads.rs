@@ -12,7 +12,7 @@ use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::page::{Page, Text};
 use gossip_cdn_server::preconditions::preconditions_of;
-use gossip_cdn_server::request::client_of;
+use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::auth::{Exposure, Principal};
 use gossip_cdn_service::{Error, Service};
 
@@ -97,7 +97,7 @@ async fn store(
     let key = service
         .upload_by_link(
             &author,
-            client_of(request),
+            Uploader::of(request),
             objects::object_metadata(&path, headers)?,
             body::content_length(headers),
             chunks,

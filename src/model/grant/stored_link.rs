@@ -24,7 +24,7 @@ pub struct LinkSecret(pub [u8; 16]);
 
 /// The name of a stored link in lists and logs: 16 hexadecimal digits from its digest. It is not
 /// secret.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkId(u64);
 
 /// The record of a link. Only `used` ever changes.

@@ -23,6 +23,10 @@ pub struct AccessLog {
     /// After how many days a file expires.
     #[serde(default = "default_days")]
     pub days: u32,
+    /// The most bytes of all files together; a tenth of the network's space if `None`. Each of the
+    /// `days` gets an equal share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<u64>,
 }
 
 /// The format of an access log.

@@ -121,6 +121,10 @@ pub async fn on_greeting_while_waiting(
 }
 
 /// Receives a body of at most [`bodies::SMALL`] bytes within [`TIMEOUT`].
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it counts as part of a waiting connection"
+)]
 async fn read_small_body(body: Payload) -> Result<Bytes, Problem> {
     timeout(TIMEOUT, body.to_bytes_limited(bodies::SMALL))
         .await

@@ -21,7 +21,7 @@ use crate::relays::Routes;
 
 /// HTTP clients for other nodes. They are not `Send`, so each thread that calls has its own.
 pub(super) struct Clients {
-    dialer: Dialer,
+    pub(super) dialer: Dialer,
     pub(super) routes: Routes,
     /// The most connections that one pool has in use.
     max_connections: usize,

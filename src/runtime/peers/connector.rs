@@ -91,7 +91,7 @@ impl Dialer {
 
     /// Connects to the node at a URL made by [`url`]. If a different node answers in place of one
     /// that has no relays, the error holds [`AnotherNode`].
-    async fn connect(&self, url: &Uri) -> io::Result<Stream> {
+    pub(super) async fn connect(&self, url: &Uri) -> io::Result<Stream> {
         let expected_key = expected(url);
         if let Some(key) = expected_key
             && let Some(plan) = self.routes.plan(key)

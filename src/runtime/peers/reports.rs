@@ -135,6 +135,7 @@ struct Status {
     history: HistoryStatus,
     epoch: EpochStatus,
     unready: Option<Unreadiness>,
+    unwritable: Option<Unreadiness>,
 }
 
 #[derive(Deserialize)]
@@ -166,6 +167,7 @@ pub(super) fn report_of(id: NodeId, json: &[u8]) -> Option<Report> {
         history: status.epoch.history,
         root: Some(status.root.to_string()),
         unready: status.unready,
+        unwritable: status.unwritable,
         reported: None,
     })
 }

@@ -39,6 +39,9 @@ use crate::tags::key_and_value;
 
 /// Most bytes of the fields before the file, names and values together. S3 allows 20 KB.
 const MAX_FIELDS: usize = 64 << 10;
+/// The memory of a form whose fields are being read: they, and the buffers of the parser and the
+/// connection.
+const FORM_MEMORY: usize = 4 * MAX_FIELDS;
 
 /// The values of a form's fields, by their names in lowercase.
 type Fields = BTreeMap<String, String>;
@@ -50,6 +53,8 @@ pub(crate) async fn post_object(
 ) -> Result<HttpResponse, ApiError> {
     let request = &access.request;
     access.begin_form(bucket);
+    // Anybody can send fields. Once they are authorized, the limit on uploads applies.
+    let memory = request.reserve(FORM_MEMORY)?;
     let mut form = Multipart::new(request.http.headers(), request.body.clone());
     let (mut fields, file) = read_fields(&mut form).await?;
 
@@ -63,6 +68,7 @@ pub(crate) async fn post_object(
     };
     let allowed_sizes = policy::check(&fields, bucket, request.service.now())?;
     let call = access.admit_form(credential, bucket, key).await?;
+    drop(memory);
 
     // A form has its parameters in its fields, so the request's own headers must not ask for
     // anything.

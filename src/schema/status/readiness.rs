@@ -43,6 +43,10 @@ pub enum Unreadiness {
     Stopping,
     /// It cannot reach a majority of the voters. Only `/readyz?strong` checks this.
     NoMajority,
+    /// None of its disks takes an upload. Only `/readyz?strong` checks this.
+    NoRoom,
+    /// It cannot open a connection to any other member. Only `/readyz?strong` checks this.
+    NoConnections,
     /// A state that this release does not know.
     #[serde(other)]
     Other,
@@ -69,6 +73,8 @@ impl Unreadiness {
             Self::Draining => "draining",
             Self::Stopping => "stopping",
             Self::NoMajority => "no-majority",
+            Self::NoRoom => "no-room",
+            Self::NoConnections => "no-connections",
             Self::Other => "other",
         }
     }
@@ -113,6 +119,8 @@ mod tests {
             Draining,
             Stopping,
             NoMajority,
+            NoRoom,
+            NoConnections,
         ] {
             assert_eq!(
                 state(format!("urn:gossip-cdn:problem:{}", known.code())),

@@ -25,7 +25,7 @@ pub const AUDIT: &str = "audit";
 /// The most refusals that the audit log shows in a second.
 const MAX_REFUSALS: u32 = 10;
 /// The error codes of requests that a full pool has refused.
-const BUSY: [&str; 3] = ["busy", "too-many-uploads", "SlowDown"];
+const BUSY: [&str; 4] = ["busy", "overloaded", "too-many-uploads", "SlowDown"];
 
 /// A request that the audit log records even if it succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -195,7 +195,7 @@ impl Connection {
     /// Counts bytes that were read from the client. A read of 0 bytes is the end of its stream.
     pub(super) fn on_read(&self, bytes: usize) {
         if bytes == 0 {
-            self.departure.advance(Phase::HalfClosed);
+            self.departure.begin();
         }
         // Outside a request, the bytes are the headers of the next one, which actix-web buffers.
         if self.requests.get() == 0

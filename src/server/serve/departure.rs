@@ -29,7 +29,7 @@ pub(super) enum Phase {
 pub struct Departure(Option<watch::Sender<Phase>>);
 
 impl Departure {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Some(watch::Sender::new(Phase::Open)))
     }
 
@@ -39,6 +39,17 @@ impl Departure {
             .conn_data::<Rc<Connection>>()
             .map(|connection| connection.departure.clone())
             .unwrap_or_default()
+    }
+
+    /// Returns whether the client is known to have closed its direction.
+    pub(crate) fn has_begun(&self) -> bool {
+        let phase = self.0.as_ref().map(|phase| *phase.borrow());
+        phase.is_some_and(|phase| phase >= Phase::HalfClosed)
+    }
+
+    /// Notes that the client has closed its direction.
+    pub(crate) fn begin(&self) {
+        self.advance(Phase::HalfClosed);
     }
 
     /// Waits until the client has closed its direction, and then for `grace`. Then closes the

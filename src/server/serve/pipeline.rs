@@ -17,14 +17,15 @@ use std::task::{Context, Poll, Waker, ready};
 
 use actix_http::body::{BodySize, BoxBody, MessageBody};
 use actix_http::header::{DATE, HttpDate, TryIntoHeaderValue as _};
-use actix_http::{Request, Response};
+use actix_http::{ConnectionType, Request, Response, ResponseHead, StatusCode};
 use actix_service::Service;
 use actix_web::web::{Buf as _, Bytes, BytesMut};
 use gossip_cdn_platform::host;
 use tokio::io::ReadBuf;
 
+use super::expect::Continue;
 use super::framing::Position;
-use super::long_targets;
+use super::{Connection, long_targets};
 
 /// With this many bytes held back, a connection is not read any further. The last read may exceed
 /// it.
@@ -40,6 +41,7 @@ pub(super) struct Pipeline {
     has_ended: Cell<bool>,
     /// Wakes the connection, if it waits with bytes held back.
     waiting: Cell<Option<Waker>>,
+    pub(super) interim: Rc<Continue>,
 }
 
 /// How far the response to the latest request is.
@@ -61,6 +63,7 @@ impl Pipeline {
             held: RefCell::default(),
             has_ended: Cell::new(false),
             waiting: Cell::new(None),
+            interim: Rc::default(),
         })
     }
 
@@ -89,7 +92,10 @@ impl Pipeline {
             if self.has_ended.get() && held.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            if self.has_ended.get() || held.len() >= MAX_HELD {
+            // The headers are about to be parsed, and the request may be refused. So no more of its
+            // body is read until then.
+            let awaits_parsing = self.position.get() == Position::AfterHead && !held.is_empty();
+            if self.has_ended.get() || held.len() >= MAX_HELD || awaits_parsing {
                 return Poll::Pending;
             }
 
@@ -189,6 +195,19 @@ impl Pipeline {
         Turn(Rc::clone(self))
     }
 
+    /// Decides what becomes of the rest of the request's body, now that its `response` is known.
+    fn on_response(&self, response: &mut ResponseHead, connection: &Connection) {
+        if self.interim.cancel() {
+            response.set_connection_type(ConnectionType::Close);
+        }
+        // actix-web closes the connection after a response that leaves such a body unread.
+        let is_unread = matches!(self.position.get(), Position::Body(_));
+        if is_unread && response.status == StatusCode::SERVICE_UNAVAILABLE {
+            response.set_connection_type(ConnectionType::Close);
+            connection.read_ahead.shed_body();
+        }
+    }
+
     fn wake(&self) {
         if let Some(waker) = self.waiting.take() {
             waker.wake();
@@ -218,7 +237,12 @@ where
 {
     // An HTTP/2 connection has no pipeline.
     let pipeline = request.conn_data::<Rc<Pipeline>>().cloned();
-    let turn = pipeline.map(|pipeline| pipeline.begin(Position::after_head_of(&mut request)));
+    let connection = request.conn_data::<Rc<Connection>>().cloned();
+    let turn = pipeline.map(|pipeline| {
+        let turn = pipeline.begin(Position::after_head_of(&mut request));
+        pipeline.interim.withhold(&mut request);
+        turn
+    });
     let call = if long_targets::is_too_long(request.uri()) {
         None
     } else {
@@ -226,10 +250,17 @@ where
     };
 
     async move {
-        let result = match call {
+        let mut result = match call {
             Some(call) => call.await.map(|response| dated(response.into())),
             None => Err(long_targets::response()),
         };
+        if let (Some(Turn(pipeline)), Some(connection)) = (&turn, &connection) {
+            let head = match &mut result {
+                Ok(response) => response.head_mut(),
+                Err(response) => response.head_mut(),
+            };
+            pipeline.on_response(head, connection);
+        }
         // The body owns the turn, so that the next request waits until the body has been sent.
         match result {
             Ok(response) => Ok(response.map_body(|_, body| TurnBody { body, _turn: turn })),

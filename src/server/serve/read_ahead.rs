@@ -11,6 +11,10 @@
 //!    more. Otherwise it continues at once, after actix-web has parsed them.
 //! 3. Only the bytes of a body are taken from the socket before actix-web asks for them. So a
 //!    connection between two requests holds none.
+//! 4. A body counts as open only once its handler reads it. Until then, as while an upload waits
+//!    for its turn, one window is read.
+//! 5. After a 503, at most [`MAX_DISCARDED`] further bytes are read, because a node that is too
+//!    busy to store a body should not spend its time on discarding it.
 
 use std::cell::Cell;
 use std::io;
@@ -28,14 +32,32 @@ use tokio::io::{AsyncRead as _, ReadBuf};
 const FEW_BODIES: usize = 32;
 /// The bytes that a connection reads at a time beyond that.
 const WINDOW: usize = 32 << 10;
+/// The most bytes that are read of a body after its request was refused with 503. With the buffers
+/// of both sockets, a client that reads only when it has sent everything gets rid of a few MiB.
+const MAX_DISCARDED: usize = 256 << 10;
+/// They are read in pieces of this size, so that the connection's buffer does not grow.
+const DISCARDED_AT_ONCE: usize = 4 << 10;
+
+/// What the handler of the current request does with its body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum BodyState {
+    /// There is no body, or its handler is done with it.
+    Absent,
+    /// The handler has not begun to read it.
+    Unread,
+    Open,
+    /// The node has no time for it, and reads only so many more bytes. The connection ends with
+    /// this request.
+    Shed(usize),
+}
 
 /// How far one connection has read ahead.
 pub(crate) struct ReadAhead {
-    /// The number of [`OpenBody`] values in the connection's server.
+    /// The number of bodies that handlers of the connection's server are reading.
     open_bodies: Arc<AtomicUsize>,
     /// The bytes read in the current window.
     bytes: Cell<usize>,
-    has_open_body: Cell<bool>,
+    body: Cell<BodyState>,
     /// Wakes the connection, if it waits for the handler.
     paused: Cell<Option<Waker>>,
 }
@@ -46,7 +68,7 @@ impl ReadAhead {
         Rc::new(Self {
             open_bodies: Arc::clone(open_bodies),
             bytes: Cell::new(0),
-            has_open_body: Cell::new(false),
+            body: Cell::new(BodyState::Absent),
             paused: Cell::new(None),
         })
     }
@@ -79,26 +101,38 @@ impl ReadAhead {
     /// Returns how many bytes an HTTP/2 connection may take from its socket at once. Its frames do
     /// not show how much of a body will follow.
     pub(super) fn for_http2(&self) -> usize {
-        if self.has_open_body.get() { WINDOW } else { 0 }
+        match self.body.get() {
+            BodyState::Unread | BodyState::Open => WINDOW,
+            BodyState::Absent | BodyState::Shed(_) => 0,
+        }
     }
 
     /// Returns the most bytes that the connection may read now, or `None` if so few request bodies
     /// are open in this server that there is no limit. Under the limit, a connection reads one
     /// `WINDOW` of bytes, and this is then pending until the handler has taken them.
     fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
-        if self.open_bodies.load(Ordering::Relaxed) <= FEW_BODIES {
-            return Poll::Ready(None);
-        }
-        if self.bytes.get() < WINDOW {
-            return Poll::Ready(Some(WINDOW - self.bytes.get()));
+        let are_few_open = self.open_bodies.load(Ordering::Relaxed) <= FEW_BODIES;
+        let window = match self.body.get() {
+            BodyState::Absent | BodyState::Open if are_few_open => return Poll::Ready(None),
+            BodyState::Absent | BodyState::Unread | BodyState::Open => WINDOW,
+            BodyState::Shed(0) => return Poll::Pending,
+            BodyState::Shed(left) => left.min(DISCARDED_AT_ONCE),
+        };
+        if self.bytes.get() < window {
+            return Poll::Ready(Some(window - self.bytes.get()));
         }
 
         // The window is used up. If no handler reads a body, none would open the next window, so
         // that happens here. The connection still yields once, so that actix-web parses what it
         // has.
         self.paused.set(Some(context.waker().clone()));
-        if !self.has_open_body.get() {
-            self.resume();
+        match self.body.get() {
+            BodyState::Absent => self.resume(),
+            BodyState::Shed(left) => {
+                self.body.set(BodyState::Shed(left - window));
+                self.resume();
+            }
+            BodyState::Unread | BodyState::Open => {}
         }
         Poll::Pending
     }
@@ -108,17 +142,30 @@ impl ReadAhead {
         self.bytes.update(|before| before + bytes);
     }
 
-    /// Marks the body of the current request as open, until the result is dropped.
-    pub(crate) fn open_body(self: &Rc<Self>) -> OpenBody {
-        self.open_bodies.fetch_add(1, Ordering::Relaxed);
-        self.has_open_body.set(true);
-        OpenBody(Rc::clone(self))
+    /// Notes that a handler has the body of the current request, until the result is dropped.
+    pub(crate) fn hold_body(self: &Rc<Self>) -> HeldBody {
+        self.enter(BodyState::Unread);
+        HeldBody {
+            read_ahead: Rc::clone(self),
+            is_open: false,
+        }
     }
 
     /// Marks the body as closed, so that the connection no longer waits for the handler.
     pub(super) fn close_body(&self) {
-        self.has_open_body.set(false);
-        self.resume();
+        self.enter(BodyState::Absent);
+    }
+
+    /// Stops reading soon, for good. The connection must be about to close.
+    pub(super) fn shed_body(&self) {
+        self.enter(BodyState::Shed(MAX_DISCARDED));
+    }
+
+    fn enter(&self, state: BodyState) {
+        if !matches!(self.body.get(), BodyState::Shed(_)) {
+            self.body.set(state);
+            self.resume();
+        }
     }
 
     /// Opens a new window, and wakes the connection if it is paused.
@@ -130,20 +177,29 @@ impl ReadAhead {
     }
 }
 
-/// A request body that a handler is reading.
-pub(crate) struct OpenBody(Rc<ReadAhead>);
+/// A request body that a handler has.
+pub(crate) struct HeldBody {
+    read_ahead: Rc<ReadAhead>,
+    is_open: bool,
+}
 
-impl OpenBody {
+impl HeldBody {
     /// Lets the connection continue, because the handler has taken everything that was read.
-    pub(crate) fn on_drained(&self) {
-        self.0.resume();
+    pub(crate) fn on_drained(&mut self) {
+        if !self.is_open {
+            self.is_open = true;
+            self.read_ahead.open_bodies.fetch_add(1, Ordering::Relaxed);
+        }
+        self.read_ahead.enter(BodyState::Open);
     }
 }
 
-impl Drop for OpenBody {
+impl Drop for HeldBody {
     fn drop(&mut self) {
-        self.0.open_bodies.fetch_sub(1, Ordering::Relaxed);
-        self.0.close_body();
+        if self.is_open {
+            self.read_ahead.open_bodies.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.read_ahead.close_body();
     }
 }
 
@@ -153,10 +209,14 @@ mod tests {
 
     #[test]
     fn among_many_bodies_a_connection_reads_one_window_ahead_of_its_handler() {
-        let open_bodies = Arc::default();
-        let _crowd: Vec<_> = (0..=FEW_BODIES)
-            .map(|_| ReadAhead::new(&open_bodies).open_body())
+        let open_bodies = Arc::new(AtomicUsize::new(0));
+        let mut crowd: Vec<_> = (0..=FEW_BODIES)
+            .map(|_| ReadAhead::new(&open_bodies).hold_body())
             .collect();
+        assert_eq!(open_bodies.load(Ordering::Relaxed), 0);
+        for body in &mut crowd {
+            body.on_drained();
+        }
         let connection = ReadAhead::new(&open_bodies);
         let limit = || connection.poll_limit(&Context::from_waker(Waker::noop()));
         connection.on_read(WINDOW);
@@ -165,7 +225,7 @@ mod tests {
             [Poll::Pending, Poll::Ready(Some(WINDOW))],
             "without a body it only yields"
         );
-        let body = connection.open_body();
+        let mut body = connection.hold_body();
         connection.on_read(WINDOW - 1);
         assert_eq!(limit(), Poll::Ready(Some(1)));
         connection.on_read(1);
@@ -175,5 +235,26 @@ mod tests {
         connection.on_read(WINDOW);
         drop(body);
         assert_eq!(limit(), Poll::Ready(Some(WINDOW)));
+    }
+
+    #[test]
+    fn little_is_read_of_a_body_that_waits_or_is_shed() {
+        let connection = ReadAhead::new(&Arc::default());
+        let read_all = || {
+            let mut total = 0;
+            let context = Context::from_waker(Waker::noop());
+            while let Poll::Ready(limit) = connection.poll_limit(&context) {
+                connection.on_read(limit.unwrap());
+                total += limit.unwrap();
+            }
+            total
+        };
+        let body = connection.hold_body();
+        assert_eq!(read_all(), WINDOW);
+        connection.shed_body();
+        assert_eq!(read_all(), DISCARDED_AT_ONCE);
+        drop(body);
+        let rest: usize = (0..1000).map(|_| read_all()).sum();
+        assert_eq!(DISCARDED_AT_ONCE + rest, MAX_DISCARDED);
     }
 }

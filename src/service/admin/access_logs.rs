@@ -7,13 +7,19 @@
 //! 2. Each file has the ACL `private`, so it stays private if its bucket is published after the log
 //!    has ended.
 //! 3. Storing a file is not a client's request, so it is neither counted nor logged.
+//! 4. Strangers decide how long a log gets. So each day of it has a share of its size limit, and it
+//!    leaves the last tenth of a node's space to uploads.
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream;
+use gossip_cdn_protocol::Store as _;
+use gossip_cdn_protocol::model::layout::capacity;
 use gossip_cdn_protocol::model::object::{Acl, Object, check_place};
 use gossip_cdn_protocol::model::owner::access_log::{AccessLog, RULE_PREFIX};
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
+use gossip_cdn_server::write_queue::Ticket;
+use gossip_cdn_store::KeyQuery;
 
 use crate::auth::Principal;
 use crate::blobs::{Arrived, Shape, WriteOptions};
@@ -24,6 +30,11 @@ use crate::{Error, Service};
 const MAX_LOGS: usize = 256;
 /// The longest time for which a log is kept.
 const MAX_DAYS: u32 = 3650;
+/// By default, a log may take the network's space divided by this. It also leaves that part of a
+/// node's space free.
+const SPACE_DIVISOR: u64 = 10;
+/// How many files of a log are listed at a time.
+const PAGE: usize = 1000;
 
 impl Service {
     /// Starts or changes the access log of the site or bucket `name`, and creates the target bucket
@@ -90,6 +101,73 @@ impl Service {
         .await
     }
 
+    /// Returns the most bytes that the file `key` of the access log `name` may have. `day` is the
+    /// name of the file's folder, which is its date.
+    ///
+    /// Nodes that store files at the same moment may together exceed the day's share.
+    pub async fn room_for_log_file(
+        &self,
+        name: &str,
+        log: &AccessLog,
+        day: &str,
+        key: &str,
+    ) -> Result<u64, Error> {
+        let space = self.store.space();
+        let spare_room = space.room.saturating_sub(space.given / SPACE_DIVISOR);
+        let limit = match log.max_bytes {
+            Some(limit) => limit,
+            None => {
+                let placement = self.driver.placement().await?;
+                let usable = capacity::usable_space(placement.settings, &placement.candidates);
+                usable.unwrap_or(space.given) / SPACE_DIVISOR
+            }
+        };
+
+        // A site and its bucket have a folder each, and share the limit.
+        let folder = AccessLog::folder(name);
+        let query = KeyQuery {
+            prefix: &folder,
+            delimiter: "/",
+            limit: PAGE,
+            ..KeyQuery::default()
+        };
+        let mut room = limit / u64::from(log.days.max(1));
+        for kind in self
+            .store
+            .objects(self.buckets.owner, &log.to, query)?
+            .folders
+        {
+            let prefix = format!("{kind}{day}/");
+            room = room.saturating_sub(self.size_of_files(&log.to, &prefix, key).await?);
+        }
+        // A node that gives no space keeps none of the file.
+        Ok(if space.given == 0 {
+            room
+        } else {
+            room.min(spare_room)
+        })
+    }
+
+    /// Adds up the sizes of the objects under `prefix`, except for the one with the key `except`.
+    async fn size_of_files(&self, bucket: &str, prefix: &str, except: &str) -> Result<u64, Error> {
+        let mut total = 0;
+        let mut next = Some(String::new());
+        while let Some(after) = &next {
+            let query = KeyQuery {
+                prefix,
+                after,
+                limit: PAGE,
+                ..KeyQuery::default()
+            };
+            let page = self.store.objects(self.buckets.owner, bucket, query)?;
+            let others = page.objects.iter().filter(|object| object.key != except);
+            total += others.map(|object| object.size).sum::<u64>();
+            next = page.next;
+            tokio::task::yield_now().await;
+        }
+        Ok(total)
+    }
+
     /// Stores a file of an access log as a private object. After an error, the file may still have
     /// been stored.
     pub fn store_log_file<'a>(
@@ -125,7 +203,13 @@ impl Service {
         let chunks = stream::iter([Ok::<_, Error>(lines)]);
         let kept = self
             .blobs
-            .receive(target, Some(&object), Shape::DigestedFile, chunks)
+            .receive(
+                &Ticket::default(),
+                target,
+                Some(&object),
+                Shape::DigestedFile,
+                chunks,
+            )
             .await?;
 
         let arrived = Arrived::of_object(kept, "text/plain".to_owned(), object, Principal::Admin);

@@ -67,6 +67,7 @@ fn own_report(service: &Service, status: &Status, unready: Option<Unreadiness>) 
         history: status.log.founding.map(|founding| founding.id),
         root: Some(status.root.to_string()),
         unready,
+        unwritable: service.obstacle_to_uploads().map(|(state, _)| state),
         reported: None,
     }
 }

@@ -9,6 +9,7 @@ use gossip_cdn_protocol::model::time::Doubt;
 use gossip_cdn_protocol::{NetworkTime, NodeId, StoreError, WallTime, wire};
 use gossip_cdn_runtime::gossip::Strangers;
 use gossip_cdn_schema::cache::CacheResponse;
+use gossip_cdn_schema::status::UploadQueue;
 use gossip_cdn_schema::status::{
     Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, JobState, Misbehaved,
     RefusalReason, ScrubResponse, Standing, StatusResponse, TimeSource, TimeStatus,
@@ -16,6 +17,7 @@ use gossip_cdn_schema::status::{
 };
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::endpoints::Ready;
+use gossip_cdn_server::write_queue::QueueStatus;
 use gossip_cdn_store::{Store, TrafficCounts};
 
 use crate::{Error, Service};
@@ -55,6 +57,7 @@ impl Service {
             cluster: status.cluster,
             standing,
             unready: self.obstacle(ready).await?.map(|(state, _)| state),
+            unwritable: self.obstacle_to_uploads().map(|(state, _)| state),
             reachability: status.reachability.into(),
             blocked_callers: status
                 .blocked_callers
@@ -94,6 +97,7 @@ impl Service {
             bootstraps: status.bootstraps,
             cache: surroundings.cache,
             uploads: self.blobs.uploads_running(),
+            upload_queue: describe_queue(self.blobs.queue_status()),
             synchronised: status.log.synchronised,
             transaction: describe_transaction(&status.log),
             epoch: describe_epoch(&status.log, status.id),
@@ -115,6 +119,15 @@ impl Service {
                 headroom: disk.headroom,
             }),
         })
+    }
+}
+
+fn describe_queue(queue: QueueStatus) -> UploadQueue {
+    UploadQueue {
+        waiting: queue.waiting,
+        overloaded: queue.is_overloaded,
+        refused: queue.refused,
+        abandoned: queue.abandoned,
     }
 }
 

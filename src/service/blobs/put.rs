@@ -1,8 +1,8 @@
 //! The upload path: receives a payload (a blob's content) and then publishes it. Publishing means
 //! writing a new version of the blob that refers to the payload.
 //!
-//! An upload has four steps. First, `check_size` and `admit` check the size, the free space on the
-//! disk and in the network, and the number of running uploads (admission control). Then `receive`
+//! An upload has four steps. First, `check_size` checks its size, and `admit` waits for its turn
+//! and checks the free space on the disk and in the network (admission control). Then `receive`
 //! cuts the bytes into blocks. Next, the API compares their hash with the client's digest. Finally,
 //! `publish` writes the version, and waits until it is durable on two nodes, or on as many
 //! nodes as the client asked for.
@@ -28,7 +28,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, Content, Payload, Record, StoreError};
-use gossip_cdn_server::pool::{Client, Permit};
+use gossip_cdn_server::write_queue::{Ticket, Uploader};
 use gossip_cdn_store::version_cost;
 
 use super::{Blobs, Kept, Target, WriteOptions};
@@ -95,11 +95,12 @@ impl Blobs {
         }
     }
 
-    /// Admits an upload if this node and the network have room for it, and the client is below its
-    /// limit of concurrent uploads. `bytes` is the announced length, or 0 if there is none. The
-    /// caller holds the permit until all bytes have arrived.
-    pub async fn admit(&self, client: Client, bytes: u64) -> Result<Permit, Error> {
+    /// Waits for the turn of an upload, and admits it if this node and the network have room for
+    /// it. `bytes` is the announced length, or 0 if there is none. The caller holds the ticket
+    /// until the upload's write has ended.
+    pub async fn admit(&self, uploader: Uploader, bytes: u64) -> Result<Ticket, Error> {
         self.check_accepted().await?;
+        let ticket = self.queue.enter(uploader, bytes).await?;
 
         // Unless this node keeps a copy of everything, it passes the blocks of a large upload on to
         // other nodes, and needs room for only one.
@@ -116,7 +117,7 @@ impl Blobs {
         }
 
         self.counts.admitted.inc();
-        self.uploads.take(client, 1).ok_or(Error::TooManyUploads)
+        Ok(ticket)
     }
 
     /// Fails if the core would refuse a write of `size` bytes, because this node is being drained
@@ -166,6 +167,7 @@ impl Blobs {
     /// is the object that they will belong to, if any.
     pub async fn receive<E: From<Error>>(
         &self,
+        ticket: &Ticket,
         target: Target,
         object: Option<&Object>,
         shape: Shape,
@@ -180,9 +182,9 @@ impl Blobs {
             Some(object) => self.may_compress(object),
             None => Ok(true),
         };
-        let mut receiver = self
-            .blocks
-            .receiver(target, cutting, needs_digests, &may_compress);
+        let mut receiver =
+            self.blocks
+                .receiver(ticket, target, cutting, needs_digests, &may_compress);
 
         let mut size = 0_u64;
         while let Some(chunk) = receiver

@@ -20,7 +20,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Version, VersionId, WallTime};
 use gossip_cdn_runtime::peers;
-use gossip_cdn_server::pool::Client;
+use gossip_cdn_server::write_queue::Uploader;
 
 use super::Safety;
 use crate::auth::{Principal, Resource};
@@ -251,10 +251,10 @@ impl Service {
     pub async fn salvage(
         &self,
         author: Principal,
-        client: Client,
+        uploader: Uploader,
         survivor: Survivor,
     ) -> Result<Written, Error> {
-        let permit = self.blobs.admit(client, survivor.payload.size).await?;
+        let ticket = self.blobs.admit(uploader, survivor.payload.size).await?;
         let opened = self.open_survivor(&survivor).await?;
         let Survivor {
             mut payload,
@@ -277,13 +277,13 @@ impl Service {
         let kept = self
             .blobs
             .receive(
+                &ticket,
                 target,
                 payload.object(),
                 Shape::DigestedFile,
                 Box::pin(bytes),
             )
             .await?;
-        drop(permit);
 
         let is_object = payload.object().is_some();
         if let Some(object) = payload.object_mut() {

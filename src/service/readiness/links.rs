@@ -1,14 +1,14 @@
-//! Finds links that pass small messages and drop large ones, as after a wrong MTU (a *black hole*,
-//! RFC 2923).
-//!
-//! Probes and votes are small, so the members at both ends of such a link look healthy, while every
-//! transfer fails.
+//! Finds links on which probes and votes pass, while transfers fail. The members at both ends of
+//! such a link look healthy.
 //!
 //! 1. A node tests its links when its members have changed, and while it has uploads or transfers.
 //!    An idle one sends nothing.
-//! 2. A link is stalled if a large echo fails twice, and a small one succeeds after each. So a peer
-//!    that is dead, hangs or is busy does not count.
-//! 3. While a link is stalled, the tests go on, so the node recovers by itself.
+//! 2. A link is *stalled* if it drops large messages, as after a wrong MTU (a *black hole*, RFC
+//!    2923): a large echo fails twice, and a small one succeeds after each. So a peer that is dead,
+//!    hangs or is busy does not count.
+//! 3. Probes use connections that are open already. A node *cannot connect* if a new connection
+//!    fails to every tested member, in two rounds in a row, while some answer its probes.
+//! 4. After a bad round the tests go on, so the node recovers by itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +28,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const LARGE: usize = 10_000;
 /// The maximum number of links that one round tests.
 const MAX_TESTED: usize = 8;
+/// After so many rounds without a new connection, the node counts as unable to connect. After one,
+/// the other members may just have died.
+const FAILED_ROUNDS: u32 = 2;
 
 /// The result of the latest round. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -40,6 +43,8 @@ struct Round {
     stalled: Vec<String>,
     /// Whether any link has passed a large echo.
     has_working: bool,
+    /// In how many rounds in a row, up to this one, no new connection could be opened.
+    rounds_without_connection: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +58,12 @@ impl Links {
     /// Stores the result of a round, and logs each link that has become stalled.
     fn update(&self, round: Round) {
         let previous = std::mem::replace(&mut *self.0.lock(), round);
+        if self.cannot_connect() && previous.rounds_without_connection < FAILED_ROUNDS {
+            tracing::warn!(
+                "cannot open new connections to the other members, although the open ones work; \
+                 check the firewall, DNS and the limit on open files"
+            );
+        }
         for address in self.stalled() {
             if !previous.stalled.contains(&address) {
                 tracing::warn!(
@@ -67,6 +78,17 @@ impl Links {
     /// Returns the addresses of the members whose links are stalled.
     pub(crate) fn stalled(&self) -> Vec<String> {
         self.0.lock().stalled.clone()
+    }
+
+    /// Returns whether this node cannot open a connection to any member that answers its probes.
+    pub(super) fn cannot_connect(&self) -> bool {
+        self.0.lock().rounds_without_connection >= FAILED_ROUNDS
+    }
+
+    /// Returns whether the latest round has found no fault.
+    fn are_fine(&self) -> bool {
+        let round = self.0.lock();
+        round.stalled.is_empty() && round.rounds_without_connection == 0
     }
 
     /// Returns whether at least two links are stalled, and none works. A single stalled link does
@@ -93,11 +115,10 @@ impl Service {
             };
 
             // An idle node sends nothing, so links are tested only if one of these numbers has
-            // changed, or a link is stalled.
+            // changed, or the last round has found a fault.
             let uploads = self.blobs.counts.admitted.get();
             let activity = Some((status.live_members, status.counters.fetches, uploads));
-            // A stalled link passes small messages, but drops large ones.
-            if activity == last_activity && self.links.stalled().is_empty() {
+            if activity == last_activity && self.links.are_fine() {
                 continue;
             }
             last_activity = activity;
@@ -122,7 +143,26 @@ impl Service {
             }
         }
         round.stalled.sort_unstable();
+        if self.fails_to_connect(&targets).await? {
+            let earlier = self.links.0.lock().rounds_without_connection;
+            round.rounds_without_connection = earlier.saturating_add(1);
+        }
         Ok(round)
+    }
+
+    /// Returns whether no new connection to any of the `targets` can be opened, although some of
+    /// them answer this node's probes.
+    async fn fails_to_connect(&self, targets: &[Target]) -> Result<bool, Error> {
+        for target in targets {
+            if self.peers.can_connect(self.id(), target).await {
+                return Ok(false);
+            }
+        }
+        let ids: Vec<_> = targets.iter().filter_map(|target| target.id).collect();
+        let is_any_probed = self
+            .driver
+            .look(move |node, _| ids.iter().any(|id| node.membership().is_probed(*id)));
+        Ok(is_any_probed.await?)
     }
 
     /// Picks at most [`MAX_TESTED`] of the live, trusted members that this node has met.

@@ -11,6 +11,7 @@ use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::site::{Index, MAX_INDEX, Release, Series, SiteHead};
+use gossip_cdn_server::write_queue::Ticket;
 use serde::Serialize;
 
 use crate::auth::{Principal, Resource};
@@ -160,7 +161,13 @@ impl Service {
             .target(Some(blob), Some(&object.bucket), &options)?;
         let content = self
             .blobs
-            .receive(target, Some(&object), Shape::DigestedFile, body)
+            .receive(
+                &Ticket::default(),
+                target,
+                Some(&object),
+                Shape::DigestedFile,
+                body,
+            )
             .await?;
         let arrived = Arrived::of_object(
             content,

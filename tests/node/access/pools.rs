@@ -8,7 +8,7 @@ use gossip_cdn_world::net::TcpStream;
 use crate::virtual_time;
 
 /// Sends the headers of a request on a new connection. `more` has further header lines.
-pub(super) fn begin(node: &Node, key: &str, request: &str, more: &str) -> TcpStream {
+pub(crate) fn begin(node: &Node, key: &str, request: &str, more: &str) -> TcpStream {
     let stream = TcpStream::connect(node.server.authority()).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     send_on(&stream, key, request, more);
@@ -39,7 +39,7 @@ pub(super) fn status(stream: &TcpStream) -> u16 {
 }
 
 /// The value of a metric, by its name and labels.
-pub(super) fn metric(node: &Node, name: &str) -> usize {
+pub(crate) fn metric(node: &Node, name: &str) -> usize {
     let prefix = format!("gossip_cdn_{name} ");
     node.read("/metrics")
         .text()

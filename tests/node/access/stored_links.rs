@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::access::closed::join;
 use crate::access::keys::network;
+use crate::access::pools::begin;
 use crate::commands::cli::{at, feed, run};
 use crate::virtual_time;
 
@@ -304,6 +305,17 @@ fn three_nodes_that_get_uploads_at_once_keep_the_quota_together() {
 }
 
 #[test]
+fn an_open_upload_of_unknown_length_holds_up_no_other_by_its_link() {
+    let _world = virtual_time();
+    let node = filled(Node::locked());
+    let (query, _) = create(&node, ROOT, json!({"quota": 20_000_000_000_u64}));
+    let request = format!("PUT /app/in/open{query}");
+    let _open = begin(&node, "", &request, "transfer-encoding: chunked\r\n");
+    eventually("it is admitted", || node.status()["uploads"] == 1);
+    assert_eq!(node.put(&format!("/app/in/other{query}"), b"a").status, 201);
+}
+
+#[test]
 fn an_upload_that_is_under_way_ends_with_its_link() {
     let _world = virtual_time();
     let node = filled(Node::locked());
@@ -311,8 +323,9 @@ fn an_upload_that_is_under_way_ends_with_its_link() {
     let mut upload = TcpStream::connect(node.server.authority()).unwrap();
     write!(
         upload,
-        "PUT /app/in/late{query} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\nConnection: \
-         close\r\n\r\na"
+        "PUT /app/in/late{query} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5001\r\nConnection: \
+         close\r\n\r\n{}",
+        "a".repeat(5000)
     )
     .unwrap();
     eventually("it is admitted", || {
@@ -322,7 +335,7 @@ fn an_upload_that_is_under_way_ends_with_its_link() {
             .any(|line| line.ends_with("{pool=\"uploads\"} 1"))
     });
     assert!(
-        node.put(&format!("/app/in/rival{query}"), &[0; 9998])
+        node.put(&format!("/app/in/rival{query}"), &[0; 5000])
             .problem(503)
             .contains("Other uploads")
     );

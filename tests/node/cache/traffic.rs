@@ -1,9 +1,13 @@
 //! Tests the statistics, the tail and the access logs. `tests/s3/traffic.py` has the large runs.
 
-use gossip_cdn_cluster::{Answer, Node, ROOT, eventually};
+use std::time::Duration;
+
+use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise};
+use gossip_cdn_world::thread::sleep;
 use serde_json::{Value, json};
 
 use super::origin::{FRESH, Origin, get, get_with, node_with, purge, try_ask};
+use crate::access::pools::metric;
 use crate::virtual_time;
 
 fn origin() -> Origin {
@@ -263,4 +267,39 @@ fn lines_that_cannot_be_stored_wait_even_across_a_restart() {
             .text()
             .contains(&blob)
     );
+}
+
+#[test]
+fn a_stranger_cannot_fill_the_store_through_an_access_log() {
+    let _world = virtual_time();
+    let node = Node::locked_with(&["--space", "20MiB"]);
+    node.write("/app/a", b"a");
+    let log_with = |log: Value| put_json(&node, ROOT, "/-/access-logs/app", &log).status;
+    let flood = || {
+        sleep(Duration::from_secs(1));
+        for number in 0..200 {
+            node.get(&format!("/app/{number:01000}"));
+        }
+        sleep(Duration::from_secs(40));
+        let files = node.read("/-/buckets/logs?delimiter=").json();
+        let files = files["objects"].as_array().unwrap().iter();
+        files
+            .map(|file| file["size"].as_u64().unwrap())
+            .sum::<u64>()
+    };
+
+    // Each of the 30 days gets its share of a tenth of the space.
+    assert_eq!(log_with(json!({ "to": "logs" })), 204);
+    let share = (2 << 20) / 30;
+    let stored = flood();
+    assert!((share - 2000..=share).contains(&stored), "{stored}");
+    assert_eq!(flood(), stored);
+    assert!(metric(&node, "access_log_dropped_lines_total") > 300);
+
+    // A larger limit helps, until only a tenth of the space is left.
+    assert_eq!(log_with(json!({ "to": "logs", "max_bytes": 1 << 30 })), 204);
+    let stored = flood();
+    assert!(stored > 200_000, "{stored}");
+    assert_eq!(node.write("/app/large", &noise(18 << 20, 1)).status, 201);
+    assert_eq!(flood(), stored);
 }

@@ -1,7 +1,10 @@
 //! Tests that `/readyz` keeps requests away from a node that is behind, and that only
 //! `/readyz?strong` needs a majority.
 
+use std::time::Duration;
+
 use gossip_cdn_cluster::{Network, Node, alive, eventually};
+use gossip_cdn_world::thread::sleep;
 
 use crate::access::closed::{join, run};
 use crate::commands::cli;
@@ -204,4 +207,53 @@ fn a_node_whose_disk_is_too_full_for_the_log_is_not_ready() {
         network.nodes[1].get("/readyz").text().contains("too full")
     });
     network.nodes[1].get("/readyz").problem(503);
+}
+
+/// Waits until the last of three nodes is in that `state` for writes, and checks what `doctor` says
+/// there and at another node. Then lets `repair` end the fault.
+fn assert_takes_no_uploads(nodes: &[Node], state: &str, words: &str, repair: impl FnOnce()) {
+    let strong = || nodes[2].get("/readyz?strong");
+    eventually("it fails the strong check", || strong().status == 503);
+    let problem = strong().json();
+    assert_eq!(problem["type"], format!("urn:gossip-cdn:problem:{state}"));
+    assert!(is_ready(&nodes[2]), "it still serves downloads");
+    assert_eq!(nodes[0].get("/readyz?strong").status, 200);
+    for node in [&nodes[0], &nodes[2]] {
+        let ended = cli::run(&node.url(""), &["doctor"]).expect(1);
+        let said = ended.text();
+        assert!(said.contains(words), "{said}");
+    }
+
+    repair();
+    eventually("it recovers by itself", || strong().status == 200);
+}
+
+#[test]
+fn a_node_that_cannot_open_connections_is_not_ready_for_writes() {
+    let _world = virtual_time();
+    let network = Network::voting(3);
+    let node = &network.nodes[2];
+    sleep(Duration::from_secs(30));
+    node.machine().set_outgoing_connections(false);
+    node.put("/a.txt", b"a");
+    let repair = || node.machine().set_outgoing_connections(true);
+    let words = "connections to the other members";
+    assert_takes_no_uploads(&network.nodes, "no-connections", words, repair);
+}
+
+#[test]
+fn a_node_without_room_for_uploads_is_not_ready_for_writes() {
+    let _world = virtual_time();
+    let network = Network::voting(3);
+    let node = &network.nodes[2];
+    let size = 100 << 30;
+    node.machine().set_space(size, size);
+    sleep(Duration::from_secs(2));
+
+    // Records still fit between the reserve and the headroom.
+    let disk = &node.status()["disk"];
+    let [reserve, headroom] = ["reserve", "headroom"].map(|name| disk[name].as_u64().unwrap());
+    node.machine().set_space(size, reserve + headroom * 9 / 10);
+    let repair = || node.machine().set_space(size, size);
+    assert_takes_no_uploads(&network.nodes, "no-room", "disks takes uploads", repair);
 }

@@ -94,6 +94,9 @@ impl Host for Simulated {
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Socket>> {
+        if !self.machine.can_connect() {
+            return Box::pin(async { Err(io::ErrorKind::AddrNotAvailable.into()) });
+        }
         let connecting = Arc::clone(&self.machine.network).connect(self.machine.id, address);
         Box::pin(async move { Ok(connecting.await?.into_socket()) })
     }

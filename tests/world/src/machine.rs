@@ -38,6 +38,7 @@ struct Faults {
     /// The folders in which accesses of one kind fail.
     failing: Vec<(PathBuf, Access)>,
     has_dns: bool,
+    can_connect: bool,
 }
 
 impl Machine {
@@ -60,6 +61,7 @@ impl Machine {
             space: USUAL_SPACE,
             failing: Vec::new(),
             has_dns: true,
+            can_connect: true,
         };
         Self {
             id,
@@ -95,6 +97,11 @@ impl Machine {
         self.faults.lock().has_dns = works;
     }
 
+    /// Decides whether it can open connections. Those that are open keep working.
+    pub fn set_outgoing_connections(&self, work: bool) {
+        self.faults.lock().can_connect = work;
+    }
+
     /// Sets the wall clock `millis` ahead of the true time, or behind it if that is negative.
     pub fn set_clock_offset(&self, millis: i64) {
         self.faults.lock().clock_offset = millis;
@@ -125,6 +132,10 @@ impl Machine {
 
     pub(crate) fn clock_offset(&self) -> i64 {
         self.faults.lock().clock_offset
+    }
+
+    pub(crate) fn can_connect(&self) -> bool {
+        self.faults.lock().can_connect
     }
 
     pub(crate) fn has_dns(&self) -> bool {

@@ -5,7 +5,7 @@ use actix_web::HttpResponse;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
 use gossip_cdn_schema::headers::essence;
-use gossip_cdn_server::request::client_of;
+use gossip_cdn_server::write_queue::{Ticket, Uploader};
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Shape, WriteOptions};
 use gossip_cdn_service::media::{BYTES, TypeDetector};
@@ -51,22 +51,26 @@ pub(super) async fn store(upload: &Upload) -> Result<HttpResponse, Error> {
     let mut meter = service.blobs.quotas.meter(&author, None, || None).await?;
 
     let length = body::content_length(headers).unwrap_or(0);
-    let permit = service.blobs.admit(client_of(request), length).await?;
+    let ticket = service.blobs.admit(Uploader::of(request), length).await?;
     let mut body = if expected_digests.is_empty() {
         upload.body.clone()
     } else {
         upload.body.clone().digested()
     };
     let form = Multipart::new(headers, body.clone());
-    let files = receive_files(service, form, &mut meter, &template, &options, &author).await?;
+    let files = receive_files(
+        service, &ticket, form, &mut meter, &template, &options, &author,
+    )
+    .await?;
     body::read_epilogue(&mut body, service.settings.client_timeout).await?;
     check_digest(&expected_digests, body.digest())?;
-    drop(permit);
 
     if files.is_empty() {
         let detail = "The form contains no file. At least one part must have a file name.";
         return Err(Error::Invalid("no-file", detail.to_owned()));
     }
+    let total_size = files.iter().map(|file| file.kept.extent.size).sum();
+    ticket.on_block(total_size).await?;
     let written = publish(upload, None, files, options).await?;
     response::respond(upload, &written).await
 }
@@ -75,6 +79,7 @@ pub(super) async fn store(upload: &Upload) -> Result<HttpResponse, Error> {
 /// gets its own name, and the other metadata of `template`.
 async fn receive_files(
     service: &Service,
+    ticket: &Ticket,
     mut form: Multipart,
     meter: &mut UploadMeter,
     template: &Blob,
@@ -110,9 +115,11 @@ async fn receive_files(
         let destination = service.blobs.target(None, None, options)?;
         let kept = service
             .blobs
-            .receive(destination, None, Shape::DigestedFile, chunks)
+            .receive(ticket, destination, None, Shape::DigestedFile, chunks)
             .await?;
         check_digest(&expected_digests, kept.sha256)?;
+        // The file is written only when the whole form has arrived.
+        ticket.give_up_place();
 
         files.push(Arrived {
             kept,

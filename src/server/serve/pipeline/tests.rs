@@ -139,6 +139,9 @@ fn a_client_that_leaves_during_a_response_is_noticed() {
 fn only_a_bounded_number_of_bytes_is_held_back() {
     let mut wire = Wire::new(&GET.repeat(10_000), 1000);
     assert_eq!(wire.available(), GET);
+    assert!(wire.pipeline.held.borrow().len() < 1000);
+    let _turn = wire.pipeline.begin(Position::BeforeHead);
+    assert_eq!(wire.available(), "");
     assert!((MAX_HELD..MAX_HELD + 1000).contains(&wire.pipeline.held.borrow().len()));
 }
 
@@ -240,6 +243,34 @@ async fn pipelined_requests_get_their_responses_in_order() {
         exchange(connect(echo).await, &sent.concat()).await,
         expected
     );
+}
+
+#[actix_web::test]
+async fn only_a_handler_that_reads_the_body_lets_its_client_continue() {
+    let handler = async |request: HttpRequest, mut body: web::Payload| {
+        tokio::task::yield_now().await;
+        if request.path() == "/refused" {
+            return HttpResponse::Forbidden().body("no");
+        }
+        HttpResponse::Ok().body(body.next().await.unwrap().unwrap())
+    };
+    let head = |path| {
+        format!(
+            "PUT {path} HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n"
+        )
+    };
+    assert_eq!(
+        exchange(connect(handler).await, &head("/refused")).await,
+        ["403 no"]
+    );
+
+    let mut client = connect(handler).await;
+    client.write_all(head("/read").as_bytes()).await.unwrap();
+    let mut interim = [0; 25];
+    let reading = timeout(DEADLINE, client.read_exact(&mut interim));
+    reading.await.unwrap().unwrap();
+    assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+    assert_eq!(exchange(client, "ok").await, ["200 ok"]);
 }
 
 #[actix_web::test]

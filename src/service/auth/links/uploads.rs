@@ -8,10 +8,10 @@
 //!    arriving.
 //! 3. An upload makes nothing public. It goes only into a private folder, and keeps no header but
 //!    its thumbnail.
-//! 4. The uploads that are arriving at one node must fit into the remaining quota of their link, so
-//!    they cannot fill a disk.
+//! 4. The bytes that have arrived at one node, of all unfinished uploads by a link, must fit into
+//!    its remaining quota. So they cannot fill a disk, and an upload that stalls holds up no other.
 
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::stored_link::{LinkId, StoredLink};
 use gossip_cdn_protocol::model::object::{Object, THUMBNAIL_HEADERS};
 use gossip_cdn_schema::keys::base_name;
-use gossip_cdn_server::pool::Client;
+use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_store::record_cost;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -43,46 +43,58 @@ const RECHECK: Duration = Duration::from_secs(1);
 /// The uploads by links that are in progress at this node.
 #[derive(Debug, Default)]
 pub(crate) struct LinkUploads {
-    /// The uploads that have not been charged yet.
-    arriving: Mutex<Vec<Weak<ArrivingUpload>>>,
+    /// The bytes that have arrived for each link, and have not been charged yet; never 0.
+    arrived: Mutex<BTreeMap<LinkId, u64>>,
     /// Held during a charge, so that only other nodes compete for a link's record.
     charging: tokio::sync::Mutex<()>,
 }
 
 /// An upload that counts against its link's quota at this node, until this value is dropped.
 #[derive(Debug)]
-struct ArrivingUpload {
+struct ArrivingUpload<'a> {
+    uploads: &'a LinkUploads,
     link: LinkId,
-    /// The most bytes that the upload can have.
-    length: u64,
+    /// What was left of the link's quota when the upload began.
+    quota_left: u64,
+    /// The bytes that have arrived.
+    bytes: u64,
 }
 
 impl LinkUploads {
-    /// Admits an upload of at most `length` bytes, if it fits into `quota_left` together with the
-    /// other uploads that are arriving by the same link. It counts until the result is dropped.
-    fn admit(
-        &self,
-        link: LinkId,
-        length: u64,
-        quota_left: u64,
-    ) -> Result<Arc<ArrivingUpload>, Error> {
-        let mut arriving = self.arriving.lock();
-        arriving.retain(|upload| upload.strong_count() > 0);
-
-        let mut total_length = length;
-        for other in arriving.iter().filter_map(Weak::upgrade) {
-            if other.link == link {
-                total_length = total_length.saturating_add(other.length);
-            }
+    fn begin(&self, link: LinkId, quota_left: u64) -> ArrivingUpload<'_> {
+        ArrivingUpload {
+            uploads: self,
+            link,
+            quota_left,
+            bytes: 0,
         }
-        if total_length > quota_left {
+    }
+}
+
+impl ArrivingUpload<'_> {
+    /// Counts a chunk, and returns it. Fails if it does not fit into the link's quota together with
+    /// all bytes that have arrived by that link.
+    fn take(&mut self, chunk: Bytes) -> Result<Bytes, Error> {
+        let mut arrived = self.uploads.arrived.lock();
+        let length = chunk.len() as u64;
+        let total = arrived.get(&self.link).copied().unwrap_or(0) + length;
+        if total > self.quota_left {
             let why = "Other uploads may use up this link's quota. Try again when they have ended.";
             return Err(Error::Busy(1, why.to_owned()));
         }
+        arrived.insert(self.link, total);
+        self.bytes += length;
+        Ok(chunk)
+    }
+}
 
-        let upload = Arc::new(ArrivingUpload { link, length });
-        arriving.push(Arc::downgrade(&upload));
-        Ok(upload)
+impl Drop for ArrivingUpload<'_> {
+    fn drop(&mut self) {
+        let mut arrived = self.uploads.arrived.lock();
+        let others = arrived.remove(&self.link).unwrap_or(0) - self.bytes;
+        if others > 0 {
+            arrived.insert(self.link, others);
+        }
     }
 }
 
@@ -92,7 +104,7 @@ impl Service {
     pub async fn upload_by_link(
         &self,
         author: &Principal,
-        client: Client,
+        uploader: Uploader,
         mut object: Object,
         length: Option<u64>,
         chunks: impl Stream<Item = Result<Bytes, Error>> + Unpin,
@@ -116,11 +128,7 @@ impl Service {
             .map_err(Denial::Link)?
             .bytes_left();
         let mut link_meter = UploadMeter::of_link(quota_left, length)?;
-        let max_length = length.unwrap_or(quota_left);
-        let arriving = self
-            .auth
-            .link_uploads
-            .admit(link_id, max_length, quota_left)?;
+        let mut arriving = self.auth.link_uploads.begin(link_id, quota_left);
         let quotas = &self.blobs.quotas;
         let mut bucket_meter = quotas
             .meter(author, length, || Some(quotas.demand_of(&object)))
@@ -129,7 +137,7 @@ impl Service {
         let chunks = self.until_revoked(link_id, chunks).map(|chunk| {
             let chunk = chunk?;
             detector.read(&chunk);
-            bucket_meter.take(link_meter.take(chunk)?)
+            bucket_meter.take(arriving.take(link_meter.take(chunk)?)?)
         });
 
         // Receive the bytes.
@@ -141,12 +149,11 @@ impl Service {
         let target = self
             .blobs
             .target(Some(blob), Some(&object.bucket), &options)?;
-        let permit = self.blobs.admit(client, length.unwrap_or(0)).await?;
+        let ticket = self.blobs.admit(uploader, length.unwrap_or(0)).await?;
         let kept = self
             .blobs
-            .receive(target, Some(&object), Shape::DigestedFile, chunks)
+            .receive(&ticket, target, Some(&object), Shape::DigestedFile, chunks)
             .await?;
-        drop(permit);
 
         // The folder may have become public while the bytes were arriving.
         self.bucket_for_link_upload(&object)?;
