@@ -22,7 +22,7 @@ use gossip_cdn_platform::memory_cache;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{ContentHash, NodeId};
 use gossip_cdn_server::pool::{Client, Permit, Pool};
-use gossip_cdn_server::request::sender_of;
+use gossip_cdn_server::request::{reuse, sender_of};
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 use tokio::sync::Semaphore;
@@ -144,10 +144,15 @@ impl Worker {
             match self.cache.find_compressed(coding.id_of(content.id)).await {
                 // An empty result records that this coding does not help, so try the next one.
                 Some(bytes) if bytes.is_empty() => {}
-                Some(bytes) => return with_encoded_body(response, coding, BoxBody::new(bytes)),
+                Some(bytes) => {
+                    reuse::on_encoded(request, &bytes);
+                    return with_encoded_body(response, coding, BoxBody::new(bytes));
+                }
                 // A `HEAD` has no body from which to make the missing form, so try the next one.
                 None if request.method() == Method::HEAD => {}
                 None => {
+                    // A later visitor will get this coding.
+                    reuse::forbid(request);
                     let client = Client::at(sender_of(request).address);
                     if let Some(job) = Job::admit(&self.cache, content, client) {
                         return response.map_body(|_, body| self.tee_into_job(body, job));

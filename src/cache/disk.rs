@@ -21,8 +21,8 @@ use bytes::Bytes;
 use gossip_cdn_store::HttpCache;
 use parking_lot::Mutex;
 
-pub(crate) use self::segment::CHUNK;
-use self::segment::{Folder, Location, OpenSegment};
+pub(crate) use self::segment::{CHUNK, Location};
+use self::segment::{Folder, OpenSegment};
 use crate::id::Id;
 
 /// The most items. Their index takes about 100 MiB.
@@ -175,12 +175,15 @@ impl Disk {
     /// Marks an item as read, so that it survives the eviction of its segment. Returns whether the
     /// item exists.
     pub(crate) fn touch(&self, id: Id) -> bool {
+        self.touch_and_locate(id).is_some()
+    }
+
+    /// Marks an item as read like [`Self::touch`], and returns where it is.
+    pub(crate) fn touch_and_locate(&self, id: Id) -> Option<Location> {
         let mut index = self.index.lock();
-        let Some(location) = index.get_mut(&id.short()) else {
-            return false;
-        };
+        let location = index.get_mut(&id.short())?;
         location.is_read = true;
-        true
+        Some(*location)
     }
 
     /// Reads a whole item. Returns `None` if it is missing or damaged.
@@ -205,7 +208,11 @@ impl Disk {
     /// Reads a whole item, if it has only one chunk and is in the operating system's page cache, so
     /// that the read does not block.
     pub(crate) fn get_if_cached(&self, id: Id) -> Option<Bytes> {
-        let location = self.locate(id.short())?;
+        self.get_at_if_cached(id, self.locate(id.short())?)
+    }
+
+    /// Reads the copy of an item at `location`, like [`Self::get_if_cached`].
+    pub(crate) fn get_at_if_cached(&self, id: Id, location: Location) -> Option<Bytes> {
         if location.chunks() != 1 {
             return None;
         }

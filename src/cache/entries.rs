@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use quick_cache::Weighter;
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{CHUNK, Disk};
+use crate::disk::{CHUNK, Disk, Location};
 use crate::id::Id;
 use crate::rules::conditions::SLICE;
 use crate::rules::{Context, Head, latin1_text, storing};
@@ -76,6 +76,16 @@ pub(crate) struct Slices {
     pub(crate) validator: Option<String>,
 }
 
+/// Where the inline body of a URL's only entry is: at the end of its item.
+#[derive(Debug)]
+pub(crate) struct InlineBody {
+    key: Id,
+    item: Location,
+    /// See [`Body::id`].
+    id: Id,
+    length: usize,
+}
+
 /// An entry on the disk. An item is a line of JSON with a list of these, followed by the inline
 /// bodies.
 #[derive(Serialize, Deserialize)]
@@ -103,7 +113,7 @@ type Variants = Arc<[Arc<Entry>]>;
 #[derive(Clone)]
 enum Hot {
     Variants(Variants),
-    /// A verified chunk of a slice.
+    /// A verified chunk of a slice, or an inline body.
     Chunk(Bytes),
 }
 
@@ -322,6 +332,51 @@ impl Entries {
             .cloned()
     }
 
+    /// Finds the inline body of `entry` on the disk, without blocking. Returns `None` unless it is
+    /// the only entry of the URL `key` there.
+    pub(crate) fn locate_inline(&self, key: Id, entry: &Entry) -> Option<InlineBody> {
+        let Body::Inline(bytes, id) = &entry.body else {
+            return None;
+        };
+        let item = self.disk.touch_and_locate(key)?;
+        let stored = decode(self.disk.get_at_if_cached(key, item)?)?;
+        let is_only_entry = matches!(&stored[..], [only] if only.body.id() == *id
+            && only.head.received == entry.head.received
+            && only.number == entry.number);
+        is_only_entry.then_some(InlineBody {
+            key,
+            item,
+            id: *id,
+            length: bytes.len(),
+        })
+    }
+
+    /// Marks the item with an inline body as read. Returns false if it is gone, or may have been
+    /// replaced.
+    pub(crate) fn touch_inline(&self, body: &InlineBody) -> bool {
+        let location = self.disk.touch_and_locate(body.key);
+        location.is_some_and(|location| location.is_at(body.item))
+    }
+
+    /// Reads an inline body from memory, or from the disk if that is possible without blocking.
+    pub(crate) fn read_inline(&self, body: &InlineBody) -> Option<Bytes> {
+        if let Some(Hot::Chunk(bytes)) = self.hot.get(&body.id) {
+            return Some(bytes);
+        }
+        let item = self.disk.get_at_if_cached(body.key, body.item)?;
+        let bytes = item.slice(item.len().checked_sub(body.length)?..);
+        if self.is_admitted() {
+            self.hot.insert(body.id, Hot::Chunk(bytes.clone()));
+        }
+        Some(bytes)
+    }
+
+    /// Counts a read from the disk. Returns whether its result is to be kept in memory.
+    fn is_admitted(&self) -> bool {
+        let reads = self.reads.fetch_add(1, Ordering::Relaxed);
+        reads.is_multiple_of(READS_PER_ADMISSION)
+    }
+
     /// Stores an entry for the URL `key`, in place of the same variant. Does nothing unless
     /// `is_current`, which is called under the URL's lock, returns true.
     pub(crate) async fn save(
@@ -469,9 +524,8 @@ impl Entries {
     fn load_if_cached(&self, key: Id) -> Option<Variants> {
         let _lock = self.lock_of(key).try_lock()?;
         let item = self.disk.get_if_cached(key)?;
-        let reads = self.reads.fetch_add(1, Ordering::Relaxed);
         let variants = decode(item)?;
-        if reads.is_multiple_of(READS_PER_ADMISSION) {
+        if self.is_admitted() {
             self.keep_in_memory(key, &variants);
         }
         Some(variants)

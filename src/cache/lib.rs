@@ -40,6 +40,7 @@ mod homes;
 mod id;
 mod lookup;
 mod origins;
+mod prepared;
 mod purges;
 mod reader;
 mod reply;

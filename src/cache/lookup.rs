@@ -98,6 +98,8 @@ impl Request {
             let is_stale = status != Status::HIT;
             if is_stale {
                 self.revalidate_in_background(entry);
+            } else {
+                self.hit.set(Some(Arc::clone(entry)));
             }
             return Ok(self.reply(entry, None, status).await?);
         }
@@ -359,7 +361,7 @@ impl Request {
         matches!(self.sender, Sender::Node { has_fallback: true })
     }
 
-    fn is_purged(&self, entry: &Entry) -> bool {
+    pub(crate) fn is_purged(&self, entry: &Entry) -> bool {
         let purges = self.cache().purges.read();
         purges.cover(entry.number, &entry.targets)
     }

@@ -67,6 +67,8 @@ pub(crate) struct Request {
     pub(crate) context: Context,
     /// Why no stored response has answered it, as far as that is known.
     pub(crate) reason: Cell<Option<MissReason>>,
+    /// The fresh entry that has answered it, if any.
+    pub(crate) hit: Cell<Option<Arc<Entry>>>,
 }
 
 impl Request {
@@ -104,6 +106,7 @@ impl Request {
             key,
             context,
             reason: Cell::default(),
+            hit: Cell::default(),
         })
     }
 

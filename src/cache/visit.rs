@@ -20,7 +20,7 @@ use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_server::guard::host_port;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::tap::CacheResult;
-use gossip_cdn_server::request::{note, sender_of};
+use gossip_cdn_server::request::{note, reuse, sender_of};
 use gossip_cdn_server::serve::Departure;
 use gossip_cdn_server::transport::is_https;
 
@@ -246,6 +246,9 @@ impl Visit<'_> {
                 // A usable response, or a failure of the origin, is the answer.
                 Ok(_) | Err(_) => {}
             }
+        }
+        if let (Ok((_, Status::HIT)), Some(entry)) = (&answer, request.hit.take()) {
+            reuse::offer(self.client, || request.prepare(&entry));
         }
         self.reason.set(request.reason.get());
         answer.map(Some)

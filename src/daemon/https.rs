@@ -9,6 +9,7 @@ use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::uri::Authority;
 use actix_web::{App, HttpRequest, HttpResponse, web};
 use gossip_cdn_server::guard::host_name;
+use gossip_cdn_server::request::reuse;
 use gossip_cdn_server::serve;
 use gossip_cdn_server::transport::is_https;
 
@@ -33,6 +34,8 @@ impl Https {
         if is_https(request) {
             return None;
         }
+        // The certificate may arrive at any moment.
+        reuse::forbid(request);
         let name = host_name(request.head())?;
         if !certificates.is_valid(&name, super::wall()) {
             return None;

@@ -15,6 +15,7 @@
 //! | `auth`, `shares` | the rights that routes declare; shared links |
 //! | `messages` | the message history, and its event stream |
 //! | `admin`, `page` | the routes for operators, and the console |
+//! | `prepared` | popular responses that are made once, and sent many times |
 //! | `operations` | the labels of a request in the metrics |
 //! | `key_path`, `syntax` | the bucket and key in a path; header fields and query flags |
 
@@ -31,6 +32,7 @@ mod messages;
 mod operations;
 mod origins;
 mod page;
+mod prepared;
 mod shares;
 mod site;
 mod syntax;
@@ -72,6 +74,8 @@ use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::objects;
 use self::key_path::KeyPath;
 pub use self::operations::note_kind;
+use self::prepared::PreparedResponses;
+pub use self::prepared::serve_prepared;
 pub use self::site::serve_visitor;
 
 /// Returns when the node's certificate for clients expires, or `None` if the node is not meant to
@@ -89,6 +93,7 @@ pub struct State {
     certificate_expiry: CertificateExpiry,
     /// Counts the uploads and messages that were aborted because they arrived too slowly.
     bodies_stalled: Counter,
+    prepared: PreparedResponses,
     scrub: Scrub,
     jobs: JobStates,
     relay: Arc<Relay>,
@@ -108,6 +113,7 @@ impl State {
             requests: RequestMetrics::default(),
             certificate_expiry,
             bodies_stalled: Counter::default(),
+            prepared: PreparedResponses::new(),
             scrub,
             jobs,
             relay,

@@ -15,6 +15,7 @@ mod log;
 pub mod metrics;
 pub(crate) mod proxies;
 mod response_body;
+pub mod reuse;
 pub mod tap;
 
 use std::net::{IpAddr, Ipv4Addr};

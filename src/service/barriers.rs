@@ -86,6 +86,11 @@ impl Freshness {
         }
     }
 
+    /// Returns whether the request has waited for a barrier, whatever came of it.
+    pub fn has_tried_barrier(&self) -> bool {
+        self.barrier.initialized()
+    }
+
     /// Returns whether the request has passed a barrier. If so, waiting for gossip would bring it
     /// no further ordered write.
     pub fn has_passed_barrier(&self) -> bool {

@@ -11,6 +11,7 @@
 
 pub(crate) mod capture_times;
 mod exif;
+pub mod reuse;
 pub mod thumbnails;
 
 use std::cell::Cell;

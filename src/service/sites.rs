@@ -10,7 +10,7 @@ mod rollback;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
@@ -56,6 +56,8 @@ pub struct SiteName {
 /// The sites of a node.
 pub struct SiteRecords {
     table: RwLock<Table>,
+    /// How often the table has changed.
+    revision: AtomicU64,
     /// Held while the table is rebuilt, so that an older reading cannot replace a newer one.
     refreshing: Mutex<()>,
     /// Whether any site has a domain. If none has, a lookup skips the lock.
@@ -71,7 +73,7 @@ pub struct SiteRecords {
 }
 
 /// The sites and host names, as of the last refresh.
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq)]
 struct Table {
     /// The host names of the API in the owner's settings.
     hosts: ApiHosts,
@@ -83,6 +85,7 @@ impl SiteRecords {
     pub(crate) fn new() -> Self {
         Self {
             table: RwLock::default(),
+            revision: AtomicU64::new(0),
             refreshing: Mutex::default(),
             has_names: AtomicBool::new(false),
             has_hosted: AtomicBool::new(false),
@@ -122,6 +125,11 @@ impl SiteRecords {
             domain,
             record,
         })
+    }
+
+    /// Returns a number that changes after each change of a site, or of the API's host names.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision.load(Ordering::SeqCst)
     }
 
     /// Returns the site with that name.
@@ -240,7 +248,10 @@ impl Service {
         sites.api_names.replace(api_names);
         sites.has_hosted.fetch_or(has_names, Ordering::Relaxed);
         sites.has_names.store(has_names, Ordering::Relaxed);
-        *sites.table.write() = table;
+        if *sites.table.read() != table {
+            *sites.table.write() = table;
+            sites.revision.fetch_add(1, Ordering::SeqCst);
+        }
         Ok(())
     }
 

@@ -93,8 +93,8 @@ impl Sites {
             explanation.response.source =
                 format!("a redirect to {location}, with the status {status}");
         } else if let Some(origin) = decision.origin.and_then(|origin| site.origins.get(origin)) {
-            let passwords = self.live_passwords(service, &name).await?;
-            explanation.add_passwords(&passwords, &[path]);
+            let head = self.head_with_passwords(service, &name).await?;
+            explanation.add_passwords(head.live_passwords(), &[path]);
             explanation
                 .add_origin(origin, decision.terms, decision.sharing)
                 .await;

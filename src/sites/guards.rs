@@ -3,6 +3,7 @@
 //! 1. Guards add up: a request must pass all that match any spelling of its path.
 //! 2. Guards are checked again for the file or the path that a rule of a release leads to. A rate
 //!    limit still counts each request only once.
+//! 3. A response that has passed any guard is never prepared for other visitors.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use gossip_cdn_schema::site::paths::{Glob, Spellings};
 use gossip_cdn_server::limiter::Limiter;
 use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::sender_of;
+use gossip_cdn_server::request::{reuse, sender_of};
 use gossip_cdn_server::transport::AddressRange;
 use gossip_cdn_service::sites::SiteName;
 
@@ -148,6 +149,9 @@ impl<'a> Checks<'a> {
         release_passwords: &[Password],
     ) -> Result<(), Refusal> {
         let guards = self.take_unchecked_guards(path);
+        if !guards.is_empty() {
+            reuse::forbid(self.request);
+        }
 
         // Addresses come first, so that a visitor from a forbidden address cannot try a password,
         // or even learn that there is one.
@@ -188,6 +192,7 @@ impl<'a> Checks<'a> {
 
     /// Fails unless the request has the user name and the password of one of `logins`.
     async fn require_login(&mut self, logins: &[String]) -> Result<(), Refusal> {
+        reuse::forbid(self.request);
         self.is_restricted = true;
         self.has_password = true;
         let headers = self.request.headers();

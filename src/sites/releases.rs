@@ -17,6 +17,7 @@ use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, Route};
 use gossip_cdn_schema::site::{Password, Series, SiteHead, VisitorRequest, is_page};
 use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request::reuse;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::sites::{LoadedRelease, SiteName};
@@ -45,6 +46,26 @@ pub(crate) struct Candidates {
     /// A newer release, of which the node does not have all files yet.
     newer: Option<Arc<LoadedRelease>>,
     pub(crate) passwords: Vec<Password>,
+    /// Whether `current` is known to be the live release, so that only a write changes the answers.
+    is_live: bool,
+}
+
+/// The list of a site's releases, as far as this node can read it.
+#[derive(Default)]
+pub(crate) struct KnownHead {
+    head: Arc<SiteHead>,
+    /// Whether it is an earlier head, because the current one cannot be read now.
+    pub(crate) is_outdated: bool,
+}
+
+impl KnownHead {
+    /// Returns the passwords of the live release.
+    pub(crate) fn live_passwords(&self) -> &[Password] {
+        match self.head.releases.first() {
+            Some(live) => &live.passwords,
+            None => &[],
+        }
+    }
 }
 
 /// A request that has been routed in a release.
@@ -57,26 +78,22 @@ struct Routed<'a> {
 }
 
 impl Sites {
-    /// Returns the passwords of the live release. They also protect the paths that the site sends
-    /// to an origin, unless it sends all paths there.
+    /// Returns the head whose live release also protects, with its passwords, the paths that the
+    /// site sends to an origin. It is empty if the site sends all paths there.
     ///
     /// This ignores the settings of the bucket, because a setting that hides the release must not
     /// remove its passwords.
-    pub(crate) async fn live_passwords(
+    pub(crate) async fn head_with_passwords(
         &self,
         service: &Service,
         name: &SiteName,
-    ) -> Result<Vec<Password>, Error> {
+    ) -> Result<KnownHead, Error> {
         if !name.record.settings.uses_releases() {
-            return Ok(Vec::new());
+            return Ok(KnownHead::default());
         }
         let bucket = &name.record.name;
         let held = self.local_releases.held(bucket);
-        let head = live_head(service, bucket, held.as_deref()).await?;
-        match head.releases.first() {
-            Some(live) => Ok(live.passwords.clone()),
-            None => Ok(Vec::new()),
-        }
+        live_head(service, bucket, held.as_deref()).await
     }
 
     /// Returns the releases that may answer a request for the host name `name`, or `None` if there
@@ -96,7 +113,7 @@ impl Sites {
             return Ok(None);
         }
         let held = self.local_releases.held(bucket);
-        let head = live_head(service, bucket, held.as_deref()).await?;
+        let KnownHead { head, is_outdated } = live_head(service, bucket, held.as_deref()).await?;
         if let Some(preview) = &name.preview {
             return preview_candidates(service, bucket, preview, &head).await;
         }
@@ -111,6 +128,7 @@ impl Sites {
                 current,
                 newer: None,
                 passwords: live.passwords.clone(),
+                is_live: !is_outdated,
             }));
         };
 
@@ -124,6 +142,7 @@ impl Sites {
             current: Arc::clone(&held.loaded),
             newer,
             passwords: head.passwords_since(|release| release.number >= held.release.number),
+            is_live: !is_outdated && held.release == *live,
         }))
     }
 }
@@ -152,6 +171,7 @@ async fn preview_candidates(
         current,
         newer: None,
         passwords,
+        is_live: false,
     }))
 }
 
@@ -164,18 +184,24 @@ async fn live_head(
     service: &Service,
     bucket: &str,
     held: Option<&HeldRelease>,
-) -> Result<Arc<SiteHead>, Error> {
+) -> Result<KnownHead, Error> {
     let read_head = service.site_head(bucket, Series::Releases);
-    let Some(held) = held else {
-        return Ok(read_head.await?.unwrap_or_default());
+    let current = match held {
+        None => read_head.await?,
+        Some(held) => match timeout(HEAD_WAIT, read_head).await {
+            Err(_) | Ok(Err(Error::NoHolder | Error::Lost | Error::Damaged)) => {
+                return Ok(KnownHead {
+                    head: Arc::clone(&held.head),
+                    is_outdated: true,
+                });
+            }
+            Ok(result) => result?,
+        },
     };
-    match timeout(HEAD_WAIT, read_head).await {
-        Ok(Ok(head)) => Ok(head.unwrap_or_default()),
-        Err(_) | Ok(Err(Error::NoHolder | Error::Lost | Error::Damaged)) => {
-            Ok(Arc::clone(&held.head))
-        }
-        Ok(Err(error)) => Err(error),
-    }
+    Ok(KnownHead {
+        head: current.unwrap_or_default(),
+        is_outdated: false,
+    })
 }
 
 impl Candidates {
@@ -258,6 +284,9 @@ impl<F: Files> Visit<'_, F> {
                 .await
                 .map_err(problem)?;
             if let Some(candidates) = &candidates {
+                if is_last_attempt || !candidates.is_live {
+                    reuse::forbid(self.request);
+                }
                 let routed = self.route(candidates, path);
                 if let Route::Proxy(proxy) = &routed.route {
                     let answer = self

@@ -18,7 +18,7 @@ use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_server::guard::host_port;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::metrics;
+use gossip_cdn_server::request::{metrics, reuse};
 use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::readiness::joining::Duty;
@@ -88,6 +88,8 @@ impl<F: Files> Visit<'_, F> {
             .unwrap_or_else(HttpResponse::from_error);
 
         if self.name.preview.is_some() {
+            // A preview expires without a change of any record.
+            reuse::forbid(request);
             answer.headers_mut().insert(
                 HeaderName::from_static("x-robots-tag"),
                 HeaderValue::from_static("noindex"),
@@ -163,15 +165,19 @@ impl<F: Files> Visit<'_, F> {
 
         // The passwords of the live release protect the origin too, and a header that overrides the
         // path must not bypass any guard.
-        let passwords = self
+        let head = self
             .sites
-            .live_passwords(self.service, self.name)
+            .head_with_passwords(self.service, self.name)
             .await
             .map_err(|error| self.files.problem(error))?;
+        if head.is_outdated {
+            reuse::forbid(self.request);
+        }
+        let passwords = head.live_passwords();
         let overrides = PathOverrides::of(self.request);
-        checks.check(path, &passwords).await?;
+        checks.check(path, passwords).await?;
         for other_path in &overrides.paths {
-            checks.check(other_path, &passwords).await?;
+            checks.check(other_path, passwords).await?;
         }
 
         let destination = Destination {

@@ -30,7 +30,7 @@
 //!   of free pages to the disk
 //! - `tables`: the schema: tables, record encoding, secondary indexes, row checksums
 //! - `journal`: the write-ahead log
-//! - `view`: snapshot reads (MVCC) over the tables and the memtables
+//! - `view`: snapshot reads (MVCC) over the tables and the memtables; whether a record has changed
 //! - `writer`: the write queue, group commit, checkpoints, garbage collection, cache eviction
 //! - `upload`: blocks from clients, and the pieces that nodes push to each other
 //! - `incoming`: transfers of large blocks from peers
@@ -135,6 +135,8 @@ use tokio::sync::watch;
 pub use upload::{
     ExpectedPush, PushSource, Pushed, PushedBytes, Staged, Staging, Stored, Upload, pushed_length,
 };
+pub use view::revisions::Revision;
+use view::revisions::Revisions;
 use view::{Memtables, View};
 pub use writer::Writer;
 use writer::queue::{BlockRow, Queue, Request};
@@ -360,6 +362,7 @@ struct Shared {
     usage: Mutex<Usage>,
     /// Commits since the start.
     commits: AtomicU64,
+    revisions: Revisions,
     identity: Mutex<Identity>,
     /// The committed rows that are not yet in the tables.
     recent: Memtables,
@@ -587,6 +590,11 @@ impl Store {
         blocks::open(&self.shared, None, hash)
     }
 
+    /// Returns the verified bytes of a block if it is read so often that they are in memory.
+    pub fn block_in_memory(&self, hash: ContentHash) -> Option<Bytes> {
+        self.shared.read_from_memory(hash)
+    }
+
     /// Verifies and stores a small block from a peer. The block is durable when this returns,
     /// unless nothing refers to it, pins it or guards it. Like an upload, this fails with
     /// [`io::ErrorKind::StorageFull`] if the disk has no room.
@@ -704,10 +712,7 @@ impl ReadView {
             noted,
             view,
         } = self;
-        if let Some(bytes) = shared.hot.get(hash)
-            && !shared.damages.is_noted(hash)
-        {
-            shared.space.on_read(hash);
+        if let Some(bytes) = shared.read_from_memory(hash) {
             return Ok(Some(BlockReader::Inline(bytes)));
         }
 
@@ -797,6 +802,15 @@ impl Shared {
         spawn_blocking(move || reading(|| read(&shared)))
             .await
             .map_err(|error| StoreError(error.to_string()))?
+    }
+
+    fn read_from_memory(&self, hash: ContentHash) -> Option<Bytes> {
+        let bytes = self
+            .hot
+            .get(hash)
+            .filter(|_| !self.damages.is_noted(hash))?;
+        self.space.on_read(hash);
+        Some(bytes)
     }
 
     /// Returns a snapshot of everything that is committed.

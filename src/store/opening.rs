@@ -53,6 +53,7 @@ use super::space::{SpaceState, reserve};
 use super::tables::rows::{self, Checked};
 use super::tables::{self, KeyBytes};
 use super::view::memtable::Memtable;
+use super::view::revisions::Revisions;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
@@ -150,6 +151,7 @@ fn try_open(
         remote: Default::default(),
         commits: 0.into(),
         generations: 0.into(),
+        revisions: Revisions::new(),
         identity: Mutex::new(identity.clone()),
         hasher,
         options: Options {

@@ -11,6 +11,7 @@
 //! promptly: the database cannot reuse pages that a view can still see.
 
 pub(super) mod memtable;
+pub(crate) mod revisions;
 
 use std::any::Any;
 use std::array;

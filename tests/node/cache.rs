@@ -7,6 +7,7 @@ mod forwarding;
 mod health;
 mod network;
 pub(crate) mod origin;
+mod prepared;
 mod purges;
 mod ranges;
 mod requests;

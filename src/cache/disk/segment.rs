@@ -34,7 +34,7 @@ const ROW: usize = 16;
 
 /// Where an item is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Location {
+pub(crate) struct Location {
     pub(super) segment: u32,
     offset: u32,
     /// The size of the item in the file, with its checksums.
@@ -108,7 +108,7 @@ impl Location {
     }
 
     /// Returns whether both locations name the same copy of an item.
-    pub(super) fn is_at(self, other: Self) -> bool {
+    pub(crate) fn is_at(self, other: Self) -> bool {
         self.segment == other.segment && self.row == other.row
     }
 }

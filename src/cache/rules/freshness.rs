@@ -128,6 +128,12 @@ impl Head {
         !has_clock_gone_back && self.age(now) < self.lifetime.unwrap_or(0)
     }
 
+    /// Returns when the response stops being fresh, if the clock runs on from `now`.
+    pub(crate) fn fresh_until(&self, now: WallTime) -> WallTime {
+        let rest = self.lifetime.unwrap_or(0).saturating_sub(self.age(now));
+        WallTime(now.0.saturating_add(rest))
+    }
+
     /// Returns whether the lifetime is above zero. If it is not, the next response for the same URL
     /// probably cannot be shared either.
     pub(crate) fn has_lifetime(&self) -> bool {

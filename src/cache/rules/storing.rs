@@ -296,6 +296,13 @@ pub(super) fn varies_by_cookie(response: &HeaderMap) -> bool {
         .any(|name| name == header::COOKIE.as_str())
 }
 
+/// Returns whether a response depends on no request header, except perhaps `Accept-Encoding`.
+pub(crate) fn varies_only_by_coding(response: &HeaderMap) -> bool {
+    varying(response)
+        .iter()
+        .all(|name| name == header::ACCEPT_ENCODING.as_str())
+}
+
 /// Returns the names of the request headers on which a response depends, in lowercase.
 fn varying(response: &HeaderMap) -> Vec<String> {
     let vary = joined(response, header::VARY).unwrap_or_default();

@@ -85,6 +85,7 @@ pub(super) fn start(
             .configure(http::configure)
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(router::route))
+            .wrap(from_fn(http::serve_prepared))
             .wrap(from_fn(request::observe))
     };
     let on_connect = http::on_connect(config.client_timeout.idle);

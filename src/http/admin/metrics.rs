@@ -80,6 +80,8 @@ pub(crate) async fn metrics(
     dns.register(&mut registry);
     traffic.register(&mut registry);
     register_client_traffic(&mut registry, &service, state);
+    let help = "Requests that got a response which was prepared for an earlier one";
+    registry.register("prepared_responses", help, state.prepared.hits.clone());
     register_buckets(&mut registry, &service)?;
     super::webhooks::register(&mut registry, &service.webhook_queues()?);
     register_data_disk(&mut registry, store);

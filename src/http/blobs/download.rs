@@ -34,10 +34,12 @@ use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
 use gossip_cdn_server::preconditions::preconditions_of;
+use gossip_cdn_server::request::reuse::{self, BodySource};
 use gossip_cdn_service::auth::Shared;
 use gossip_cdn_service::blobs::Opened;
 use gossip_cdn_service::media::BYTES;
 use gossip_cdn_service::read::Found;
+use gossip_cdn_service::read::reuse::HotFile;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -490,7 +492,10 @@ impl Download<'_> {
             .inc_by(content_bytes);
 
         match &ranges[..] {
-            [] => response.body(body_of(&opened, 0..payload.size)),
+            [] => {
+                self.offer_for_reuse(found, &opened);
+                response.body(body_of(&opened, 0..payload.size))
+            }
             [range] => {
                 let content_range =
                     format!("bytes {}-{}/{}", range.start, range.end - 1, payload.size);
@@ -508,6 +513,26 @@ impl Download<'_> {
         }
     }
 
+    /// Lets the response with the whole content of `found` be prepared, if that is in memory.
+    fn offer_for_reuse(&self, found: &Found, opened: &Opened) {
+        let Self {
+            request, service, ..
+        } = *self;
+        reuse::depend_on(request, || found.blob);
+        if let Some(object) = found.payload.object() {
+            // The access to another owner's objects also depends on that owner's membership.
+            if service.is_foreign_object(found.blob) {
+                return;
+            }
+            reuse::depend_on(request, || service.buckets.id(&object.bucket, ""));
+        }
+        reuse::offer(request, || {
+            opened.at_once(&(0..found.payload.size))?;
+            let file = service.hot_file(found).filter(|_| opened.is_hit)?;
+            Some(Box::new(PreparedFile(file)))
+        });
+    }
+
     /// Gathers what the response headers say about the version `found`.
     fn representation<'a>(&self, found: &'a Found, now: WallTime) -> Representation<'a> {
         let representation = Representation {
@@ -522,6 +547,26 @@ impl Download<'_> {
             policy: self.policy,
         };
         protect_link(self.request, representation)
+    }
+}
+
+/// The body of a prepared download. Its records tell whether it is current.
+struct PreparedFile(HotFile);
+
+impl BodySource for PreparedFile {
+    fn is_current(&self) -> bool {
+        true
+    }
+
+    fn read(&self) -> Option<Bytes> {
+        self.0.read()
+    }
+
+    fn on_sent(&self, headers: &mut HeaderMap) {
+        self.0.count_download();
+        if let Some(timing) = headers.get_mut(headers::SERVER_TIMING) {
+            *timing = const { HeaderValue::from_static("prepared;dur=0") };
+        }
     }
 }
 

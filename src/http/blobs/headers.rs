@@ -24,7 +24,7 @@ use crate::errors::EXPOSED;
 use crate::syntax::digests;
 use crate::syntax::disposition::{self, as_plain_text};
 
-const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
+pub(super) const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 const BLOB: HeaderName = HeaderName::from_static("blob");
 const VERSION: HeaderName = HeaderName::from_static("version");
 

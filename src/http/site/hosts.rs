@@ -20,7 +20,7 @@ use gossip_cdn_schema::site::redirects::Route;
 use gossip_cdn_schema::site::{Rules, Series};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::note;
+use gossip_cdn_server::request::{note, reuse};
 use gossip_cdn_service::auth::{Exposure, Principal, Resource, Shared};
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::sites::SiteName;
@@ -61,6 +61,9 @@ async fn serve_visitor_unboxed(
     note(request, |details| {
         details.kind = operations::file_request_kind("site", request.method())
     });
+
+    // Rules, passwords and releases are objects of the site's bucket.
+    reuse::depend_on(request, || service.buckets.id(&name.record.name, ""));
 
     let files = SiteBucket {
         request,

@@ -122,7 +122,7 @@ struct Durations {
 }
 
 /// The counters to which the body of a response adds its bytes.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct SentBytes {
     bucket: Option<Counter>,
     site: Option<Counter>,

@@ -55,6 +55,7 @@ use crate::log::LogUpdate;
 use crate::objects::schedule::{self, ScheduleChange};
 use crate::tables::{self, KeyBytes, encoding, indexes, inline};
 use crate::view::Changes;
+use crate::view::revisions::ChangedStripes;
 use crate::{INLINE_MAX, Identity, Usage};
 
 /// A commit that is being prepared.
@@ -80,6 +81,7 @@ pub(crate) struct Batch<'guards> {
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) usage: Usage,
+    pub(crate) changed: ChangedStripes,
     /// The new identity of this node, if it changed.
     pub(crate) identity: Option<Identity>,
     /// Blocks that need not be fetched any more, because they have arrived or are no longer needed.
@@ -245,6 +247,7 @@ impl<'guards> Batch<'guards> {
     ) -> Result<(), Error> {
         let blob = tables::key_of(key).blob;
         indexes::update(&mut self.rows, blob, old, new, &mut self.outcome.usage);
+        self.outcome.changed.on_record_changed(blob, old, new);
         self.buckets.on_record_changed(blob, old, new);
         schedule::on_record_changed(&mut self.rows, blob, old, new)?;
         self.update_references(key, old.unwrap_or(&Record::default()), new)?;

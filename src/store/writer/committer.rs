@@ -193,7 +193,9 @@ impl Committer {
             // The summary that was computed at the opening may be outdated now.
             drop(self.shared.counted.lock().take());
         }
+        self.shared.revisions.before_commit(&outcome.changed);
         self.make_durable(&rows, &outcome)?;
+        self.shared.revisions.after_commit();
         Ok(outcome)
     }
 

@@ -2,9 +2,9 @@
 //! that it sends.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 
 use gossip_cdn_cluster::PATIENCE;
+use gossip_cdn_world::net::TcpStream;
 
 use crate::requests::Request;
 

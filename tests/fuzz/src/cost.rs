@@ -1,12 +1,15 @@
 //! Looks for a request without a key that costs a node too much processor time or memory.
 //!
-//! Each part of a request is filled to its limit with each of many short texts, and sent to every
-//! kind of host name. Work that is quadratic in a request, or that is repeated for each rule of a
-//! site, then exceeds the limits by far. The costs are read from Linux's `/proc`.
+//! Each part of a request is filled with each of many short texts, and sent to every kind of host
+//! name, and to every route in the node's OpenAPI description. Work that is quadratic in a request,
+//! or that is repeated for each rule of a site, then exceeds the limits by far.
+//!
+//! [`run`] reads the costs of a real node from Linux's `/proc`. The test `cost` counts the
+//! allocations of a node in virtual time.
 
 use std::time::Duration;
 
-use gossip_cdn_cluster::{Node, ROOT, node_command};
+use gossip_cdn_cluster::{Node, ROOT, node_command, output_of};
 
 use crate::connection::Connection;
 use crate::guarded::lenient_origin;
@@ -30,6 +33,10 @@ const IN_TARGETS: &[&str] = &[
     "/", "a", "a/", "./", "%2f", "%2525", "%C3%9C", ";=/", ".php/", "&", "a&", "ab{}&", "a{}=1&",
     "utm_{}&",
 ];
+/// Those of them that every route gets.
+const IN_ROUTES: &[&str] = &["a/", "%2525", "a{}=1&"];
+/// The methods in an OpenAPI description.
+const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "PUT", "POST", "PATCH", "DELETE"];
 /// The texts that are repeated in a header.
 const IN_HEADERS: &[&str] = &["a", "a,", "a{}=1;", "\"{}\","];
 /// The headers, each with the beginning of its value.
@@ -53,10 +60,10 @@ const HEADERS: &[(&str, &str)] = &[
 /// Sends all requests to a node of its own. Returns a sentence about the costliest one, which is an
 /// error if it has taken more processor time than `limit`, or too much memory.
 pub fn run(limit: Duration) -> Result<String, String> {
-    let node = start_node();
+    let node = start_node(1000);
     let mut connection = Connection::new(node.server.authority());
     let mut costliest = (Duration::ZERO, String::new());
-    let requests = requests();
+    let requests = requests(&node, SIZE);
     for (label, request) in &requests {
         let time_before = processor_time(&node);
         let peak_before = peak_memory(&node);
@@ -78,9 +85,70 @@ pub fn run(limit: Duration) -> Result<String, String> {
     ))
 }
 
-/// The requests, each with a description.
-fn requests() -> Vec<(String, Request)> {
+/// Sends each request in two sizes to `node`. Returns its description, and by how much `counter`
+/// has grown for either size.
+pub fn compare_sizes(
+    node: &Node,
+    sizes: [usize; 2],
+    counter: impl Fn() -> usize,
+) -> Vec<(String, [usize; 2])> {
+    let mut connection = Connection::new(node.server.authority());
+    let mut cost_of = |request| {
+        let before = counter();
+        connection.exchange(request).unwrap();
+        counter() - before
+    };
+    let [small, large] = sizes.map(|size| requests(node, size));
+    let pairs = small.iter().zip(&large);
+    pairs
+        .map(|((label, small), (_, large))| (label.clone(), [small, large].map(&mut cost_of)))
+        .collect()
+}
+
+/// Returns the methods and the paths in the OpenAPI description of `node`. A path has its
+/// parameters in braces.
+pub fn routes(node: &Node) -> Vec<(&'static str, String)> {
+    let description = node.get("/openapi.json").json();
+    let mut routes = Vec::new();
+    for (path, operations) in description["paths"].as_object().unwrap() {
+        for method in METHODS {
+            if operations.get(method.to_lowercase()).is_some() {
+                routes.push((method, path.clone()));
+            }
+        }
+    }
+    routes
+}
+
+/// Replaces each parameter in the path of a route with `value`.
+pub fn filled(path: &str, value: &str) -> String {
+    let fill = |segment: &str| {
+        if segment.starts_with('{') {
+            value
+        } else {
+            segment
+        }
+        .to_owned()
+    };
+    Vec::from_iter(path.split('/').map(fill)).join("/")
+}
+
+/// The requests whose filled part has `size` bytes, each with a description.
+fn requests(node: &Node, size: usize) -> Vec<(String, Request)> {
+    let repeated = |start: &str, text: &str| repeated(start, text, size);
     let mut requests = Vec::new();
+    for (method, path) in routes(node) {
+        for text in IN_ROUTES {
+            let mut targets = vec![repeated(&format!("{}?", filled(&path, "files")), text)];
+            if let Some((start, _)) = path.split_once('{') {
+                targets.push(repeated(start, text));
+            }
+            for target in targets {
+                let label = format!("{method} {path} as {target:.60}...");
+                requests.push((label, Request::new(method, "localhost", target)));
+            }
+        }
+    }
     for (host, file) in FILES {
         for method in ["GET", "POST"] {
             for start in [file.replace("a.txt", ""), format!("{file}?")] {
@@ -106,17 +174,19 @@ fn requests() -> Vec<(String, Request)> {
     requests
 }
 
-fn repeated(start: &str, text: &str) -> String {
+fn repeated(start: &str, text: &str, size: usize) -> String {
     let mut all = start.to_owned();
     let mut number = 0;
-    while all.len() < SIZE {
+    while all.len() < size {
         all += &text.replace("{}", &number.to_string());
         number += 1;
     }
     all
 }
 
-fn start_node() -> Node {
+/// Starts a locked node with a cache, a public bucket that is a site, and a release that has so many
+/// `rules` of each kind.
+pub fn start_node(rules: usize) -> Node {
     let node = Node::locked_with(&[
         "--trusted-proxy",
         "127.0.0.1",
@@ -143,7 +213,7 @@ fn start_node() -> Node {
         ("_headers", "/*.{}\n  A: b\n/*\n  B: {}\n"),
     ] {
         let text =
-            String::from_iter((0..1000).map(|number| lines.replace("{}", &number.to_string())));
+            String::from_iter((0..rules).map(|number| lines.replace("{}", &number.to_string())));
         std::fs::write(folder.join(name), text).unwrap();
     }
     let mut command = node_command();
@@ -154,14 +224,8 @@ fn start_node() -> Node {
         "--node",
         &node.server.url,
     ]);
-    assert!(
-        command
-            .env("GOSSIP_CDN_KEY", ROOT)
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
+    let published = output_of(command.env("GOSSIP_CDN_KEY", ROOT), b"");
+    assert!(published.status.success());
     node
 }
 

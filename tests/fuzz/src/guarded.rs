@@ -4,9 +4,9 @@
 //! and at an origin that reads paths in every lenient way.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
 
 use gossip_cdn_cluster::{Node, ROOT, node_command, send_raw};
+use gossip_cdn_world::net::TcpListener;
 
 use crate::random::Random;
 use crate::requests::respell;
@@ -122,7 +122,7 @@ fn start_node(origin: &str) -> Node {
 pub(crate) fn lenient_origin() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    std::thread::spawn(move || {
+    gossip_cdn_world::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let lines = Vec::from_iter(
                 BufReader::new(&stream)

@@ -19,6 +19,9 @@ use crate::network::Node;
 use crate::request::{Reply, Request, Sender};
 use crate::swarm::Swarm;
 
+/// How often a download is repeated so that its response is prepared: the first repeat may only
+/// bring its bytes into memory.
+const REPEATS_TO_PREPARE: usize = 2;
 /// The time between two beats, in milliseconds.
 const BEAT: u128 = 1500;
 /// How long a command may run before its operator interrupts it.
@@ -184,7 +187,18 @@ impl Actor {
     }
 
     /// Sends a request, and records it. Fails the run if a stranger gets private content.
+    ///
+    /// A download without a key is repeated while it succeeds, until the node has prepared its
+    /// response. The next such request then shows whether that response has outlived a change.
     pub(crate) fn send(&self, node: &Node, request: &Request) -> Reply {
+        let reply = self.send_once(node, request);
+        if reply.is_success() && request.is_download_without_key(self.swarm.shape.is_closed) {
+            (0..REPEATS_TO_PREPARE).all(|_| self.probe(node, request).is_success());
+        }
+        reply
+    }
+
+    fn send_once(&self, node: &Node, request: &Request) -> Reply {
         let reply = self.probe(node, request);
         let text = format!("{node} {} -> {}", request.describe(), reply.describe());
         self.record(reply.span.began, Some(&request.subject), text);

@@ -133,6 +133,16 @@ impl Request {
         try_send(self.method, &url, &headers, body).map_err(|error| error.to_string())
     }
 
+    /// Returns whether it is a plain `GET` of a file or a page, which has no credential.
+    pub(crate) fn is_download_without_key(&self, is_closed: bool) -> bool {
+        let has_no_key = match self.sender {
+            Sender::Stranger => true,
+            Sender::Root => !is_closed && self.target.starts_with("/blobs/"),
+            Sender::Key(_) | Sender::Invited => false,
+        };
+        self.method == "GET" && !self.is_s3 && has_no_key
+    }
+
     /// Describes it in one line, without its secrets.
     pub(crate) fn describe(&self) -> String {
         let api = if self.is_s3 { "S3 " } else { "" };
