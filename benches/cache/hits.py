@@ -1,13 +1,14 @@
 """Measures hits, with a site of 50 rules at the nodes."""
 
 import os
+import random
 import re
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
-from servers import NAME, Files, Nginx, Nodes, Varnish, get
+from servers import NAME, Files, Nginx, Nodes, Varnish, certify, get
 
 KIB, MIB = 1 << 10, 1 << 20
 FILES = 4000
@@ -29,6 +30,24 @@ class WithRules(Nodes):
         )
 
 
+class WithHttp2(WithRules):
+    def start(self):
+        certificate, key = certify(self.folder)
+        self.options = "--tls-cert", certificate, "--tls-key", key
+        super().start()
+
+
+class NginxWithHttp2(Nginx):
+    listen = "ssl http2"
+
+    def start(self):
+        certificate, key = certify(self.folder)
+        self.settings = (
+            f"ssl_certificate {certificate}; ssl_certificate_key {key}; ssl_protocols TLSv1.3;"
+        )
+        super().start()
+
+
 class SmallVarnish(Varnish):
     """It has the memory that a node has for responses by default."""
 
@@ -44,31 +63,35 @@ def processor_seconds(process):
     )
 
 
-def load(cache, path, *flags):
-    """Returns the hits in a second, and the processor's milliseconds for one."""
-    process = (cache.members[0] if isinstance(cache, Nodes) else cache).process.pid
-    before = processor_seconds(process)
-    command = [
-        "wrk",
-        "-t1",
-        "-d3s",
-        "--timeout",
-        "9s",
-        "-H",
-        f"Host: {NAME}",
-        *flags,
-        f"http://127.0.0.1:{cache.ports[0]}{path}",
-    ]
+def wrk(cache, path, *flags):
+    """Returns how many requests were answered in three seconds, and their rate."""
+    url = f"http://127.0.0.1:{cache.ports[0]}{path}"
+    command = ["wrk", "-t1", "-d3s", "--timeout", "9s", "-H", f"Host: {NAME}", *flags, url]
     said = subprocess.check_output(command, text=True)
     assert "Non-2xx" not in said and "errors" not in said, said
     count = int(re.search(r"(\d+) requests in", said)[1])
-    return float(re.search(r"Requests/sec:\s*(\S+)", said)[1]), 1000 * (
-        processor_seconds(process) - before
-    ) / count
+    return count, float(re.search(r"Requests/sec:\s*(\S+)", said)[1])
 
 
-def compare(what, caches, path, *flags):
-    rounds = [[load(cache, path, *flags) for cache in caches] for _ in range(5)]
+def h2load(cache, urls, *flags):
+    """The same by HTTP/2, for the file with these URLs."""
+    address = f"--connect-to=127.0.0.1:{cache.ports[0]}"
+    said = subprocess.check_output(["h2load", address, "-i", urls, *flags], text=True)
+    assert "protocol: h2" in said and " 0 failed" in said and " 0 4xx, 0 5xx" in said, said
+    count = int(re.search(r"(\d+) succeeded", said)[1])
+    return count, float(re.search(r"(\S+) req/s", said)[1])
+
+
+def load(client, cache, *arguments):
+    """Returns the hits in a second, and the processor's milliseconds for one."""
+    process = (cache.members[0] if isinstance(cache, Nodes) else cache).process.pid
+    before = processor_seconds(process)
+    count, rate = client(cache, *arguments)
+    return rate, 1000 * (processor_seconds(process) - before) / count
+
+
+def compare(what, caches, *arguments, client=wrk):
+    rounds = [[load(client, cache, *arguments) for cache in caches] for _ in range(5)]
     for at, cache in enumerate(caches):
         rate, time = (median(results[at][part] for results in rounds) for part in (0, 1))
         of_rate, of_time = (
@@ -94,7 +117,7 @@ def hits():
 
 def many():
     """Hits on 4,000 files of 32 KiB, which do not fit into the memory for responses
-    (goal: 0.8 of nginx's rate)
+    (goal: 0.85 of nginx's rate)
     """
     with Files() as origin, WithRules(origin) as nodes, Nginx(origin) as nginx:
         (origin.root / "many").mkdir()
@@ -105,3 +128,17 @@ def many():
             )
         (script := origin.folder / "many.lua").write_text(SCRIPT)
         compare("32 KiB", [nodes, nginx], "/", "-c64", "-s", script)
+
+
+def many_by_http2():
+    """The same files by HTTP/2, on 8 connections with 8 streams each (goal: nginx's rate)"""
+    with Files() as origin, WithHttp2(origin) as nodes, NginxWithHttp2(origin) as nginx:
+        (origin.root / "many").mkdir()
+        for number in range(FILES):
+            (origin.root / f"many/{number}").write_bytes(os.urandom(32 * KIB))
+        numbers = random.choices(range(FILES), k=25 * FILES)
+        urls = origin.folder / "urls"
+        urls.write_text("".join(f"https://{NAME}/many/{number}\n" for number in numbers))
+        for cache in nodes, nginx:
+            h2load(cache, urls, f"-n{10 * FILES}", "-m8")
+        compare("32 KiB", [nodes, nginx], urls, "-D3", "-c8", "-m8", client=h2load)

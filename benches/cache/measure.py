@@ -9,7 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import peak_mib
-from hits import hits, many
+from hits import hits, many, many_by_http2
 from mirrors import mirrors
 from purges import purges
 from rows import run
@@ -222,6 +222,7 @@ run(
     crash,
     hits,
     many,
+    many_by_http2,
     greedy,
     hanging,
     paused,

@@ -142,6 +142,27 @@ class Application(Server):
         self.server.shutdown()
 
 
+def certify(folder):
+    """Returns the files of a new certificate and its key."""
+    files = folder / "certificate.pem", folder / "key.pem"
+    flags = (
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-subj",
+        f"/CN={NAME}",
+    )
+    subprocess.run(
+        ["openssl", "req", *flags, "-out", files[0], "-keyout", files[1]],
+        check=True,
+        capture_output=True,
+    )
+    return files
+
+
 class Cache(Server):
     def __init__(self, origin, *options):
         self.origin, self.options = f"127.0.0.1:{origin.ports[0]}", options
@@ -149,14 +170,17 @@ class Cache(Server):
 
 class Nginx(Cache):
     name = "nginx"
+    listen = settings = ""
 
     def start(self):
         self.nginx(
             f"proxy_cache_path {self.folder}/cache keys_zone=all:16m; "
             f"upstream origin {{ server {self.origin}; keepalive 32; }}",
+            f"{self.settings} "
             "location / { proxy_pass http://origin; proxy_cache all; proxy_cache_lock on; "
             "proxy_http_version 1.1;"
             f"proxy_set_header Connection ''; {''.join(self.options)} }}",
+            listen=self.listen,
         )
 
 

@@ -40,7 +40,7 @@ class Result(NamedTuple):
     head: bytes
 
 
-class _Signer(Client):
+class Signer(Client):
     """Returns the head of a request in place of sending it."""
 
     def send(self, method, target, body, headers, streams):
@@ -118,7 +118,7 @@ class Wire:
 
 def _put(cluster, authority, key, body, query=()):
     headers = {"content-length": str(sum(map(len, body)))}
-    head = _Signer(authority, None, cluster.key).s3("PUT", key, headers=headers, query=query)
+    head = Signer(authority, None, cluster.key).s3("PUT", key, headers=headers, query=query)
     return Request(authority, key, head, body, [])
 
 
@@ -139,7 +139,7 @@ def gets(cluster, uploads, server=None):
     """Returns a download for each of these uploads."""
     requests = []
     for upload, authority in zip(uploads, itertools.cycle(_authorities(cluster, server))):
-        head = _Signer(authority, None, cluster.key).s3("GET", upload.key)
+        head = Signer(authority, None, cluster.key).s3("GET", upload.key)
         requests.append(Request(authority, upload.key, head, [], upload.body))
     return requests
 

@@ -15,6 +15,7 @@ import contextlib
 import inspect
 import itertools
 import math
+import resource
 import signal
 import socket
 import subprocess
@@ -24,6 +25,8 @@ from concurrent.futures import ThreadPoolExecutor
 from statistics import mean, median
 from typing import NamedTuple
 
+import crowd
+from client import Client
 from cluster import argument_parser, program
 from harness import Failure, now, peak_mib
 from load import GIB, KIB, MIB
@@ -375,6 +378,78 @@ def coded_faults(cluster, bench):
     return with_faults(cluster, bench, is_coded=True)
 
 
+def recovery_seconds(cluster, uploads):
+    """Returns after how long one client's uploads take at most twice their time without a crowd."""
+    [outcomes] = crowd.run(cluster.authorities, [(3, uploads)], 8)
+    usual = median(each.ended - each.began for each in outcomes[-20:])
+    start = min(each.began for each in outcomes)
+    for at, first in enumerate(outcomes):
+        following = outcomes[at : at + 9]
+        times = [each.ended - each.began if each.is_success else math.inf for each in following]
+        if median(times) <= 2 * usual:
+            return first.began - start
+    return math.inf
+
+
+def with_crowd(cluster, bench, name, clients, uploads):
+    def leaders():
+        return {node.status()["epoch"]["leader"] for node in cluster.nodes}
+
+    seconds = bench.seconds(20)
+    [normal] = crowd.run(cluster.authorities, [(24, uploads)], seconds / 2)
+    normal_rate = sum(each.is_success for each in normal) / (seconds / 2)
+    await_rest(cluster)
+
+    issued = cluster.nodes[0].ask("POST", "/-/keys", {"may": ["read,write"]})
+    other_uploads = uploads._replace(size=100_000, key=(issued["id"], issued["secret"]))
+    time.sleep(1)
+    leaders_before = leaders()
+    groups = [(clients, uploads), (1, other_uploads)]
+    outcomes, other = crowd.run(cluster.authorities, groups, seconds)
+    recovery = recovery_seconds(cluster, other_uploads)
+
+    rate = sum(each.is_success for each in outcomes) / seconds
+    refused = [each.key for each in outcomes if each.status == 503]
+    yield Figure(f"{name}: successes a second, 24 clients", normal_rate)
+    yield Figure(f"{name}: the same with {clients}", rate)
+    yield Figure(f"{name}: their ratio", rate / normal_rate, Goal(0.8, is_minimum=True))
+    yield Figure(f"{name}: attempts, times the normal rate", len(outcomes) / seconds / normal_rate)
+    yield Figure(f"{name}: answers with 503", len(refused))
+    yield Figure(f"{name}: no answer", sum(each.status == 0 for each in outcomes))
+    yield Figure(f"{name}: seconds until latency is normal", recovery, Goal(3))
+    failures = sum(not each.is_success for each in other)
+    yield Figure(f"{name}: failures of another key", failures, Goal(0))
+    yield Figure(f"{name}: its slowest upload, s", max(each.ended - each.began for each in other))
+    yield Figure(f"{name}: new leaders", len(leaders() - leaders_before), Goal(0))
+    yield Figure(f"{name}: refused, but stored", count_stored(cluster, refused), Goal(0))
+    yield Figure(f"{name}: peak MiB of a node", max(map(peak_mib, cluster.processes())))
+    await_rest(cluster)
+
+
+def count_stored(cluster, names):
+    """Returns how many of these uploads of a crowd exist, as objects or as blobs."""
+    stored, after = set(), ""
+    while after is not None:
+        page = cluster.nodes[0].ask("GET", f"/blobs?limit=1000{after and '&after=' + after}")
+        stored.update(blob["file_name"] for blob in page["blobs"])
+        after = page["next"]
+    client = Client(cluster.authorities[0], 30, cluster.key)
+    return sum(name in stored or client.s3("HEAD", name).status != 404 for name in names)
+
+
+@row(servers=3, is_fresh=True)
+def crowds(cluster, bench):
+    """three nodes; for 20 s, more clients than they can serve, which give up after 5 s"""
+    if not isinstance(cluster, Nodes):
+        return
+    for name, clients, uploads in (
+        ("100 kB", bench.options.crowd, crowd.Uploads(100_000, cluster.key)),
+        ("loose", bench.options.crowd, crowd.Uploads(100_000, cluster.key, are_loose=True)),
+        ("4 MiB", 300, crowd.Uploads(4 * MIB, cluster.key)),
+    ):
+        yield from with_crowd(cluster, bench, name, clients, uploads)
+
+
 def play_rounds(bench, row, products):
     """Returns for each product a list of its rounds, each with the figures by their names."""
     rounds = {product: [] for product in products}
@@ -443,7 +518,11 @@ def main():
     parser.add_argument(
         "--scale", type=float, default=1, help="a factor for the loads: 0.1 gives a quick look"
     )
+    parser.add_argument(
+        "--crowd", type=int, default=1200, help="clients of a crowd of small files (default: 1200)"
+    )
     options = parser.parse_intermixed_args()
+    resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
     for name in set(options.names) - set(ROWS):
         parser.error(f"there is no row {name}")
     if options.rounds < 1 or options.scale <= 0:

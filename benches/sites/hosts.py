@@ -6,28 +6,7 @@ import subprocess
 
 from harness import wait_until
 from peer_servers import tls_directives
-from servers import KEY, NAME, Nodes, Server, get
-
-
-def certify(folder):
-    """Returns the files of a new certificate and its key."""
-    files = folder / "certificate.pem", folder / "key.pem"
-    flags = (
-        "-x509",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:P-256",
-        "-nodes",
-        "-subj",
-        f"/CN={NAME}",
-    )
-    subprocess.run(
-        ["openssl", "req", *flags, "-out", files[0], "-keyout", files[1]],
-        check=True,
-        capture_output=True,
-    )
-    return files
+from servers import KEY, NAME, Nodes, Server, certify, get
 
 
 class Site(Nodes):
