@@ -5,6 +5,7 @@
 //! id. The runtime later reports the result with an [`Input`] that has the same id.
 
 mod counters;
+mod scan;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::counters::Counters;
+pub use self::scan::Scan;
+pub(crate) use self::scan::{PeerSketches, SCAN_PAGE, ScanPurpose};
 pub use self::writes::{Barrier, RecoverError, Unavailable, Write, WriteError, Written};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Target, TransferId};
 use crate::log::chain::Fork;
@@ -40,7 +43,6 @@ use crate::model::summary::Root;
 use crate::model::time::{TimeMemory, WallTime};
 use crate::model::version::VersionId;
 use crate::store::Missing;
-use crate::sync::reconciliation::Scan;
 use crate::wire::{Ack, Answer, Envelope, Heartbeat, Incompatible, Introduction, Join, Request};
 
 /// An event that the runtime passes to the core.

@@ -575,7 +575,7 @@ impl<S: Store> Node<S> {
                     placement.on_inspected(cx, inquirer, &intact)
                 })?
             }
-            Input::Scanned(scan, cells) => self.on_scanned(now, &scan, cells?, out),
+            Input::Scanned(scan, cells) => self.on_scanned(&scan, cells?, out),
             Input::Datagram(bytes) => self.on_datagram(now, &bytes, out),
         }
         Ok(())

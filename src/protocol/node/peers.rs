@@ -4,7 +4,7 @@
 //! limits and, in a closed network, the sender's membership.
 
 use crate::calls::{OwnCall, PeerCall};
-use crate::io::{CallError, Event, Misbehaviour, Outbox, Output, Refusal};
+use crate::io::{CallError, Event, Misbehaviour, Outbox, Output, Refusal, Scan, ScanPurpose};
 use crate::membership::allowance;
 use crate::model::admission::NotAdmitted;
 use crate::model::error::StoreError;
@@ -17,7 +17,7 @@ use crate::node::{Node, Purpose};
 use crate::placement::Placement;
 use crate::store::Store;
 use crate::sync::SyncPurpose;
-use crate::sync::reconciliation::{BUSY, Scan, ScanPurpose, items_of};
+use crate::sync::reconciliation::{BUSY, items_of};
 use crate::sync::snapshot::page_of;
 use crate::wire::{
     Answer, Digest, Envelope, HoldsAnswer, ItemsAnswer, ItemsRequest, MemberList, MembersRequest,
@@ -207,16 +207,17 @@ impl<S: Store> Node<S> {
 
     /// Passes the `cells` of a scan to the peer that has asked for them, or to this node's own
     /// reconciliation.
-    pub(super) fn on_scanned(&mut self, now: Now, scan: &Scan, cells: Vec<Cell>, out: &mut Outbox) {
+    pub(super) fn on_scanned(&mut self, scan: &Scan, cells: Vec<Cell>, out: &mut Outbox) {
         match &scan.purpose {
             ScanPurpose::Answer(call) => {
                 self.sync.served().on_scan_ended();
                 let answer = self.envelope(Answer::Sketches(SketchesAnswer { cells }));
                 out.push(Output::Answer(*call, Ok(answer)));
             }
-            ScanPurpose::Compare(step, theirs) => self.with_sync(now, out, |sync, cx| {
-                sync.on_scanned(cx, step, theirs, &cells)
-            }),
+            ScanPurpose::Compare(theirs) => {
+                self.sync
+                    .on_scanned(scan, theirs, &cells, &mut self.counters)
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use super::records::{MAX_PENDING, Records};
 use super::snapshot::{MAX_SOURCES, Question, is_far_behind};
 use super::{Context, Effect, RecordSync, SyncPurpose};
 use crate::calls::Target;
-use crate::io::{Output, Refusal};
+use crate::io::{Counters, Output, PeerSketches, Refusal, Scan};
 use crate::membership::Membership;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
@@ -309,16 +309,16 @@ impl RecordSync {
         Ok(())
     }
 
-    /// Continues the reconciliation with this node's sketches for a peer's answer to `step`.
+    /// Continues the reconciliation with `ours`, the sketches that `scan` has computed for a peer's
+    /// answer.
     pub(crate) fn on_scanned(
         &mut self,
-        cx: &mut Context<'_, impl Store>,
-        step: &ReconciliationStep,
-        theirs: &[Cell],
+        scan: &Scan,
+        theirs: &PeerSketches,
         ours: &[Cell],
+        counters: &mut Counters,
     ) {
-        self.reconciliation
-            .on_scanned(step, theirs, ours, cx.records.summary(), cx.counters);
+        self.reconciliation.on_scanned(scan, theirs, ours, counters);
     }
 
     /// Returns the sessions and the scans of the peers that reconcile with this node.

@@ -34,25 +34,22 @@
 //!    out. A late answer from the first peer is still merged.
 
 mod finding;
-mod scan;
 mod serving;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use finding::{Finding, Search, SearchKind};
-pub use scan::Scan;
-pub(crate) use scan::ScanPurpose;
 pub(crate) use serving::common_end;
 pub use serving::{BUSY, MAX_SERVED, Served, fill, items_of, records_of};
 
 use crate::calls::Target;
-use crate::io::Counters;
+use crate::io::{Counters, PeerSketches, Scan, ScanPurpose};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::sketch::{Cell, Side};
 use crate::model::item::{KeyHash, RecordKey};
-use crate::model::summary::{Root, Summary};
+use crate::model::summary::Root;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -85,14 +82,14 @@ pub struct PeerSketch<'a> {
 }
 
 /// Identifies a call of a reconciliation. The node hands it back with the answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct ReconciliationStep {
     session: u64,
     request: StepRequest,
 }
 
 /// What a call of a reconciliation has asked for.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 enum StepRequest {
     Search(Search),
     Records(Vec<KeyHash>),
@@ -283,7 +280,11 @@ impl Reconciliation {
                     partitions: answered.copied().collect(),
                     length: cells,
                     hasher: records.summary().sketch().hasher().clone(),
-                    purpose: ScanPurpose::Compare(step.clone(), answer.cells),
+                    purpose: ScanPurpose::Compare(PeerSketches {
+                        session: step.session,
+                        requested: partitions.clone(),
+                        cells: answer.cells,
+                    }),
                 })));
             }
             (SearchKind::Items { from }, Answer::Items(answer)) => {
@@ -296,24 +297,18 @@ impl Reconciliation {
         Ok(SearchAnswer::Taken)
     }
 
-    /// Compares the sketches that a peer has answered to `step` with this node's, and queues the
-    /// differences.
+    /// Compares a peer's sketches with `ours`, the result of `scan`, and queues the differences.
     pub(crate) fn on_scanned(
         &mut self,
-        step: &ReconciliationStep,
-        theirs: &[Cell],
+        scan: &Scan,
+        theirs: &PeerSketches,
         ours: &[Cell],
-        summary: &Summary,
         counters: &mut Counters,
     ) {
-        if let Some(session) = self.session_of(step)
-            && let StepRequest::Search(Search { kind, partitions }) = &step.request
-            && let SearchKind::Sketches { cells } = *kind
+        if let Some(session) = &mut self.session
+            && session.number == theirs.session
         {
-            let hasher = summary.sketch().hasher();
-            let finding = &mut session.finding;
-            let differences =
-                finding.on_sketches(partitions, cells, theirs, ours, hasher, counters);
+            let differences = session.finding.on_sketches(scan, theirs, ours, counters);
             session.calls_in_flight -= 1;
             session.queue_differences(differences, counters);
         }

@@ -50,7 +50,7 @@ pub(super) enum Task {
     Store(protocol::io::PieceToStore),
     Hurry(protocol::calls::TransferId),
     Inspect(protocol::io::Inquirer, Vec<protocol::ContentHash>),
-    Scan(Box<protocol::sync::reconciliation::Scan>),
+    Scan(Box<protocol::io::Scan>),
     Heartbeat(Heartbeat),
 }
 

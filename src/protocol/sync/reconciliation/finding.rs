@@ -15,11 +15,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::MAX_CALLS_AT_ONCE;
 use super::serving::{MAX_SCANNED, common_end, scan_all};
-use crate::io::Counters;
+use crate::io::{Counters, PeerSketches, Scan};
 use crate::model::error::StoreError;
-use crate::model::item::sketch::{
-    Cell, Decoder, MAX_CELLS, Progress, Side, Sketch, SketchHasher, cells_for,
-};
+use crate::model::item::sketch::{Cell, Decoder, MAX_CELLS, Progress, Side, Sketch, cells_for};
 use crate::model::item::{Item, KeyHash};
 use crate::model::summary::{PARTITIONS, Root, Summary};
 use crate::store::Store;
@@ -287,25 +285,22 @@ impl Finding {
         self.queue_search(kind, vec![partition]);
     }
 
-    /// Decodes the peer's sketches of `partitions`, and returns the differences. Queues a new
+    /// Decodes the peer's sketches of partitions, and returns the differences. Queues a new
     /// request for each partition that does not decode, or that the peer has left out.
     ///
-    /// `their_cells` and `our_cells` hold sketches of `length` cells each, for the same prefix of
-    /// `partitions`.
+    /// `our_cells` is the result of `scan`, which covers the same partitions as the peer's answer.
     pub(super) fn on_sketches(
         &mut self,
-        partitions: &[u8],
-        length: usize,
-        their_cells: &[Cell],
+        scan: &Scan,
+        answer: &PeerSketches,
         our_cells: &[Cell],
-        hasher: &SketchHasher,
         counters: &mut Counters,
     ) -> Differences {
+        let length = scan.length;
         let mut differences = vec![];
-        let mut sketches = their_cells
-            .chunks_exact(length)
-            .zip(our_cells.chunks_exact(length));
-        for (index, &partition) in partitions.iter().enumerate() {
+        let their_sketches = answer.cells.chunks_exact(length);
+        let mut sketches = their_sketches.zip(our_cells.chunks_exact(length));
+        for (index, &partition) in answer.requested.iter().enumerate() {
             let Some((theirs, ours)) = sketches.next() else {
                 // The peer has reached its limit of items for one answer. If it did so in the first
                 // partition, that partition is too large for a sketch.
@@ -318,7 +313,7 @@ impl Finding {
                 continue;
             };
 
-            let mut decoder = Decoder::new(hasher.clone(), surplus(theirs, ours));
+            let mut decoder = Decoder::new(scan.hasher.clone(), surplus(theirs, ours));
             match decoder.extend(theirs, ours) {
                 Progress::Complete => differences.extend(decoded_differences(&decoder)),
                 Progress::Incomplete => {

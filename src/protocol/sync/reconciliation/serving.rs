@@ -20,9 +20,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::MAX_CALLS_AT_ONCE;
-use super::scan::{Scan, ScanPurpose};
 use crate::calls::PeerCall;
-use crate::io::Refusal;
+use crate::io::{Refusal, SCAN_PAGE, Scan, ScanPurpose};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::sketch::Sketch;
@@ -47,8 +46,6 @@ pub(super) const MAX_SCANNED: usize = 65_536;
 /// Most scans for peers that are under way.
 const MAX_SCANS: usize = MAX_SERVED * MAX_CALLS_AT_ONCE;
 
-/// How many items a scan takes from the store at a time.
-pub(super) const SCAN_PAGE: usize = 1024;
 /// The refusal for a peer that gets no session. It says when to come back.
 pub const BUSY: Refusal = Refusal::Busy { retry_after: 1 };
 

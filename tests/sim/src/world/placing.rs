@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
 use std::time::Duration;
 
+use gossip_cdn_protocol::io::Scan;
 use gossip_cdn_protocol::io::{Inquirer, Reply, Standing};
 use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_protocol::model::layout::code::Piece;
@@ -28,7 +29,6 @@ use gossip_cdn_protocol::model::layout::{
     CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig, SettingsChange,
 };
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::sync::reconciliation::Scan;
 use gossip_cdn_protocol::wire::{Answer, Kind, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store};
 use rand::RngExt;

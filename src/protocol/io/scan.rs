@@ -6,21 +6,22 @@
 //! A scan sees only durable records. One that is still being written may therefore seem to differ,
 //! which costs one needless request, or is left to the next reconciliation.
 
-use super::ReconciliationStep;
-use super::serving::SCAN_PAGE;
 use crate::calls::PeerCall;
 use crate::model::error::StoreError;
 use crate::model::item::sketch::{Cell, Sketch, SketchHasher};
 use crate::model::item::{KeyHash, first_key, next_key};
 use crate::store::Store;
 
+/// How many items a scan takes from the store at a time.
+pub(crate) const SCAN_PAGE: usize = 1024;
+
 /// A request to compute the sketches of some partitions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Scan {
-    pub(super) partitions: Vec<u8>,
+    pub(crate) partitions: Vec<u8>,
     /// The number of cells in each sketch.
-    pub(super) length: usize,
-    pub(super) hasher: SketchHasher,
+    pub(crate) length: usize,
+    pub(crate) hasher: SketchHasher,
     pub(crate) purpose: ScanPurpose,
 }
 
@@ -29,8 +30,18 @@ pub struct Scan {
 pub(crate) enum ScanPurpose {
     /// It answers a peer's call.
     Answer(PeerCall),
-    /// It compares them with these cells, which a peer has answered to a step.
-    Compare(ReconciliationStep, Vec<Cell>),
+    /// It compares them with a peer's.
+    Compare(PeerSketches),
+}
+
+/// A peer's answer to a request for the sketches of partitions.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct PeerSketches {
+    /// The number of the reconciliation that has asked.
+    pub(crate) session: u64,
+    /// The partitions that it has asked for. The answer may cover only the first ones.
+    pub(crate) requested: Vec<u8>,
+    pub(crate) cells: Vec<Cell>,
 }
 
 impl Scan {
