@@ -466,11 +466,11 @@ impl AsyncRead for Accepted {
                         .get_or_insert_with(Refusal::new)
                         .poll_send(stream, context);
                 }
-                if pipeline.has_stopped_reading() {
-                    // While the pipeline holds back bytes of later requests, reads do not report
-                    // the end of the stream. So tell the handler directly that its client may have
-                    // left.
-                    connection.departure.begin();
+                // While the pipeline holds back bytes of later requests, reads do not report the
+                // end of the stream. So tell the handler directly that its client may have left.
+                let phase = pipeline.phase();
+                if phase != Phase::Open {
+                    connection.departure.advance(phase);
                 }
                 ready!(read)?;
             }

@@ -16,7 +16,9 @@ use super::Connection;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Open,
-    /// The client sends nothing more, or the server would not notice if it left.
+    /// The client has sent so many later requests that the server would not notice if it left.
+    Unwatched,
+    /// The client sends nothing more.
     HalfClosed,
     /// A handler has asked the server to close the connection.
     Abandoned,
@@ -52,11 +54,11 @@ impl Departure {
         self.advance(Phase::HalfClosed);
     }
 
-    /// Waits until the client has closed its direction, and then for `grace`. Then closes the
-    /// connection, and returns when nothing can be sent on it any more. To keep the connection
-    /// open, drop the future.
+    /// Waits until the client has closed its direction, or could do so unnoticed, and then for
+    /// `grace`. Then closes the connection, and returns when nothing can be sent on it any more.
+    /// To keep the connection open, drop the future.
     pub async fn close_after(&self, grace: Duration) {
-        self.reached(Phase::HalfClosed).await;
+        self.reached(Phase::Unwatched).await;
         sleep(grace).await;
         self.advance(Phase::Abandoned);
         self.reached(Phase::Closed).await;

@@ -23,6 +23,7 @@ use actix_web::web::{Buf as _, Bytes, BytesMut};
 use gossip_cdn_platform::host;
 use tokio::io::ReadBuf;
 
+use super::departure::Phase;
 use super::expect::Continue;
 use super::framing::Position;
 use super::{Connection, long_targets};
@@ -133,13 +134,17 @@ impl Pipeline {
         passed
     }
 
-    /// Returns whether the client has closed its side, or has sent so much beyond its current
-    /// request that the socket is no longer read to find that out.
-    pub(super) fn has_stopped_reading(&self) -> bool {
+    /// Returns what is known about whether the client has left.
+    pub(super) fn phase(&self) -> Phase {
         let waits_for_response = self.position.get() == Position::BeforeHead
             && self.progress.get() == Progress::Answering;
-        let is_too_far_ahead = waits_for_response && self.held.borrow().len() >= MAX_HELD;
-        self.has_ended.get() || is_too_far_ahead
+        if self.has_ended.get() {
+            Phase::HalfClosed
+        } else if waits_for_response && self.held.borrow().len() >= MAX_HELD {
+            Phase::Unwatched
+        } else {
+            Phase::Open
+        }
     }
 
     /// Returns how many of the next bytes are known to belong to the body of the current request.
@@ -200,8 +205,10 @@ impl Pipeline {
         if self.interim.cancel() {
             response.set_connection_type(ConnectionType::Close);
         }
-        // actix-web closes the connection after a response that leaves such a body unread.
-        let is_unread = matches!(self.position.get(), Position::Body(_));
+        let is_unread = !matches!(
+            self.position.get(),
+            Position::BeforeHead | Position::Upgraded
+        );
         if is_unread && response.status == StatusCode::SERVICE_UNAVAILABLE {
             response.set_connection_type(ConnectionType::Close);
             connection.read_ahead.shed_body();

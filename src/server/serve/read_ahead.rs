@@ -14,9 +14,10 @@
 //! 4. A body counts as open only once its handler reads it. Until then, as while an upload waits
 //!    for its turn, one window is read.
 //! 5. After a 503, at most [`MAX_DISCARDED`] further bytes are read, because a node that is too
-//!    busy to store a body should not spend its time on discarding it.
+//!    busy to store a body should not spend its time on discarding it. The client has
+//!    [`DISCONNECT_TIMEOUT`] to read the response, and then its stream counts as ended.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -26,6 +27,9 @@ use std::task::{Context, Poll, Waker, ready};
 
 use gossip_cdn_platform::stream::Stream;
 use tokio::io::{AsyncRead as _, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+use super::DISCONNECT_TIMEOUT;
 
 /// Up to this many open bodies, connections read without a limit. A guess: the parts of uploads
 /// that three S3 clients send at once.
@@ -60,6 +64,8 @@ pub(crate) struct ReadAhead {
     body: Cell<BodyState>,
     /// Wakes the connection, if it waits for the handler.
     paused: Cell<Option<Waker>>,
+    /// Runs from the last byte that is read of a shed body.
+    lingering: RefCell<Option<Pin<Box<Sleep>>>>,
 }
 
 impl ReadAhead {
@@ -70,6 +76,7 @@ impl ReadAhead {
             bytes: Cell::new(0),
             body: Cell::new(BodyState::Absent),
             paused: Cell::new(None),
+            lingering: RefCell::new(None),
         })
     }
 
@@ -82,6 +89,12 @@ impl ReadAhead {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.body.get() == BodyState::Shed(0) {
+            // Without an end of the stream, actix-web would wait forever for the last chunk.
+            let mut lingering = self.lingering.borrow_mut();
+            let timer = lingering.get_or_insert_with(|| Box::pin(sleep(DISCONNECT_TIMEOUT)));
+            return timer.as_mut().poll(context).map(Ok);
+        }
         let Some(limit) = ready!(self.poll_limit(context)) else {
             stream.set_read_ahead(announced);
             return Pin::new(stream).poll_read(context, buffer);

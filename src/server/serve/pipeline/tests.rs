@@ -143,6 +143,7 @@ fn only_a_bounded_number_of_bytes_is_held_back() {
     let _turn = wire.pipeline.begin(Position::BeforeHead);
     assert_eq!(wire.available(), "");
     assert!((MAX_HELD..MAX_HELD + 1000).contains(&wire.pipeline.held.borrow().len()));
+    assert_eq!(wire.pipeline.phase(), Phase::Unwatched, "it has not left");
 }
 
 /// Connects to a new server that has one handler.
@@ -271,6 +272,33 @@ async fn only_a_handler_that_reads_the_body_lets_its_client_continue() {
     reading.await.unwrap().unwrap();
     assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
     assert_eq!(exchange(client, "ok").await, ["200 ok"]);
+}
+
+#[actix_web::test]
+async fn a_503_ends_an_endless_body_however_it_is_delimited() {
+    let handler = async || HttpResponse::ServiceUnavailable().body("busy");
+    let chunk = format!("10000\r\n{}\r\n", "x".repeat(0x10000));
+    for framing in [
+        "Content-Length: 1000000000000",
+        "Transfer-Encoding: chunked",
+    ] {
+        let (mut reader, mut writer) = connect(handler).await.into_split();
+        let head = format!("PUT / HTTP/1.1\r\nHost: a\r\n{framing}\r\n\r\n");
+        writer.write_all(head.as_bytes()).await.unwrap();
+        let mut status = [0; 12];
+        reader.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 503");
+
+        let sending = async {
+            let mut chunks = 0;
+            while writer.write_all(chunk.as_bytes()).await.is_ok() {
+                chunks += 1;
+                // The buffers of the two sockets take a few MiB.
+                assert!(chunks < 1000, "the body is still read with {framing}");
+            }
+        };
+        timeout(DEADLINE, sending).await.unwrap();
+    }
 }
 
 #[actix_web::test]
