@@ -8,6 +8,7 @@
 //! [`Segment`] in the list knows the plain ones. The size and the hash of a file are those of its
 //! plain bytes.
 
+pub mod size;
 pub mod upload;
 
 use std::fmt;

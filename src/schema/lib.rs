@@ -27,6 +27,7 @@ pub mod range;
 pub mod secrets;
 pub mod setup;
 pub mod site;
-pub mod size;
 pub mod status;
 pub mod time;
+
+pub use gossip_cdn_model::blocks::size;

@@ -83,7 +83,7 @@ impl Traffic {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "access_log_dropped_lines",
-            "Lines of access logs that could not be stored in time",
+            "Lines of access logs that could not be stored in time, or exceeded a size limit",
             self.dropped_lines.clone(),
         );
     }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
+use crate::blocks::size::Size;
 use crate::bucket::lifecycle::{Lifecycle, Rule};
 
 /// For how many days a log is kept by default.
@@ -25,7 +26,8 @@ pub struct AccessLog {
     pub days: u32,
     /// The most bytes of all files together; a tenth of the network's space if `None`. Each of the
     /// `days` gets an equal share.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "read_size")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<u64>,
 }
 
@@ -44,6 +46,22 @@ pub enum LineFormat {
 
 fn default_days() -> u32 {
     DEFAULT_DAYS
+}
+
+/// Reads a number of bytes, or a size such as `5GiB`.
+fn read_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Spelling {
+        Bytes(u64),
+        Text(String),
+    }
+
+    match Option::deserialize(deserializer)? {
+        None => Ok(None),
+        Some(Spelling::Bytes(bytes)) => Ok(Some(bytes)),
+        Some(Spelling::Text(text)) => Ok(Some(text.parse::<Size>().map_err(de::Error::custom)?.0)),
+    }
 }
 
 impl AccessLog {

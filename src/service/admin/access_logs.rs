@@ -33,6 +33,8 @@ const MAX_DAYS: u32 = 3650;
 /// By default, a log may take the network's space divided by this. It also leaves that part of a
 /// node's space free.
 const SPACE_DIVISOR: u64 = 10;
+/// The least share of a day that can be set: a few lines.
+const MIN_DAILY_BYTES: u64 = 4 << 10;
 /// How many files of a log are listed at a time.
 const PAGE: usize = 1000;
 
@@ -80,6 +82,11 @@ impl Service {
             let why = format!(
                 "An access log needs another bucket, and is kept for 1 to {MAX_DAYS} days."
             );
+            return Err(Error::Invalid("bad-access-log", why));
+        }
+        let least_bytes = MIN_DAILY_BYTES * u64::from(log.days);
+        if log.max_bytes.is_some_and(|bytes| bytes < least_bytes) {
+            let why = format!("A log of so many days needs at least {least_bytes} bytes.");
             return Err(Error::Invalid("bad-access-log", why));
         }
         if settings.access_logs.len() > MAX_LOGS {

@@ -297,7 +297,8 @@ fn a_stranger_cannot_fill_the_store_through_an_access_log() {
     assert!(metric(&node, "access_log_dropped_lines_total") > 300);
 
     // A larger limit helps, until only a tenth of the space is left.
-    assert_eq!(log_with(json!({ "to": "logs", "max_bytes": 1 << 30 })), 204);
+    assert_eq!(log_with(json!({ "to": "logs", "max_bytes": 0 })), 400);
+    assert_eq!(log_with(json!({ "to": "logs", "max_bytes": "1GiB" })), 204);
     let stored = flood();
     assert!(stored > 200_000, "{stored}");
     assert_eq!(node.write("/app/large", &noise(18 << 20, 1)).status, 201);
