@@ -29,9 +29,9 @@ use crate::pool::{Client, Permit, Pool};
 use crate::request::client_of;
 use crate::serve::Departure;
 
-/// The least and the most time between two reviews of a claim that waits. The pause doubles.
-const FIRST_REVIEW: Duration = Duration::from_millis(125);
-const LAST_REVIEW: Duration = Duration::from_secs(1);
+/// The least and the most time between two checks of a claim that waits. The pause doubles.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(125);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The queue of a node's uploads. Clones share it.
 #[derive(Debug, Clone)]
@@ -148,12 +148,12 @@ impl WriteQueue {
         let entered = Instant::now();
         let mut grant = self.0.lock().add(place.id, claim, entered)?;
         loop {
-            let pause = entered.elapsed().clamp(FIRST_REVIEW, LAST_REVIEW);
+            let pause = entered.elapsed().clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             if let Ok(granted) = timeout(pause, &mut grant).await {
                 return granted.map_err(|_| Shed::Overload);
             }
             let has_left = departure.has_begun();
-            self.0.lock().review(place.id, has_left, Instant::now())?;
+            self.0.lock().check(place.id, has_left, Instant::now())?;
         }
     }
 

@@ -128,8 +128,8 @@ impl Service {
         let has_room = self.store.room_for(SMALL_UPLOAD).unwrap_or(false)
             || self.store.expects_room_for(SMALL_UPLOAD);
         if !has_room {
-            let why = "No disk of this node takes uploads: each is full, read-only or offline, or \
-                       the node has reached its --space limit.";
+            let why = "This node has almost no room for uploads: each disk is full, read-only or \
+                       offline, or it has reached its --space limit.";
             return Some((Unreadiness::NoRoom, why.to_owned()));
         }
         if self.links.cannot_connect() {

@@ -17,7 +17,7 @@ use crate::status::CacheError;
 
 /// The capacity for the requests that have their turn, in each lane. A lone address gets 288 of it.
 const RUNNING: usize = 512;
-/// The same for uploads. A lone address gets 144 of it.
+/// The capacity for the uploads that have their turn. A lone address gets 144 of it.
 const UPLOADING: usize = 256;
 /// The capacity for all requests, whether they wait for their turn, have it, or are slow.
 const ADMITTED: usize = 16_384;

@@ -4,7 +4,6 @@ use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_schema::status::{StatusResponse, UploadQueue};
 
 use super::Finding;
-use super::storage::FREE_DISK;
 
 const CHECK: &str = "uploads";
 
@@ -23,7 +22,8 @@ pub(super) fn check(status: &StatusResponse) -> Option<Finding> {
         Some(_) => Finding::fault(
             CHECK,
             "none of the node's disks takes uploads",
-            format!("repair a disk that has failed; otherwise {FREE_DISK}"),
+            "delete blobs, or give the node more space; the checks `disk` and `copies` say what is \
+             full or has failed",
         ),
         None => check_queue(status.upload_queue),
     })

@@ -418,7 +418,7 @@ fn register_upload_queue(registry: &mut Registry, queue: QueueStatus) {
     for (reason, count) in [("refused", queue.refused), ("abandoned", queue.abandoned)] {
         shed.get_or_create(&[("reason", reason)]).inc_by(count);
     }
-    let help = "Uploads that waited so long that the node refused them, or their clients left";
+    let help = "Uploads that were refused because of overload, or whose clients left the queue";
     registry.register("uploads_shed", help, shed);
 }
 

@@ -10,7 +10,7 @@
 //! 4. Uploads that are arriving keep their places while the node is busy, however slowly they then
 //!    arrive, but for [`MAX_RECEIVING`] at most. If nothing happens for [`QUIET`], the node is only
 //!    waiting for their clients, and gives the places to others.
-//! 5. Writes that all hang, as in an election, are not work. They lose their places after [`STALL`].
+//! 5. Writes that all hang, as in an election, lose their places after [`STALL`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -210,7 +210,7 @@ impl Scheduler {
     }
 
     /// Queues a claim, and returns the channel on which it is granted, perhaps at once. The caller
-    /// must call [`Self::review`] while it waits.
+    /// must call [`Self::check`] while it waits.
     pub(super) fn add(
         &mut self,
         id: ClaimId,
@@ -239,7 +239,7 @@ impl Scheduler {
     }
 
     /// Refuses a new upload that has waited too long, and any whose client `has_left`.
-    pub(super) fn review(&mut self, id: ClaimId, has_left: bool, now: Instant) -> Result<(), Shed> {
+    pub(super) fn check(&mut self, id: ClaimId, has_left: bool, now: Instant) -> Result<(), Shed> {
         self.grant_places(now);
         let Some(&WaitingClaim { claim, since, .. }) = self.waiting.get(&id) else {
             return Ok(());
