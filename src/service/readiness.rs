@@ -103,7 +103,7 @@ impl Service {
         Ok(None)
     }
 
-    /// Returns the result of [`Self::obstacle`], or else that of [`Self::obstacle_to_uploads`].
+    /// Returns the result of [`Self::obstacle`], or else what keeps this node from taking uploads.
     /// Fails if a node with current data reaches no majority of the voters.
     pub async fn obstacle_to_strong_buckets(
         &self,
