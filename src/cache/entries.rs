@@ -338,8 +338,16 @@ impl Entries {
         let Body::Inline(bytes, id) = &entry.body else {
             return None;
         };
+        // Under the lock, the entries in memory are those on the disk.
+        let _lock = self.lock_of(key).try_lock()?;
         let item = self.disk.touch_and_locate(key)?;
-        let stored = decode(self.disk.get_at_if_cached(key, item)?)?;
+        let stored = if let Some(encoded) = self.disk.get_at_if_cached(key, item) {
+            decode(encoded)?
+        } else {
+            // Reading the disk would block, so the body has to come from memory too.
+            self.hot.insert(*id, Hot::Chunk(bytes.clone()));
+            self.in_memory(key)?
+        };
         let is_only_entry = matches!(&stored[..], [only] if only.body.id() == *id
             && only.head.received == entry.head.received
             && only.number == entry.number);
