@@ -454,10 +454,9 @@ impl AsyncRead for Accepted {
         match version {
             Version::Http1(pipeline) => {
                 let read = pipeline.poll_read(context, buffer, |context, buffer| {
-                    let announced = pipeline.announced_bytes();
-                    connection
-                        .read_ahead
-                        .poll_read(stream, announced, context, buffer)
+                    let read_ahead = &connection.read_ahead;
+                    read_ahead.set_discarding(pipeline.is_discarding());
+                    read_ahead.poll_read(stream, pipeline.announced_bytes(), context, buffer)
                 });
                 // The pipeline withholds the rest of a request line that is too long. actix-web
                 // would wait for it forever, so the 414 is sent from here.

@@ -21,7 +21,7 @@ from nodes import FOLDER, MIB, Node, send
 from pools import bearer, begin
 
 GOAL_MIB = 300
-FORMS, DOWNLOADS, POSTS, GUESSERS = 3000, 500, 1500, 30
+FORMS, REFUSED_FORMS, DOWNLOADS, POSTS, GUESSERS = 3000, 200, 500, 1500, 30
 MAX_AT_ORIGIN = 200
 
 
@@ -81,7 +81,9 @@ def stall(node, link):
         begin("PUT", f"{node.url}/inbox/in/open?{link}", {"Transfer-Encoding": "chunked"}),
         *(begin("GET", f"{node.url}/public/text") for _ in range(DOWNLOADS)),
         *(begin("POST", f"{node.url}/", post, b"a" * 1000) for _ in range(POSTS)),
-        *(begin("POST", f"{node.url}/x", form, field) for _ in range(FORMS)),
+        *(begin("POST", f"{node.url}/inbox", form, field) for _ in range(FORMS)),
+        # No bucket can have this name, so the HTTP API refuses these forms, and discards their bodies.
+        *(begin("POST", f"{node.url}/x", form, field) for _ in range(REFUSED_FORMS)),
     ]
 
 

@@ -65,6 +65,23 @@ impl Position {
         }
     }
 
+    /// Returns whether the next byte belongs to the body of a request.
+    pub(super) fn is_in_body(self) -> bool {
+        match self {
+            Self::Body(_)
+            | Self::ChunkSize(_)
+            | Self::ChunkExtension(_)
+            | Self::Chunk(_)
+            | Self::Trailers(_) => true,
+            Self::BeforeHead
+            | Self::RequestLine(_)
+            | Self::OverlongLine
+            | Self::Head(_)
+            | Self::AfterHead
+            | Self::Upgraded => false,
+        }
+    }
+
     /// Consumes leading `bytes` of an HTTP/1 stream, but never past the end of the headers or of
     /// the request. Returns how many bytes it has consumed, and the position after them.
     ///

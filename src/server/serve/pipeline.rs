@@ -156,6 +156,11 @@ impl Pipeline {
         }
     }
 
+    /// Returns whether the next bytes belong to a body whose request has been answered.
+    pub(super) fn is_discarding(&self) -> bool {
+        self.progress.get() != Progress::Answering && self.position.get().is_in_body()
+    }
+
     /// Returns whether the current request line is too long to be passed on. If so, all earlier
     /// responses have been written.
     pub(super) fn is_in_overlong_line(&self) -> bool {
@@ -205,10 +210,7 @@ impl Pipeline {
         if self.interim.cancel() {
             response.set_connection_type(ConnectionType::Close);
         }
-        let is_unread = !matches!(
-            self.position.get(),
-            Position::BeforeHead | Position::Upgraded
-        );
+        let is_unread = self.position.get().is_in_body();
         if is_unread && response.status == StatusCode::SERVICE_UNAVAILABLE {
             response.set_connection_type(ConnectionType::Close);
             connection.read_ahead.shed_body();

@@ -13,7 +13,9 @@
 //!    connection between two requests holds none.
 //! 4. A body counts as open only once its handler reads it. Until then, as while an upload waits
 //!    for its turn, one window is read.
-//! 5. After a 503, at most [`MAX_DISCARDED`] further bytes are read, because a node that is too
+//! 5. A body that is still arriving after its response is discarded in small pieces, so that a
+//!    refused request leaves its connection no large buffer.
+//! 6. After a 503, at most [`MAX_DISCARDED`] further bytes are read, because a node that is too
 //!    busy to store a body should not spend its time on discarding it. The client has
 //!    [`DISCONNECT_TIMEOUT`] to read the response, and then its stream counts as ended.
 
@@ -39,7 +41,7 @@ const WINDOW: usize = 32 << 10;
 /// The most bytes that are read of a body after its request was refused with 503. With the buffers
 /// of both sockets, a client that reads only when it has sent everything gets rid of a few MiB.
 const MAX_DISCARDED: usize = 256 << 10;
-/// They are read in pieces of this size, so that the connection's buffer does not grow.
+/// Unwanted bytes are read in pieces of this size, so that the connection's buffer does not grow.
 const DISCARDED_AT_ONCE: usize = 4 << 10;
 
 /// What the handler of the current request does with its body.
@@ -50,6 +52,8 @@ enum BodyState {
     /// The handler has not begun to read it.
     Unread,
     Open,
+    /// The response is complete, so the rest of the body is dropped.
+    Discarded,
     /// The node has no time for it, and reads only so many more bytes. The connection ends with
     /// this request.
     Shed(usize),
@@ -116,7 +120,7 @@ impl ReadAhead {
     pub(super) fn for_http2(&self) -> usize {
         match self.body.get() {
             BodyState::Unread | BodyState::Open => WINDOW,
-            BodyState::Absent | BodyState::Shed(_) => 0,
+            BodyState::Absent | BodyState::Discarded | BodyState::Shed(_) => 0,
         }
     }
 
@@ -128,6 +132,7 @@ impl ReadAhead {
         let window = match self.body.get() {
             BodyState::Absent | BodyState::Open if are_few_open => return Poll::Ready(None),
             BodyState::Absent | BodyState::Unread | BodyState::Open => WINDOW,
+            BodyState::Discarded => DISCARDED_AT_ONCE,
             BodyState::Shed(0) => return Poll::Pending,
             BodyState::Shed(left) => left.min(DISCARDED_AT_ONCE),
         };
@@ -140,7 +145,7 @@ impl ReadAhead {
         // has.
         self.paused.set(Some(context.waker().clone()));
         match self.body.get() {
-            BodyState::Absent => self.resume(),
+            BodyState::Absent | BodyState::Discarded => self.resume(),
             BodyState::Shed(left) => {
                 self.body.set(BodyState::Shed(left - window));
                 self.resume();
@@ -167,6 +172,15 @@ impl ReadAhead {
     /// Marks the body as closed, so that the connection no longer waits for the handler.
     pub(super) fn close_body(&self) {
         self.enter(BodyState::Absent);
+    }
+
+    /// Notes whether the next bytes belong to a body whose request has been answered.
+    pub(super) fn set_discarding(&self, is_discarding: bool) {
+        match (self.body.get(), is_discarding) {
+            (BodyState::Absent, true) => self.enter(BodyState::Discarded),
+            (BodyState::Discarded, false) => self.enter(BodyState::Absent),
+            (_, true | false) => {}
+        }
     }
 
     /// Stops reading soon, for good. The connection must be about to close.
@@ -248,6 +262,20 @@ mod tests {
         connection.on_read(WINDOW);
         drop(body);
         assert_eq!(limit(), Poll::Ready(Some(WINDOW)));
+    }
+
+    #[test]
+    fn a_discarded_body_is_read_in_small_pieces_until_it_ends() {
+        let connection = ReadAhead::new(&Arc::default());
+        let limit = || connection.poll_limit(&Context::from_waker(Waker::noop()));
+        connection.set_discarding(true);
+        for _ in 0..1000 {
+            assert_eq!(limit(), Poll::Ready(Some(DISCARDED_AT_ONCE)));
+            connection.on_read(DISCARDED_AT_ONCE);
+            assert_eq!(limit(), Poll::Pending);
+        }
+        connection.set_discarding(false);
+        assert_eq!(limit(), Poll::Ready(None));
     }
 
     #[test]
