@@ -203,7 +203,7 @@ impl Prepared {
     /// Prepares a response that was made after `baseline`, if its handlers allow that.
     fn of(response: &ServiceResponse, baseline: Baseline) -> Option<Self> {
         let request = response.request();
-        let offer = reuse::take(request)?;
+        let offer = reuse::take(request, response.response())?;
         // The next request would have to pass a read barrier too.
         let has_tried_barrier = request
             .extensions()

@@ -7,6 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use gossip_cdn_schema::site::redirects::Route;
 use gossip_cdn_schema::site::{Rules, VisitorRequest};
+use gossip_cdn_server::request::reuse;
 
 /// The headers that describe the body of a response, rather than its path.
 const CONTENT_HEADERS: [&str; 5] = [
@@ -64,11 +65,7 @@ pub fn apply_file_rules(
     }
 
     for (name, values) in headers {
-        replace_header(
-            answer.headers_mut(),
-            name,
-            values.iter().map(String::as_str),
-        );
+        replace_header(answer, name, values.iter().map(String::as_str));
     }
     if rules.redirects.has_conditions_for(asked) {
         answer.headers_mut().append(
@@ -87,9 +84,9 @@ pub(crate) fn apply_site_rules(answer: &mut HttpResponse, headers: &[(&str, &str
             continue;
         }
         if value.is_empty() {
-            replace_header(answer.headers_mut(), name, []);
+            replace_header(answer, name, []);
         } else {
-            replace_header(answer.headers_mut(), name, [value]);
+            replace_header(answer, name, [value]);
         }
     }
 }
@@ -135,13 +132,15 @@ fn is_about_shared_caches(directive: &str) -> bool {
 
 /// Replaces all values of the header `name` with `values`. An invalid name or value is ignored.
 fn replace_header<'a>(
-    headers: &mut HeaderMap,
+    answer: &mut HttpResponse,
     name: &str,
     values: impl IntoIterator<Item = &'a str>,
 ) {
     let Ok(name) = HeaderName::try_from(name) else {
         return;
     };
+    reuse::on_header_replaced(answer, &name);
+    let headers = answer.headers_mut();
     headers.remove(&name);
     for value in values {
         if let Ok(value) = HeaderValue::try_from(value) {

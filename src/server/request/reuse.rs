@@ -4,15 +4,18 @@
 //! A response is prepared only if the handler that makes its body has [`offer`]ed it, and no other
 //! one has [`forbid`]den that. Unless the request was [`invite`]d, these calls do nothing.
 
-use actix_web::http::header::HeaderMap;
+use actix_web::http::header::{HeaderMap, HeaderName};
 use actix_web::web::Bytes;
-use actix_web::{HttpMessage as _, HttpRequest};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use gossip_cdn_model::BlobId;
 use gossip_cdn_schema::site::traffic::Subject;
 
 use super::metrics::{RequestKind, SentBytes};
 use super::tap::CacheResult;
 use super::{Details, note};
+
+/// The headers that a [`BodySource`] may update for each response.
+const CHANGING_HEADERS: [&str; 2] = ["age", "server-timing"];
 
 /// Supplies the body of a prepared response.
 pub trait BodySource: Send + Sync {
@@ -22,7 +25,7 @@ pub trait BodySource: Send + Sync {
     /// Returns the verified bytes of the body, or `None` if getting them would block.
     fn read(&self) -> Option<Bytes>;
 
-    /// Counts one more response, and updates those of its headers that change with time.
+    /// Counts one more response, and updates its `Age` or `Server-Timing`.
     fn on_sent(&self, headers: &mut HeaderMap);
 }
 
@@ -37,6 +40,9 @@ pub struct ReuseOffer {
     /// objects too.
     pub records: Vec<BlobId>,
 }
+
+/// Marks a response in which a rule has set one of the [`CHANGING_HEADERS`].
+struct HasFixedHeader;
 
 /// How the metrics and the statistics count a response.
 #[derive(Debug, Clone)]
@@ -74,12 +80,21 @@ pub fn on_encoded(request: &HttpRequest, bytes: &Bytes) {
 
 /// Keeps the response from being reused, whatever is offered before or afterwards.
 pub fn forbid(request: &HttpRequest) {
-    drop(take(request));
+    request.extensions_mut().remove::<ReuseOffer>();
 }
 
-/// Returns the offer for a request, unless reuse is forbidden or the request was not invited.
-pub fn take(request: &HttpRequest) -> Option<ReuseOffer> {
-    request.extensions_mut().remove()
+/// Notes that a rule has replaced the header `name`. The response is not reused if its source
+/// would overwrite that value.
+pub fn on_header_replaced(response: &mut HttpResponse, name: &HeaderName) {
+    if CHANGING_HEADERS.contains(&name.as_str()) {
+        response.extensions_mut().insert(HasFixedHeader);
+    }
+}
+
+/// Returns the offer for `response`, unless reuse is forbidden or its request was not invited.
+pub fn take(request: &HttpRequest, response: &HttpResponse) -> Option<ReuseOffer> {
+    let offer = request.extensions_mut().remove();
+    offer.filter(|_| !response.extensions().contains::<HasFixedHeader>())
 }
 
 fn update(request: &HttpRequest, change: impl FnOnce(&mut ReuseOffer)) {

@@ -189,6 +189,23 @@ fn each_visitor_gets_its_own_variant_and_coding() {
 }
 
 #[test]
+fn a_header_that_a_rule_sets_keeps_its_value() {
+    let _world = virtual_time();
+    let (origin, _) = Origin::with_versions();
+    let cache = node_with(&format!("{}\nresponse_headers.Age = '0'", origin.site()));
+    let files = Node::locked();
+    let rules = "/*\n  Server-Timing: release\n";
+    let folder = Folder::with(&[("index.html", "page"), ("_headers", rules)]);
+    folder.publish(&files, &[]).expect(0);
+
+    for _ in 0..6 {
+        assert_eq!(get(&cache, "/a").header("age"), "0");
+        assert_eq!(visit(&files, "/").header("server-timing"), "release");
+        sleep(Duration::from_secs(2));
+    }
+}
+
+#[test]
 fn the_statistics_count_prepared_responses() {
     let _world = virtual_time();
     let (origin, _) = Origin::with_versions();
