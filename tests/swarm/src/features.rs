@@ -86,6 +86,9 @@ pub(crate) const TABLE: &[Row] = &[
     row::<faults::wrong_clocks::WrongClocks>(Role::Fault, "wrong-clocks"),
     row::<faults::empty_caches::EmptyCaches>(Role::Fault, "empty-caches"),
     row::<faults::passing_days::PassingDays>(Role::Fault, "passing-days"),
+    row::<faults::crowds::Crowds>(Role::Fault, "crowds"),
+    row::<faults::dns_outages::DnsOutages>(Role::Fault, "dns-outages"),
+    row::<faults::firewalls::Firewalls>(Role::Fault, "firewalls"),
 ];
 
 /// Returns the names of all features and faults.

@@ -97,6 +97,11 @@ impl fmt::Display for Node {
     }
 }
 
+/// Replaces the host of an address with a name that resolves to it.
+fn by_name(address: &str) -> String {
+    address.replace("127.0.0.1", "node.test")
+}
+
 /// An outage of a node in the timeline, which ends when this is dropped.
 #[must_use]
 pub(crate) struct Ongoing {
@@ -164,7 +169,11 @@ impl Actor {
     /// result is dropped.
     pub(crate) fn start_network(&mut self) -> Option<Process> {
         let shape = self.swarm.shape.clone();
-        let peers = Peers::of(shape.nodes);
+        let mut peers = Peers::of(shape.nodes);
+        let addresses = peers.addresses.clone();
+        if shape.has_names {
+            peers.addresses = Vec::from_iter(addresses.iter().map(|address| by_name(address)));
+        }
         let mut bootstrap = None;
         let mut settings = peers.variables();
         if !shape.is_closed {
@@ -186,7 +195,7 @@ impl Actor {
         self.swarm.settings.set(settings);
 
         let copies = shape.copies.map_or("all".to_owned(), |n| n.to_string());
-        for (index, address) in peers.addresses.iter().enumerate() {
+        for (index, address) in addresses.iter().enumerate() {
             let node = self.new_node(address, false);
             let mut flags = format!("--copies {copies} {}", self.draw_disks(&node));
             if index == 0 && !shape.is_closed {
@@ -263,7 +272,10 @@ impl Actor {
         let data = node.data().display().to_string();
         let address = &node.address;
         // With a fixed space, a disk that fills up for a moment moves no copies.
-        let line = format!("node --listen {address} --data {data} --space 1GiB {flags}");
+        let mut line = format!("node --listen {address} --data {data} --space 1GiB {flags}");
+        if self.swarm.shape.has_names && !node.is_guest {
+            line += &format!(" --advertise http://{}", by_name(address));
+        }
         let mut all_variables = Vec::new();
         if !node.is_guest {
             for (name, value) in self.swarm.settings.get() {

@@ -21,6 +21,8 @@ pub(crate) struct Shape {
     pub(crate) code: Option<String>,
     /// Whether some nodes begin with further disks.
     pub(crate) has_disks: bool,
+    /// Whether the founder's nodes know each other by host names.
+    pub(crate) has_names: bool,
 }
 
 impl Shape {
@@ -34,7 +36,9 @@ impl Shape {
             copies: *copies.unwrap(),
             code: None,
             has_disks: random.random_ratio(1, 3),
+            has_names: false,
         };
+        shape.has_names = shape.nodes > 1 && random.random_ratio(1, 2);
         if random.random_ratio(2, 3) {
             shape.code = shape.possible_codes().choose(random).cloned();
         }
@@ -99,8 +103,9 @@ impl fmt::Display for Plan {
         let copies = shape.copies.map_or("all".to_owned(), |n| n.to_string());
         let code = shape.code.as_deref().unwrap_or("off");
         let disks = if shape.has_disks { " disks" } else { "" };
+        let names = if shape.has_names { " names" } else { "" };
         write!(f, "nodes={} {access} ", shape.nodes)?;
-        write!(f, "copies={copies} code={code}{disks}:")?;
+        write!(f, "copies={copies} code={code}{disks}{names}:")?;
         for row in &self.rows {
             write!(f, " {}", row.name)?;
         }

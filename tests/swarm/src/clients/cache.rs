@@ -1,7 +1,12 @@
 //! Visits a site that is a cache in front of an origin, changes its pages, and purges them.
+//!
+//! At times the origin is slow. A visitor may then get a stale page, but never a purged one, not
+//! even from a fetch that began before the purge.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use gossip_cdn_world::thread::sleep;
 use rand::RngExt as _;
 
 use super::web_server::{Response, serve};
@@ -16,11 +21,20 @@ use crate::request::{Reply, Request, Sender};
 /// The name of the site, and so of its empty bucket.
 pub(crate) const SITE: &str = "shop";
 const HOST: &str = "shop.example.org";
-const PAGES: usize = 3;
+/// The `Cache-Control` of each page.
+const LIFETIMES: [&str; 3] = [
+    "max-age=3600",
+    "max-age=3600",
+    "max-age=1, stale-if-error=3600",
+];
+const PAGES: usize = LIFETIMES.len();
+/// How long a slow origin takes for a page. A node sends a stale one after half of that.
+const SLOW: Duration = Duration::from_secs(6);
 
 pub(crate) struct Cache {
     /// What the origin has now.
     at_origin: Arc<Exclusive<Vec<Body>>>,
+    is_origin_slow: Arc<Exclusive<bool>>,
     /// What visitors get. A change at the origin begins a write, and its purge ends it.
     pages: [Register<Option<Body>>; PAGES],
     exists: Register<bool>,
@@ -30,6 +44,7 @@ impl Default for Cache {
     fn default() -> Self {
         Self {
             at_origin: Arc::default(),
+            is_origin_slow: Arc::default(),
             pages: [(); PAGES].map(|()| Register::ordered(HOST, None)),
             exists: Register::ordered(HOST, false),
         }
@@ -47,17 +62,23 @@ impl Feature for Cache {
         }
 
         let at_origin = Arc::clone(&self.at_origin);
+        let is_slow = Arc::clone(&self.is_origin_slow);
         let origin = serve(move |request| {
             let index = request.path.strip_prefix("/page/");
-            let body = match index.and_then(|index| index.parse::<usize>().ok()) {
+            let index = index.and_then(|index| index.parse::<usize>().ok());
+            let body = match index {
                 Some(index) => at_origin.lock()[index].bytes(),
                 // Like many applications, it forgets to say that this page is private.
                 None if request.headers.contains("cookie: ") => PRIVATE_MARKER.into(),
                 None => "please sign in".into(),
             };
+            // It still answers the probes of its health at once.
+            if index.is_some() && is_slow.get() {
+                sleep(SLOW);
+            }
             Response {
                 status: 200,
-                cache_control: "max-age=3600",
+                cache_control: LIFETIMES[index.unwrap_or(0)],
                 body,
             }
         });
@@ -80,6 +101,7 @@ impl Feature for Cache {
                 actor.send(&node, &request.by(Sender::Invited));
                 actor.send(&node, &Request::visit(HOST, "/account"));
             }
+            30..40 => self.is_origin_slow.set(actor.chance(40)),
             _ => drop(self.visit(actor, &node, index)),
         }
     }
