@@ -461,6 +461,25 @@ mod tests {
     }
 
     #[test]
+    fn a_query_with_many_questions_or_bytes_is_refused_without_being_parsed() {
+        let mut with_questions = query("example.org A");
+        with_questions.add_query(with_questions.queries[0].clone());
+
+        let mut with_padding = query("example.org A");
+        let mut edns = Edns::new();
+        let padding = vec![0; MAX_DATAGRAM.into()];
+        let option = EdnsOption::Unknown(EdnsCode::Padding.into(), padding);
+        edns.options_mut().insert(option);
+        with_padding.set_edns(edns);
+
+        for request in [with_questions, with_padding] {
+            let response = ask(&request).unwrap();
+            assert_eq!(response.metadata.response_code, ResponseCode::FormErr);
+            assert_eq!(response.queries, []);
+        }
+    }
+
+    #[test]
     fn what_is_no_query_gets_an_error_or_nothing() {
         assert!(ask(&query("example.org A").into_response()).is_none());
         assert_eq!(

@@ -35,6 +35,8 @@ const IN_TARGETS: &[&str] = &[
 ];
 /// Those of them that every route gets.
 const IN_ROUTES: &[&str] = &["a/", "%2525", "a{}=1&"];
+/// The query parameters that carry the credential of a shared link or of a presigned URL.
+const CREDENTIALS: [&str; 3] = ["share", "X-Amz-Credential", "X-Amz-SignedHeaders"];
 /// The methods in an OpenAPI description.
 const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "PUT", "POST", "PATCH", "DELETE"];
 /// The texts that are repeated in a header.
@@ -158,6 +160,15 @@ fn requests(node: &Node, size: usize) -> Vec<(String, Request)> {
                         Request::new(method, host, repeated(&start, text)),
                     ));
                 }
+            }
+        }
+        for name in CREDENTIALS {
+            let start = format!("{file}?{name}=");
+            for text in ["a", "a.", "a%2F", "a%3B"] {
+                requests.push((
+                    format!("GET {host}{start}{text}..."),
+                    Request::new("GET", host, repeated(&start, text)),
+                ));
             }
         }
         for (name, start) in HEADERS {
