@@ -91,10 +91,17 @@ async fn set(screen: &Screen, arguments: SetArgs) -> Outcome {
     let send = || client.write(Method::PUT, &path).send_json(&log);
     client.persist(send).await?;
 
+    // The command replaces all settings, so it also shows those that have got their defaults.
+    let limit = match log.max_bytes {
+        Some(bytes) => Size(bytes).to_string(),
+        None => "a tenth of the network's space".to_owned(),
+    };
     screen.note(&format!(
-        "each request appears in {}/{} within a minute",
+        "each request appears in {}/{} within a minute; the log is kept for {} days, and may take \
+         {limit}",
         log.to,
-        AccessLog::folder(&arguments.name)
+        AccessLog::folder(&arguments.name),
+        log.days
     ));
     Ok(Tally::default())
 }
