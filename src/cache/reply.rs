@@ -16,7 +16,7 @@ use gossip_cdn_server::request::Proxied;
 
 use crate::compression::Content;
 use crate::departures::until_departed;
-use crate::entries::{Body, Entry};
+use crate::entries::{Body, Entry, Slices};
 use crate::fill::{Fill, Subscription};
 use crate::reader::Reader;
 use crate::request::Request;
@@ -45,11 +45,7 @@ impl Request {
             None => slices.length,
         };
         // Without an end, the fill has failed, or the length of the body is unknown.
-        let Some(end) = needed_from_disk else {
-            return false;
-        };
-        let gap = self.cache().entries.first_gap(slices.id, &(0..end));
-        gap.is_none()
+        needed_from_disk.is_some_and(|end| self.has_start(slices, end))
     }
 
     /// Returns whether the whole body of an entry is at this node, so that it needs no origin.
@@ -57,10 +53,13 @@ impl Request {
         let Body::Sliced(slices) = &entry.body else {
             return true;
         };
-        let entries = &self.cache().entries;
-        slices
-            .length
-            .is_some_and(|length| entries.first_gap(slices.id, &(0..length)).is_none())
+        slices.length.is_some_and(|end| self.has_start(slices, end))
+    }
+
+    /// Returns whether the disk has the bytes of a body that lie before `end`.
+    fn has_start(&self, slices: &Slices, end: u64) -> bool {
+        let gap = self.cache().entries.first_gap(slices.id, &(0..end));
+        gap.is_none()
     }
 
     /// Builds the response from an entry, applying the client's conditions and range.
