@@ -210,3 +210,59 @@ impl Backlog {
         self.accepted = self.accepted.split_off(&(oldest, Uuid::nil()));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_protocol::WallTime;
+    use gossip_cdn_protocol::model::bucket::events::{BucketEvent, EventKind};
+
+    use super::*;
+
+    /// Returns the batch of that slot, with one event for each key.
+    fn batch(slot: u64, keys: &[&str]) -> EventBatch {
+        let event = |key: &&str| BucketEvent {
+            kind: EventKind::Put,
+            time: WallTime(0),
+            rule: String::new(),
+            is_minio_style: false,
+            bucket: "photos".to_owned(),
+            key: (*key).to_owned(),
+            version: None,
+            content: None,
+        };
+        EventBatch {
+            webhook: "hook".to_owned(),
+            position: (QUEUE_START.0, slot),
+            id: Uuid::nil(),
+            events: keys.iter().map(event).collect(),
+        }
+    }
+
+    #[test]
+    fn the_cursor_passes_a_held_key_and_returns_when_it_is_released() {
+        let batches = [batch(1, &["a"]), batch(2, &["a"]), batch(3, &["a", "b"])];
+        let mut backlog = Backlog::new(OwnerId::FOUNDER);
+        backlog.on_failed((&batches[0], 0), "refused".to_owned());
+        backlog.advance(&batches);
+        assert_eq!(backlog.cursor(), batches[2].position);
+        assert_eq!(backlog.sendable_by_key(&batches), [[(&batches[2], 1)]]);
+
+        backlog.on_failed((&batches[2], 1), "refused".to_owned());
+        backlog.on_accepted((&batches[0], 0));
+        assert_eq!(backlog.cursor(), batches[0].position);
+        assert_eq!(
+            backlog.sendable_by_key(&batches),
+            [[(&batches[1], 0), (&batches[2], 0)]]
+        );
+    }
+
+    #[test]
+    fn a_failure_stops_being_new_until_its_error_changes() {
+        let batch = batch(1, &["a"]);
+        let mut backlog = Backlog::new(OwnerId::FOUNDER);
+        let mut fail = |error: &str| backlog.on_failed((&batch, 0), error.to_owned());
+        assert!((0..5).all(|_| fail("refused")));
+        assert!(!fail("refused"));
+        assert!(fail("timed out"));
+    }
+}
