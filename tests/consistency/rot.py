@@ -123,9 +123,12 @@ class Run:
         """Waits until the victim has repaired its files, and all nodes have the same records. Returns their digest."""
         self.victim.output("data", "scrub")
         wait_until("the nodes agree", lambda: len({node.status()["root"] for node in self.cluster.nodes}) == 1)
+        # If the victim finds a flipped bit while it sends a block, it must break off. The receiver counts that.
+        broken_off = self.victim.status()["id"], "short_body"
         for node in self.latecomer, *self.others:
             status = node.status()
-            expect(not any(status["damage"].values()) and not status["misbehaviour"], f"the damage has reached {node}: {status}")
+            complaints = {(entry["sender"], entry["kind"]) for entry in status["misbehaviour"]} - {broken_off}
+            expect(not any(status["damage"].values()) and not complaints, f"the damage has reached {node}: {status}")
         return self.victim.status()["root"]
 
     def flip(self, file, bit):
