@@ -1,17 +1,20 @@
 """Asks three nodes with a million objects whether the data is safe, and then loses five files among them.
 
 Every answer of `/-/health` and `/metrics` must take under a second, and so must `doctor` once the files are counted.
-Within a minute of `forget`, `doctor` must report the loss and exit with 1.
+Within a minute of `forget`, `doctor` must report the loss and exit with 1. In between, a node misses 5,000 writes, and its
+return must pause no write for a second.
 
 One node is filled by ordinary uploads, each with bytes of its own, and its folder is copied for each of the three.
 That needs about 5 GB. With --folder the filled folder is kept, so that the next run begins at once.
 """
 
+import itertools
 import os
 import random
 import shutil
 import signal
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -22,9 +25,11 @@ from client import BUCKET
 from cluster import Cluster, Member, argument_parser, wait_until
 from harness import expect, now
 from network import Network
+from steady import is_ready
 
 # Seconds that an answer may take, and seconds from `forget` until the operator must know.
 ANSWER_LIMIT, LOSS_LIMIT = 1, 60
+MISSED_WRITES = 5000
 # These objects are large enough to be stored as files.
 DOOMED = {f"doomed{number}": random.randbytes(100_000) for number in range(5)}
 
@@ -103,6 +108,44 @@ def check_healthy(node, count):
     return max(slowest, seconds)
 
 
+def write_steadily(node, bucket, is_over):
+    """Returns the time of each write."""
+    client, times = node.client(), []
+    for number in itertools.takewhile(lambda _: not is_over(), itertools.count()):
+        answer, seconds = timed(lambda: client.native("PUT", f"/{bucket}/steady/{node.number}-{number}", b"bytes"))
+        expect(answer.status < 300, f"{node} has answered a write with {answer.status}")
+        times.append(seconds)
+        time.sleep(0.05)
+    return times
+
+
+def check_return(others, absent):
+    """Returns the time of the slowest write at the others, ordered or plain, while the absent node catches up."""
+    others[0].output("bucket", "make", "strong")
+    missing = absent.status()["id"]
+    absent.stop()
+    wait_until("the node is declared dead", lambda: all(node.state_of(missing) == "dead" for node in others))
+    bulk = Bulk(others[0])
+    for batch in rounds(range(MISSED_WRITES)):
+        bulk.exchange(bulk.native("PUT", f"/{BUCKET}/missed/{number}", f"{number:100}") for number in batch)
+
+    has_returned = threading.Event()
+    with ThreadPoolExecutor(2 * len(others)) as pool:
+        writers = [pool.submit(write_steadily, node, bucket, has_returned.is_set) for node in others for bucket in (BUCKET, "strong")]
+        try:
+            began = now()
+            absent.start()
+            wait_until("the node has caught up", lambda: others[0].status()["blobs"] <= absent.status()["blobs"], pause=0.5)
+            wait_until("the node is ready", lambda: is_ready(absent))
+            seconds = now() - began
+            time.sleep(5)
+        finally:
+            has_returned.set()
+    times = [each for writer in writers for each in writer.result()]
+    print(f"a node that has missed {MISSED_WRITES} writes catches up in {seconds:.1f} s; the slowest of {len(times)} writes takes {max(times):.2f} s")
+    return max(times)
+
+
 def check_loss(survivors, victim):
     """The survivors lose their block files, so the victim has the only copies when it is destroyed."""
     gone = victim.status()["id"]
@@ -145,8 +188,10 @@ def main():
         nodes = cluster.nodes
         form_network(filled, nodes)
         answer = check_healthy(nodes[0], options.count + len(DOOMED))
+        pause = check_return(nodes[:2], nodes[2])
         loss = check_loss(nodes[:2], nodes[2])
     expect(answer < ANSWER_LIMIT, f"an answer took {answer:.2f} s")
+    expect(pause < ANSWER_LIMIT, f"a write took {pause:.2f} s while a node returned")
     expect(loss < LOSS_LIMIT, f"the loss was reported after {loss:.0f} s")
 
 
