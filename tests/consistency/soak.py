@@ -28,7 +28,7 @@ REST = 20
 NEVER_KILLED = 2
 MAX_GROWTH = 1.25
 # What has a bound must reach it early in the run.
-FLAGS = "--dns", "0.0.0.0", "--cache", "16MiB", "--keep-tombstones", "5m", "--scrub-interval", "10m"
+FLAGS = "--dns", "0.0.0.0", "--cache", "1MiB", "--keep-tombstones", "5m", "--scrub-interval", "10m"
 
 
 class SoakFaults(Faults):
