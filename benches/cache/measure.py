@@ -9,7 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import peak_mib
-from hits import hits, many, many_by_http2
+from hits import hits, loose, many, many_by_http2
 from mirrors import mirrors
 from purges import purges
 from rows import run
@@ -221,6 +221,7 @@ run(
     purges,
     crash,
     hits,
+    loose,
     many,
     many_by_http2,
     greedy,
