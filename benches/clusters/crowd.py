@@ -5,6 +5,7 @@ after any failure. All run on one thread, so that the processors are left to the
 """
 
 import asyncio
+import gc
 import itertools
 import re
 import socket
@@ -120,4 +121,9 @@ def run(authorities, groups, seconds):
             client.result()
         return outcomes
 
-    return asyncio.run(run_all())
+    # With thousands of tasks, the garbage collector would take processor time from the servers.
+    gc.disable()
+    try:
+        return asyncio.run(run_all())
+    finally:
+        gc.enable()

@@ -519,7 +519,7 @@ def main():
         "--scale", type=float, default=1, help="a factor for the loads: 0.1 gives a quick look"
     )
     parser.add_argument(
-        "--crowd", type=int, default=1200, help="clients of a crowd of small files (default: 1200)"
+        "--crowd", type=int, default=1600, help="clients of a crowd of small files (default: 1600)"
     )
     options = parser.parse_intermixed_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
