@@ -4,6 +4,7 @@ All objects have random bytes of their own, and go through the S3 API into a str
 servers. Processor time and bytes are those of all servers, until the cluster is at rest; they
 include what the servers use idly. In each round every side gets a turn, and the order is reversed
 from round to round. The table shows medians, and the median of the rounds' ratios to `--before`.
+For a count whose goal is 0, it shows the worst round.
 Every answer is checked. The goals hold for the full scale only.
 
 MinIO has four servers where there are three nodes. It cannot use TLS between its servers alone, so
@@ -495,14 +496,16 @@ def print_table(rounds):
     }
     for name, goal in goals.items():
         values = {product: values_of(rounds[product], name) for product in rounds}
-        medians = [median(series) if series else None for series in values.values()]
+        # What must never happen counts even if it has happened in only one round.
+        summary = max if goal == Goal(0) else median
+        summaries = [summary(series) if series else None for series in values.values()]
         pairs = zip(values[Nodes], values.get(Baseline, []))
         ratios = [own / before for own, before in pairs if before]
         ratio = median(ratios) if ratios else None
-        verdict = goal.judge(medians[0], ratio) if goal else ""
+        verdict = goal.judge(summaries[0], ratio) if goal else ""
         if goal and goal.is_relative and len(ratios) > 1:
             verdict += f" (rounds: {' '.join(f'{each:.2f}' for each in ratios)})"
-        print_line(name, map(shown, [*medians, ratio]), verdict)
+        print_line(name, map(shown, [*summaries, ratio]), verdict)
 
 
 def main():
