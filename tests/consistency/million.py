@@ -1,8 +1,8 @@
 """Asks three nodes with a million objects whether the data is safe, and then loses five files among them.
 
 Every answer of `/-/health` and `/metrics` must take under a second, and so must `doctor` once the files are counted.
-Within a minute of `forget`, `doctor` must report the loss and exit with 1. In between, a node misses 5,000 writes, and its
-return must pause no write for a second.
+Within a minute of `forget`, `doctor` must report the loss and exit with 1. In between, a node misses 5,000 writes,
+and its return must pause no write for a second.
 
 One node is filled by ordinary uploads, each with bytes of its own, and its folder is copied for each of the three.
 That needs about 5 GB. With --folder the filled folder is kept, so that the next run begins at once.
