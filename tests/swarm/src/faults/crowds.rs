@@ -15,9 +15,9 @@ use crate::features::Feature;
 use crate::network::Node;
 use crate::objects::Object;
 
-/// A node counts as overloaded when the first size gives up, and as soon as the second arrives.
+/// One crowd is shorter than the queue that marks a node as overloaded, and the other is longer.
 const CROWD_SIZES: [usize; 2] = [30, 300];
-/// The announced size of each upload, which takes half of the fewest places that a node has.
+/// The announced size of each upload. A few such uploads take all places of an idle node.
 const LENGTH: usize = 8 << 20;
 /// How many whole uploads arrive with the crowd.
 const PATIENT_CLIENTS: usize = 6;

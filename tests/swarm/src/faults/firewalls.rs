@@ -1,5 +1,5 @@
 //! Lets a node open no connection, neither to peers nor to origins or the receiver of events. It
-//! still answers probes, so it looks healthy, and its jobs must pass to other nodes.
+//! still answers probes, so it looks healthy.
 
 use crate::actor::Actor;
 use crate::features::Feature;
