@@ -9,7 +9,7 @@
 //! Garbage collection does not interrupt a reader. The file is only unlinked, and its space is
 //! freed when the last reader closes it.
 
-mod buffers;
+pub(super) mod buffers;
 pub(super) mod checksums;
 mod copies;
 pub(super) mod covered;

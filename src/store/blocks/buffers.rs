@@ -3,50 +3,72 @@
 //! Allocating a new buffer costs more than reading into it, because the operating system has to
 //! provide and clear every page.
 //!
-//! 1. A thread keeps at most [`MAX_IDLE_BYTES`] bytes of idle buffers. Further buffers are freed.
+//! 1. All threads share the pool, because a buffer is often dropped by another thread than the one
+//!    that has filled it. It keeps at most [`MAX_IDLE_BYTES`], and no buffer that stays unused.
 //! 2. A reused buffer still contains data from its previous use. Only the bytes that were newly
 //!    read into it are exposed, so one client never receives another client's data.
 
-use std::cell::RefCell;
-
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-/// Idle bytes that a thread keeps: a few of the largest chunks.
-const MAX_IDLE_BYTES: usize = 4 << 20;
+/// The most idle bytes: a few of the largest chunks for each thread of a small machine.
+const MAX_IDLE_BYTES: usize = 32 << 20;
 
-thread_local! {
-    static IDLE: RefCell<Idle> = const { RefCell::new(Idle { buffers: Vec::new(), bytes: 0 }) };
-}
+static IDLE: Mutex<Idle> = Mutex::new(Idle::EMPTY);
 
-/// The idle buffers of a thread.
+/// The idle buffers.
 struct Idle {
+    /// The most recently used one last.
     buffers: Vec<Box<[u8]>>,
     bytes: usize,
+    /// How many of the first buffers were not needed since buffers were last freed.
+    unneeded: usize,
 }
 
 impl Idle {
-    /// Removes and returns the smallest buffer that has at least `length` bytes, and less than
-    /// twice as many.
+    const EMPTY: Self = Self {
+        buffers: Vec::new(),
+        bytes: 0,
+        unneeded: 0,
+    };
+
+    /// Removes and returns the most recently used buffer that has at least `length` bytes, and less
+    /// than twice as many.
     fn take(&mut self, length: usize) -> Option<Box<[u8]>> {
         let usable_lengths = length..length.saturating_mul(2);
-        let (index, _) = self
+        let index = self
             .buffers
             .iter()
-            .enumerate()
-            .filter(|(_, buffer)| usable_lengths.contains(&buffer.len()))
-            .min_by_key(|(_, buffer)| buffer.len())?;
-        let buffer = self.buffers.swap_remove(index);
+            .rposition(|buffer| usable_lengths.contains(&buffer.len()))?;
+        if index < self.unneeded {
+            self.unneeded -= 1;
+        }
+        let buffer = self.buffers.remove(index);
         self.bytes -= buffer.len();
         Some(buffer)
     }
 
-    /// Keeps a buffer for reuse, unless the thread has enough idle bytes.
+    /// Keeps a buffer for reuse, unless there are enough idle bytes.
     fn put(&mut self, buffer: Box<[u8]>) {
         if self.bytes + buffer.len() <= MAX_IDLE_BYTES {
             self.bytes += buffer.len();
             self.buffers.push(buffer);
         }
     }
+
+    /// Removes and returns the buffers that were not needed since the last call.
+    fn take_unneeded(&mut self) -> Vec<Box<[u8]>> {
+        let unneeded: Vec<_> = self.buffers.drain(..self.unneeded).collect();
+        self.bytes -= unneeded.iter().map(|buffer| buffer.len()).sum::<usize>();
+        self.unneeded = self.buffers.len();
+        unneeded
+    }
+}
+
+/// Frees the buffers that no read has needed since the last call.
+pub(crate) fn free_unneeded() {
+    let unneeded = IDLE.lock().take_unneeded();
+    drop(unneeded);
 }
 
 /// Memory to read into.
@@ -59,7 +81,7 @@ pub(super) struct Buffer {
 impl Buffer {
     /// Returns a buffer for `length` bytes, an idle one if possible. It may contain old data.
     pub(super) fn new(length: usize) -> Self {
-        let idle = IDLE.with_borrow_mut(|idle| idle.take(length));
+        let idle = IDLE.lock().take(length);
         Self {
             memory: idle.unwrap_or_else(|| vec![0; length].into_boxed_slice()),
             length,
@@ -87,9 +109,7 @@ impl AsRef<[u8]> for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let memory = std::mem::take(&mut self.memory);
-        // Return the memory to the pool. This fails only if the thread is ending.
-        IDLE.try_with(|idle| idle.borrow_mut().put(memory)).ok();
+        IDLE.lock().put(std::mem::take(&mut self.memory));
     }
 }
 
@@ -97,57 +117,47 @@ impl Drop for Buffer {
 mod tests {
     use super::*;
 
-    /// Other tests may have run on this thread.
-    fn afresh() {
-        IDLE.set(Idle {
-            buffers: Vec::new(),
-            bytes: 0,
-        });
-    }
-
-    fn idle() -> usize {
-        IDLE.with_borrow(|idle| {
-            assert_eq!(
-                idle.bytes,
-                idle.buffers
-                    .iter()
-                    .map(|buffer| buffer.len())
-                    .sum::<usize>()
-            );
-            idle.bytes
-        })
+    fn memory(length: usize) -> Box<[u8]> {
+        vec![0; length].into()
     }
 
     #[test]
-    fn a_buffer_is_used_again_when_its_bytes_are_gone() {
-        afresh();
+    fn a_buffer_is_not_used_again_while_a_part_of_its_bytes_is_read() {
         let mut buffer = Buffer::new(1000);
         buffer.room().fill(7);
-        let bytes = buffer.filled(10);
-        let other = bytes.slice(2..4);
-        assert_eq!((&bytes[..], &other[..]), (&[7; 10][..], &[7; 2][..]));
-        drop(bytes);
-        assert_eq!(idle(), 0, "a part of it is still read");
-        drop(other);
-        assert_eq!(idle(), 1000);
-        assert_eq!(Buffer::new(600).room().len(), 600);
-        let _used = Buffer::new(600);
-        assert_eq!(idle(), 0);
+        let part = buffer.filled(10).slice(2..4);
+        Buffer::new(1000).room().fill(8);
+        assert_eq!(part, [7; 2][..]);
     }
 
     #[test]
     fn what_is_kept_is_bounded() {
-        afresh();
-        let many: Vec<Buffer> = (0..10).map(|_| Buffer::new(1 << 20)).collect();
-        drop(many);
-        assert_eq!(idle(), MAX_IDLE_BYTES);
+        let mut idle = Idle::EMPTY;
+        for _ in 0..40 {
+            idle.put(memory(1 << 20));
+        }
+        assert_eq!((idle.bytes, idle.buffers.len()), (MAX_IDLE_BYTES, 32));
     }
 
     #[test]
-    fn a_small_chunk_does_not_hold_a_large_buffer() {
-        afresh();
-        drop(Buffer::new(1 << 20));
-        assert_eq!(Buffer::new(1000).memory.len(), 1000);
+    fn a_buffer_is_used_again_but_not_for_a_much_smaller_chunk() {
+        let mut idle = Idle::EMPTY;
+        idle.put(memory(1000));
+        assert_eq!((idle.take(500), idle.take(1001)), (None, None));
+        assert_eq!((idle.take(600), idle.bytes), (Some(memory(1000)), 0));
+    }
+
+    #[test]
+    fn only_the_buffers_that_are_used_stay() {
+        let mut idle = Idle::EMPTY;
+        for length in [10, 100, 1000] {
+            idle.put(memory(length));
+        }
+        assert_eq!(idle.take_unneeded(), []);
+        let used = idle.take(100).unwrap();
+        idle.put(used);
+        assert_eq!(idle.take_unneeded(), [memory(10), memory(1000)]);
+        assert_eq!((idle.take_unneeded(), idle.bytes), (vec![memory(100)], 0));
     }
 
     #[test]

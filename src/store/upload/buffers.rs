@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::blocks::tree::GROUP;
 use crate::blocks::writer::aligned::AlignedBuffer;
-use crate::{INLINE_MAX, Store};
+use crate::{INLINE_MAX, Store, blocks};
 
 /// Most bytes that are buffered before they are hashed and written at once.
 pub(super) const BUFFER: usize = 1 << 20;
@@ -91,8 +91,10 @@ impl Buffers {
 }
 
 impl Store {
-    /// Frees the buffers that no upload has needed since the last call. Call it every second.
+    /// Frees the buffers that no upload and no read has needed since the last call. Call it every
+    /// second.
     pub fn free_idle_buffers(&self) {
+        blocks::buffers::free_unneeded();
         let mut idle = self.shared.buffers.idle.lock();
         let unneeded = idle.unneeded;
         let freed: Vec<AlignedBuffer> = idle.buffers.drain(..unneeded).collect();
