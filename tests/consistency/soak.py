@@ -41,8 +41,8 @@ class SoakFaults(Faults):
         victim = self.chance.choice(self.cluster.nodes)
         before = victim.status()["damage"]
         for place in "database", "file", "file", "file", "tree", "cache":
-            # The node may have no such file, or remove it meanwhile.
-            with suppress(IndexError, FileNotFoundError):
+            # The node may have no such file, have only just created it, or remove it meanwhile.
+            with suppress(IndexError, ValueError, FileNotFoundError):
                 file = self.chance.choice([file for file in victim.data.glob(PLACES[place]) if place != "tree" or tree_bits(file)])
                 flip(file, self.chance.choice(tree_bits(file)) if place == "tree" else random_bit(file))
         yield [victim]
