@@ -1,6 +1,7 @@
 //! The `bucket` command: lists, creates and removes buckets, and changes their settings.
 
 mod versions;
+mod webhooks;
 
 use awc::http::{Method, Uri};
 use clap::{Args, Subcommand};
@@ -20,7 +21,7 @@ use super::files::key_ref::KeyRef;
 use super::files::pages::Pages;
 use super::files::remove::delete_folder;
 use super::screen::{Screen, bytes, printable, table};
-use super::{Connection, Outcome, webhooks};
+use super::{Connection, Outcome};
 
 /// The consistency modes of a bucket.
 const MODES: [&str; 2] = ["strong", "eventual"];

@@ -17,7 +17,7 @@
 //!   again
 //! - `owners`, `access_keys`, `shares`: the network secret, invitations, expulsions, access keys
 //!   and shared links
-//! - `setup`, `webhooks`: setup files; the receivers of bucket events
+//! - `setup`: setup files
 //! - `import`, `remote`: copying from another S3 server; the client for that server
 //! - `messages`: the message history
 //! - `usage`: the overview in `--help`, short forms, manual pages and the reference
@@ -45,7 +45,6 @@ mod setup;
 mod shares;
 mod site;
 pub mod usage;
-mod webhooks;
 
 use address::NodeUrl;
 use clap::Subcommand;

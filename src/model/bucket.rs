@@ -162,7 +162,7 @@ mod tests {
     use crate::ids::NodeId;
     use crate::object::Tags;
     use crate::stamp::Stamp;
-    use crate::vector_clock::VectorClock;
+    use crate::version::vector_clock::VectorClock;
     use crate::version::{Content, Version};
 
     fn bucket(incarnation: u64, is_public: bool) -> BucketSettings {

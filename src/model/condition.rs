@@ -18,7 +18,7 @@ use crate::owner::system::SystemRecord;
 use crate::record::Record;
 use crate::record::json;
 use crate::stamp::Stamp;
-use crate::vector_clock::VectorClock;
+use crate::version::vector_clock::VectorClock;
 use crate::version::{Content, Payload, PayloadKind, VersionId};
 
 /// The most bytes that one byte of a string takes in JSON, as in `\u0001`.

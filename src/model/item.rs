@@ -12,7 +12,7 @@ use self::sketch::SketchHasher;
 use crate::ids::{BlobId, first_eight};
 use crate::record::Record;
 use crate::record::json;
-use crate::vector_clock::VectorClock;
+use crate::version::vector_clock::VectorClock;
 use crate::version::{Content, Payload, Version};
 
 /// The keyed hash of a GUID. Records are ordered by it, so a node finds the record of an item with

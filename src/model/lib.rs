@@ -3,7 +3,7 @@
 //!
 //! | subject | modules |
 //! |---|---|
-//! | ids and time | [`ids`], [`time`], [`stamp`], [`vector_clock`], [`horizon`] |
+//! | ids and time | [`ids`], [`time`], [`stamp`], [`horizon`] |
 //! | blobs | [`version`], [`record`], [`object`], [`bucket`], [`condition`] |
 //! | large files | [`blocks`], with [`blocks::upload`] |
 //! | comparing sets of records | [`item`], with [`item::sketch`]; [`summary`] |
@@ -34,7 +34,6 @@ pub mod signing;
 pub mod stamp;
 pub mod summary;
 pub mod time;
-pub mod vector_clock;
 pub mod version;
 
 pub use blocks::Block;
@@ -44,7 +43,7 @@ pub use member::{Member, MemberState, Reachability};
 pub use record::Record;
 pub use stamp::Stamp;
 pub use time::{Instant, NetworkTime, Now, WallTime};
-pub use vector_clock::VectorClock;
+pub use version::vector_clock::VectorClock;
 pub use version::{Content, Payload, Version, VersionId};
 
 /// Returns whether a field has its default value, and so is left out of [`record::json`].

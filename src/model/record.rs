@@ -25,7 +25,7 @@ use crate::blocks::Block;
 use crate::horizon::Horizon;
 use crate::ids::ContentHash;
 use crate::planted::{Bug, is_planted};
-use crate::vector_clock::VectorClock;
+use crate::version::vector_clock::VectorClock;
 use crate::version::{Content, Malformed, Payload, PayloadKind, Version, VersionId};
 
 /// Largest record without its lists, in bytes of JSON. A node neither accepts a larger one nor

@@ -3,6 +3,7 @@
 
 mod content;
 mod date;
+pub mod vector_clock;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::content::{Blob, Content, Payload, PayloadKind};
 pub use self::date::Date;
+use self::vector_clock::VectorClock;
 use crate::blocks::upload::Heir;
 use crate::horizon::Horizon;
 use crate::ids::{NameError, NodeId};
@@ -23,7 +25,6 @@ use crate::signing::Signature;
 use crate::stamp::Stamp;
 use crate::text_serde;
 use crate::time::WallTime;
-use crate::vector_clock::VectorClock;
 
 /// Longest media type and file name of a payload, in bytes. File systems stop at 255; the rest is
 /// headroom for other scripts.

@@ -15,7 +15,7 @@ use gossip_cdn_server::request::client_of;
 use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::barriers::Freshness;
-use gossip_cdn_service::prefetch::Prefetch;
+use gossip_cdn_service::read::prefetch::Prefetch;
 use gossip_cdn_service::{Error, Service};
 use s3s::TrailingHeaders;
 

@@ -7,7 +7,6 @@
 //! - [`auth`]: authentication and authorization.
 //! - [`quota`]: limits on what a bucket may hold and a key may write.
 //! - [`barriers`]: when a read must first bring the local store up to date.
-//! - [`prefetch`]: what a read fetches while it waits at a barrier.
 //! - [`read`]: finding a version and its bytes.
 //! - [`blobs`]: uploading, copying and deleting blobs.
 //! - [`buckets`]: buckets and their settings.
@@ -42,7 +41,6 @@ pub mod multipart;
 pub mod network;
 pub mod objects;
 pub mod pools;
-pub mod prefetch;
 pub mod quota;
 pub mod read;
 pub mod readiness;

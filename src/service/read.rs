@@ -11,6 +11,7 @@
 
 pub(crate) mod capture_times;
 mod exif;
+pub mod prefetch;
 pub mod reuse;
 pub mod thumbnails;
 
@@ -24,9 +25,9 @@ use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, VersionId, WallTime};
 use gossip_cdn_store::ReadView;
 
+use self::prefetch::Prefetch;
 use crate::blobs::Opened;
 use crate::health::Safety;
-use crate::prefetch::Prefetch;
 use crate::{Error, Service};
 
 /// How often one read starts again with a newer version. A guess; it matters only if the holders

@@ -45,13 +45,11 @@
 //! - `queries`: what the protocol core reads
 //! - `log`: the log of messages and ordered writes, and its Paxos state
 //! - `list`, `objects`: paginated listings of blobs, and of the keys in a bucket
-//! - `bucket_usage`: the number of objects and bytes in each bucket
 //! - `backup`: snapshots for backups, and the data folder of a restored node
 //! - [`set_aside`]: moving a damaged database out of the way, and taking from it what is intact
 
 mod backup;
 mod blocks;
-mod bucket_usage;
 mod database;
 mod disks;
 #[cfg(test)]
@@ -93,7 +91,6 @@ pub use blocks::guards::{BlockGuard, Pause};
 use blocks::hot::Hot;
 pub use blocks::tree::{decode, groups};
 pub use blocks::{BlockReader, PutError};
-pub use bucket_usage::{BucketUsage, Destination, RECORD_OVERHEAD, record_cost, version_cost};
 use bytes::Bytes;
 use database::Database;
 pub use database::health::Degraded;
@@ -120,6 +117,9 @@ pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, RangeRequest, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
 pub use log::{Log, LogSize, PAGE_BYTES};
+pub use objects::bucket_usage::{
+    BucketUsage, Destination, RECORD_OVERHEAD, record_cost, version_cost,
+};
 pub use objects::schedule::{ScheduledTask, Sighting, Subject};
 pub use objects::versions::VersionPage;
 pub use objects::{KeyPage, KeyQuery, ListedObject};

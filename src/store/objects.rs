@@ -18,6 +18,7 @@
 //! 2. A listing reads only this index. A page costs one seek, plus one for each folder (common
 //!    prefix) on it.
 
+pub(crate) mod bucket_usage;
 pub(crate) mod schedule;
 pub(crate) mod versions;
 

@@ -192,7 +192,8 @@ tables! {
     29 SPARE: &[u8; 32] => u64, "spare_v1";
     /// Objects that wait to be deleted from the remote tier: hash and serial.
     30 UNDELETED: &[u8; 40] => (), "undeleted_v1";
-    /// The objects and bytes of each bucket, by owner and name: see [`super::bucket_usage`].
+    /// The objects and bytes of each bucket, by owner and name: see
+    /// [`crate::objects::bucket_usage`].
     31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
     /// The covered version of each block in [`RETAINED`], by record key and hash: see
     /// [`retained`].

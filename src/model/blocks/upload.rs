@@ -22,8 +22,8 @@ use crate::object::checksum::{Algorithm, Checksum, ChecksumType};
 use crate::object::upload_id::UploadId;
 use crate::object::{Object, ObjectError, is_bucket_name};
 use crate::owner::OwnerId;
-use crate::vector_clock::VectorClock;
 use crate::version::Payload;
+use crate::version::vector_clock::VectorClock;
 
 /// The bits of a GUID's ninth byte that mark a hidden record. No GUID of RFC 9562 has both.
 const HIDDEN: u8 = 0b1100_0000;

@@ -14,8 +14,8 @@ use super::Record;
 use crate::ids::NodeId;
 use crate::is_default;
 use crate::stamp::Stamp;
-use crate::vector_clock::VectorClock;
 use crate::version::Version;
+use crate::version::vector_clock::VectorClock;
 
 /// Most logs whose floors a node remembers. Each recovery adds one.
 pub const MAX_FLOORS: usize = 64;

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
     use crate::model::ids::PublicKey;
     use crate::model::member::MemberState;
-    use crate::model::vector_clock::VectorClock;
+    use crate::model::version::vector_clock::VectorClock;
     use crate::model::version::{Content, Version};
 
     fn id(n: u8) -> NodeId {

@@ -18,7 +18,7 @@ use crate::model::item::RecordKey;
 use crate::model::layout::{Contribution, LayoutError, NoPlace};
 use crate::model::record::Record;
 use crate::model::time::Now;
-use crate::model::vector_clock::VectorClock;
+use crate::model::version::vector_clock::VectorClock;
 use crate::model::version::{Content, Version};
 use crate::node::persists::{PendingWrite, WantedCopies};
 use crate::node::writes::WritePath;

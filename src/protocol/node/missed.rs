@@ -21,7 +21,7 @@ use crate::model::item::RecordKey;
 use crate::model::object::Acl;
 use crate::model::record::Record;
 use crate::model::summary::Root;
-use crate::model::vector_clock::VectorClock;
+use crate::model::version::vector_clock::VectorClock;
 use crate::model::version::{Payload, Version};
 use crate::node::Node;
 use crate::store::Store;

@@ -11,7 +11,7 @@ use crate::model::item::RecordKey;
 use crate::model::record::{Record, is_within_limits};
 use crate::model::stamp::{HybridClock, Stamp};
 use crate::model::time::{NetworkTime, Now};
-use crate::model::vector_clock::VectorClock;
+use crate::model::version::vector_clock::VectorClock;
 use crate::model::version::{Content, Date, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;

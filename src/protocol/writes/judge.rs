@@ -49,7 +49,7 @@ use crate::model::record::Record;
 use crate::model::record::floors::Floors;
 use crate::model::stamp::Stamp;
 use crate::model::time::NetworkTime;
-use crate::model::vector_clock::VectorClock;
+use crate::model::version::vector_clock::VectorClock;
 use crate::model::version::{Content, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;

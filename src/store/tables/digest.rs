@@ -12,7 +12,7 @@ use redb::{Error, Key, Value};
 
 use super::indexes::{self, Action, IndexRows};
 use super::{KeyBytes, ReferenceBytes, StoreTable};
-use crate::bucket_usage::{Counters, UsageChanges};
+use crate::objects::bucket_usage::{Counters, UsageChanges};
 use crate::view::View;
 use crate::{Usage, tables};
 

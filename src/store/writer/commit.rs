@@ -48,10 +48,10 @@ use redb::Error;
 use serde::Serialize;
 
 use crate::blocks::guards::Guards;
-use crate::bucket_usage::UsageChanges;
 use crate::disks::removal::{Reason, Removal};
 use crate::disks::{DiskId, Location};
 use crate::log::LogUpdate;
+use crate::objects::bucket_usage::UsageChanges;
 use crate::objects::schedule::{self, ScheduleChange};
 use crate::tables::{self, KeyBytes, encoding, indexes, inline};
 use crate::view::Changes;

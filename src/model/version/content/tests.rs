@@ -25,8 +25,8 @@ use crate::record::json;
 use crate::record::{Record, version_size};
 use crate::signing::Signature;
 use crate::stamp::Stamp;
-use crate::vector_clock::VectorClock;
 use crate::version::Version;
+use crate::version::vector_clock::VectorClock;
 
 const OWNER: OwnerId = OwnerId(7);
 

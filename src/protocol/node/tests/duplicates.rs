@@ -9,7 +9,7 @@ use crate::model::member::{Member, MemberState};
 use crate::model::record::Record;
 use crate::model::stamp::Stamp;
 use crate::model::time::{Instant, Now, WallTime};
-use crate::model::vector_clock::VectorClock;
+use crate::model::version::vector_clock::VectorClock;
 use crate::model::version::{Content, Version};
 use crate::node::{Config, Identity, Node};
 use crate::store::memory::MemoryStore;

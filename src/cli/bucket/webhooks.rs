@@ -9,10 +9,10 @@ use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::setup::webhooks::{StoredWebhookResponse, WebhookRequest, WebhooksResponse};
 use serde_json::json;
 
-use super::client::collect;
-use super::error::{CommandError, Tally};
-use super::screen::{Screen, Verbatim, header_row, printable, table};
-use super::{Connection, Outcome};
+use crate::client::collect;
+use crate::error::{CommandError, Tally};
+use crate::screen::{Screen, Verbatim, header_row, printable, table};
+use crate::{Connection, Outcome};
 
 /// The subcommands of `webhook`.
 #[derive(Debug, Subcommand)]
