@@ -200,6 +200,7 @@ export const network = {
   legend: 'Legend', states: 'States',
   kinds: { exchange: 'compares records', records: 'sends missing records', rumor: 'gossips updates', block: 'fetches content', probe: 'checks liveness', members: 'compares member lists', messages: 'relays messages' },
   pause: 'Pause animation', resume: 'Resume animation',
+  backup: (time) => `Last complete backup: ${time}.`, noBackup: 'No backup is recorded.', overdue: ' A new one is overdue: run “gossip-cdn backup”.',
   table: 'Members',
   state: 'State', node: 'Node', name: 'Name', version: 'Version', zone: 'Zone', voter: 'Voter', yes: 'yes', no: 'no', bytes: 'Space, with cache', used: (used, space) => `${size(used)} of ${size(space)}`, lag: 'Lag', heard: 'last seen', exchange: 'Last exchange',
   self: 'this node', relayed: 'through a relay', unsaid: '–', never: 'never seen', none: 'none recently',

@@ -321,3 +321,16 @@ tests:
         exp_samples:
           - {labels: '{alertname="GossipCdnEventsDelayed"}', value: 1}
           - {labels: '{alertname="GossipCdnEventsDropped"}', value: 1}
+
+  - name: a backup fires after two days, by the node that knows the latest one
+    interval: 5m
+    input_series:
+      - {series: 'gossip_cdn_last_backup_timestamp_seconds{job="gossip-cdn", instance="a"}', values: 1x620}
+      - {series: 'gossip_cdn_last_backup_timestamp_seconds{job="gossip-cdn", instance="b"}', values: 7200x620}
+      - {series: 'gossip_cdn_last_backup_timestamp_seconds{job="never", instance="c"}', values: 0x620}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 50h, exp_samples: []}
+      - expr: *firing
+        eval_time: 51h
+        exp_samples:
+          - {labels: '{alertname="GossipCdnBackupOverdue"}', value: 1}

@@ -198,6 +198,15 @@ groups:
           summary: The certificate of {{ $labels.instance }} is missing, or expires within a week
           description: Replace the files of --tls-cert. With --tls-name, the log shows why the renewal fails.
 
+      # Remove "> 0" to be warned also if the network has never had a backup.
+      - alert: GossipCdnBackupOverdue
+        expr: abs(time() - max by (job) (gossip_cdn_last_backup_timestamp_seconds > 0)) > 2 * 24 * 3600
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The network has no complete backup from the last two days
+          description: Run `gossip-cdn backup`. If a timer should have done that, its log says why it has failed.
+
       - alert: GossipCdnEventsDelayed
         expr: max by (job, webhook) (gossip_cdn_webhook_delay_seconds) > 900
         labels: {severity: warning}

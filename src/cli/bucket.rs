@@ -1,6 +1,6 @@
 //! The `bucket` command: lists, creates and removes buckets, and changes their settings.
 
-mod versions;
+pub(crate) mod versions;
 mod webhooks;
 
 use awc::http::{Method, Uri};

@@ -14,7 +14,7 @@
 //! has said that it is locked, and never if they hold a key of AWS itself.
 
 pub(crate) mod environment;
-mod local_node;
+pub(crate) mod local_node;
 pub(crate) mod login;
 pub(crate) mod logins;
 

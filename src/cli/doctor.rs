@@ -226,6 +226,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     findings.extend(check_plain_keys(&status));
     findings.extend(check_certificate(&status));
     findings.extend(check_jobs(&status));
+    findings.push(check_backup(&status));
     findings
 }
 
@@ -370,6 +371,24 @@ fn check_certificate(status: &StatusResponse) -> Option<Finding> {
     let remedy = "wait a minute if the name is new; otherwise the node's log says why. If you use \
                   --tls-cert, renew that file";
     Some(Finding::warning("https", detail, remedy))
+}
+
+/// Warns if backups have stopped. A network that never had one may need none, such as a cache.
+fn check_backup(status: &StatusResponse) -> Finding {
+    let Some(backup) = &status.last_backup else {
+        return Finding::fine("backup", "none is recorded; `gossip-cdn backup` makes one");
+    };
+    let detail = format!("the last complete backup is from {}", backup.time);
+    if !backup.overdue {
+        return Finding::fine("backup", detail);
+    }
+    let remedy = "run `gossip-cdn backup`; if a timer should have done that, its log says why it \
+                  has failed";
+    Finding::warning(
+        "backup",
+        format!("{detail}, not from the last two days"),
+        remedy,
+    )
 }
 
 /// Reports the background jobs that have crashed.

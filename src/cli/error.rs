@@ -16,7 +16,7 @@ use crate::screen::Screen;
 
 /// Returns the exit code for `error`, as `docs/command-line.md` lists them. It is no failure if the
 /// reader of the output has closed the pipe.
-pub(crate) fn exit_code(error: &CommandError) -> i32 {
+pub fn exit_code(error: &CommandError) -> i32 {
     match error {
         CommandError::ReaderGone => 0,
         CommandError::Failed(_) | CommandError::Denied(_) => 1,

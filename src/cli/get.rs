@@ -3,7 +3,7 @@
 //! With `-o DIR/`, the file name comes from whoever uploaded the blob. Such a download never
 //! overwrites a different file with the same name. It adds the blob's id to the name instead.
 
-mod folder;
+pub(crate) mod folder;
 
 use std::io;
 use std::path::{Path, PathBuf, is_separator};

@@ -13,8 +13,8 @@
 //!   disks of a node
 //! - `health`: files that lack copies, their older versions, and scrubbing; recovery from a lost
 //!   majority
-//! - `backup`: copying a running node into a folder or to another S3 server, and downloading it
-//!   again
+//! - `backup`: copying a running node into a folder or to another S3 server, and reading the
+//!   generations there
 //! - `owners`, `access_keys`, `shares`: the network secret, invitations, expulsions, access keys
 //!   and shared links
 //! - `setup`: setup files
@@ -55,7 +55,8 @@ use gossip_cdn_client::{address, client, connector};
 use health::{salvage, scrub};
 use screen::Screen;
 
-pub use self::backup::{DownloadArgs, backup_url, download_backup};
+pub use self::backup::{DownloadArgs, RestoreSource};
+pub use self::error::exit_code;
 use self::files::copy::Originals;
 use self::health::recover;
 use self::owners::secret;
@@ -124,17 +125,16 @@ pub enum ClientCommand {
                       gossip-cdn publish dist/ blog --preview pr-7"
     )]
     Publish(site::releases::PublishArgs),
-    /// Copy a running node into a folder, or encrypted to another S3 server; later runs copy only
-    /// the contents that are new
+    /// Back up the network into a folder or to another S3 server, and get files back; each run adds
+    /// a generation, and copies only the contents that are new
     ///
-    /// The backup shows one moment, and has all files, access keys and shared links. It contains
+    /// A generation shows one moment, and has all files, access keys and shared links. It contains
     /// secret keys, so a locked node gives it only to its admin key: run the command on the node's
-    /// machine. An interrupted run leaves the previous backup intact. To use a backup, see
-    /// `gossip-cdn restore`.
-    #[command(
-        after_help = "Example: gossip-cdn backup /mnt/backups/node-1\n         \
-        gossip-cdn backup https://s3.example.org/backups/node-1 --recipient age1..."
-    )]
+    /// machine. An interrupted run leaves the earlier generations intact. To bring back a whole
+    /// node, see `gossip-cdn restore`.
+    #[command(after_help = "Example: gossip-cdn backup /mnt/backups/cdn\n         \
+        gossip-cdn backup https://s3.example.org/backups/cdn --recipient age1...\n         \
+        gossip-cdn backup get /mnt/backups/cdn photos/2026/ --at 41 -o holidays/")]
     Backup(backup::BackupArgs),
     /// Copy the buckets of another S3 server, with their settings, versions, tags and locks; prints
     /// what is not kept
@@ -377,7 +377,7 @@ async fn run_unboxed(command: ClientCommand, is_json: bool) -> i32 {
             if error != CommandError::ReaderGone {
                 screen.note(&error.to_string());
             }
-            error::exit_code(&error)
+            exit_code(&error)
         }
     }
 }

@@ -9,7 +9,7 @@
 //!    stored before anything else. The command can then be repeated.
 //! 4. The backup is only read.
 
-use std::fs::{self, File, Permissions, TryLockError};
+use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader, Seek as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -17,11 +17,10 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_platform::clock;
-use gossip_cdn_platform::file::Locked;
 use gossip_cdn_protocol::log::disk::LogStore as _;
 use gossip_cdn_protocol::model::admission::NodeCredentials;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
-use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PREVIOUS, piece_path};
+use gossip_cdn_schema::backup::{Manifest, piece_path};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::disks::DiskArgument;
 use gossip_cdn_service::admin::disks::setting;
@@ -47,14 +46,34 @@ pub struct RestoreArgs {
     /// Restore only the contents that the node itself stored, and not those that the backup has
     /// from other nodes
     #[arg(long, conflicts_with = "in_place")]
-    local: bool,
-    /// Restore the last backup from before the runs that lacked the contents of some files
-    #[arg(long, conflicts_with = "in_place")]
-    pub previous: bool,
+    pub local: bool,
     /// Use no backup, because the data folder already holds a copy of a node's folder, such as a
     /// disk snapshot
-    #[arg(long, conflicts_with = "backup")]
+    #[arg(long, conflicts_with_all = ["backup", "at", "identity", "fingerprint"])]
     in_place: bool,
+}
+
+impl RestoreArgs {
+    /// Fails if the backup and the data folder are mistaken for each other.
+    pub fn check(&self) -> Result<(), RestoreError> {
+        if is_backup(&self.data) {
+            return Err(RestoreError::Usage(format!(
+                "{} is a backup; choose a new folder with --data",
+                self.data.display()
+            )));
+        }
+        if let Some(backup) = &self.backup
+            && fs::read_dir(backup).is_ok()
+            && !Store::is_new(backup)
+        {
+            return Err(RestoreError::Usage(format!(
+                "{} is a data folder; copy it to where the node will run, and use `gossip-cdn \
+                 restore --in-place --data DIR`",
+                backup.display()
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Why a restore has failed.
@@ -96,18 +115,17 @@ struct Draft {
     damaged: u64,
 }
 
-/// Prepares a data folder for a new node, from a backup or from the copy that is already in it.
-/// Blocks.
-pub fn restore(args: RestoreArgs) -> Result<Restored, RestoreError> {
+/// Prepares a data folder for a new node, after [`RestoreArgs::check`]. Blocks.
+///
+/// `backup` is a folder of pieces, and the manifest of the generation to restore. Without it, the
+/// data folder must hold a copy of a node's folder.
+pub fn restore(
+    args: &RestoreArgs,
+    backup: Option<(&Path, &Manifest)>,
+) -> Result<Restored, RestoreError> {
     let data = &args.data;
-    if is_backup(data) {
-        return Err(RestoreError::Usage(format!(
-            "{} is a backup; choose a new folder with --data",
-            data.display()
-        )));
-    }
-    let draft = match &args.backup {
-        Some(backup) => draft_from_backup(backup, &args)?,
+    let draft = match backup {
+        Some((folder, manifest)) => draft_from_backup(folder, manifest, args)?,
         None => draft_from_copy(data)?,
     };
     let store = give_new_identity(draft.restoration, draft.old_id, data)?;
@@ -132,18 +150,19 @@ pub fn restore(args: RestoreArgs) -> Result<Restored, RestoreError> {
 }
 
 /// Fills the data folder from the folder `backup`.
-fn draft_from_backup(backup: &Path, args: &RestoreArgs) -> Result<Draft, RestoreError> {
+fn draft_from_backup(
+    backup: &Path,
+    manifest: &Manifest,
+    args: &RestoreArgs,
+) -> Result<Draft, RestoreError> {
+    check_format(manifest)?;
     let disks: Vec<_> = args.disk.iter().map(setting).collect();
-    let (restoration, manifest, imported) =
-        import(backup, &args.data, &disks, args.local, args.previous)?;
+    let (restoration, imported) = import(backup, manifest, &args.data, &disks, args.local)?;
 
-    let mut notes = vec![format!(
+    let notes = vec![format!(
         "read the backup of {} (node {}) from {}",
         manifest.name, manifest.node, manifest.time
     )];
-    if manifest.unreadable > 0 && !args.previous && backup.join(PREVIOUS).exists() {
-        notes.push("that backup is incomplete; --previous restores an earlier one".to_owned());
-    }
     Ok(Draft {
         restoration,
         old_id: manifest.node,
@@ -206,18 +225,16 @@ fn begin_restoring(data: &Path) -> Result<(), RestoreError> {
 }
 
 /// Verifies a backup, and copies its database and its files into `data` and onto `disks`.
-/// `is_local` and `is_previous` are the flags `--local` and `--previous`.
+/// `is_local` is the flag `--local`.
 fn import(
     backup: &Path,
+    manifest: &Manifest,
     data: &Path,
     disks: &[DiskSetting],
     is_local: bool,
-    is_previous: bool,
-) -> Result<(Restoration, Manifest, Imported), RestoreError> {
+) -> Result<(Restoration, Imported), RestoreError> {
     let unreadable = |error| RestoreError::Backup(backup.to_owned(), error);
-    let _lock = lock(backup)?;
-    let manifest = read_manifest(backup, is_previous)?;
-    let dump = open_dump(backup, &manifest).map_err(unreadable)?;
+    let dump = open_dump(backup, manifest).map_err(unreadable)?;
     begin_restoring(data)?;
 
     let source = |hash| match File::open(piece_path(backup, hash)) {
@@ -235,52 +252,23 @@ fn import(
         is_local,
     )?;
     LinkAliases::import(data, &manifest.link_aliases)?;
-    Ok((restoration, manifest, imported))
+    Ok((restoration, imported))
 }
 
-/// Keeps `gossip-cdn backup` from changing the folder until the returned file is dropped. Fails
-/// only if a backup is being written: read-only media may not support locks, and need none.
-fn lock(backup: &Path) -> Result<Option<Locked>, RestoreError> {
-    let Ok(file) = File::open(backup.join(LOCK)) else {
-        return Ok(None);
-    };
-    if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
-        return Err(RestoreError::Usage(format!(
-            "a backup is being written to {}; wait until it has ended",
-            backup.display()
-        )));
+/// Fails unless this release can read the dump that `manifest` describes.
+fn check_format(manifest: &Manifest) -> Result<(), RestoreError> {
+    let Manifest {
+        format, release, ..
+    } = manifest;
+    if *format == Snapshot::FORMAT {
+        return Ok(());
     }
-    Ok(Some(Locked(file)))
-}
-
-/// Reads the manifest of the last backup, or of the one before if `is_previous`. If there is none
-/// that this release can use, the error says what the folder is instead.
-fn read_manifest(backup: &Path, is_previous: bool) -> Result<Manifest, RestoreError> {
-    let file_name = if is_previous { PREVIOUS } else { MANIFEST };
-    let manifest = Manifest::parse(fs::read(backup.join(file_name)))
-        .map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
-
-    let why = match manifest {
-        Some(manifest) if manifest.format == Snapshot::FORMAT => return Ok(manifest),
-        Some(Manifest {
-            format, release, ..
-        }) => format!(
-            "has the backup format {format}, but this release reads only format {}; nothing was \
-             changed. Restore it with the build that wrote it (release {release})",
-            Snapshot::FORMAT
-        ),
-        None if is_previous && is_backup(backup) => {
-            "has no earlier backup than its last; omit --previous".to_owned()
-        }
-        None if is_backup(backup) => {
-            "has no complete backup, because its first run was interrupted".to_owned()
-        }
-        None if Store::is_new(backup) => "is not a backup".to_owned(),
-        None => "is a data folder; copy it to where the node will run, and use `gossip-cdn \
-                 restore --in-place --data DIR`"
-            .to_owned(),
-    };
-    Err(RestoreError::Usage(format!("{} {why}", backup.display())))
+    Err(RestoreError::Usage(format!(
+        "this generation has the backup format {format}, but this release reads only format {}; \
+         nothing was changed. Restore it with the build that wrote it (release {release}), or \
+         copy its files with `gossip-cdn backup get`",
+        Snapshot::FORMAT
+    )))
 }
 
 /// Opens the dump of the database, and verifies its hash.
@@ -289,7 +277,7 @@ fn open_dump(backup: &Path, manifest: &Manifest) -> io::Result<File> {
     let hash = blake3::Hasher::new().update_reader(&dump)?.finalize();
     if hash != manifest.database.0 {
         return Err(io::Error::other(
-            "its copy of the database is corrupt; use another backup",
+            "its copy of the database is corrupt; choose another generation with --at",
         ));
     }
     dump.rewind()?;

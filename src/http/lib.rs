@@ -254,6 +254,8 @@ fn mount_operations(routes: &mut Routes<'_>) {
     routes.add(recovery::keep_returned);
     routes.add(admin::time::confirm_time);
     routes.add(backup::backup);
+    routes.add(backup::sign_backup);
+    routes.add(backup::record_backup);
     routes.add(events::events);
     routes.add(network::network);
     routes.add(members::members);

@@ -29,6 +29,7 @@
 //!
 //! Every signature covers a purpose string, the network's id, and the binary fields.
 
+mod attestation;
 mod credentials;
 pub mod founding;
 mod invitation;
@@ -39,6 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::attestation::{Attestation, Signer};
 pub use self::credentials::{Configured, Credentials, Enrolment, NodeCredentials, OwnerKey};
 pub use self::invitation::{Entrance, FORMAT, Invitation, InvitationError, MAX_ENTRANCES};
 pub use self::proof::{Alternate, Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};

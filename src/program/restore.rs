@@ -1,44 +1,39 @@
 //! Runs `restore`, which needs both the client's download and the daemon's store.
 
-use gossip_cdn_cli::{DownloadArgs, USAGE, backup_url, download_backup};
+use gossip_cdn_cli::{DownloadArgs, RestoreSource, USAGE};
 use gossip_cdn_daemon::{self as daemon, RestoreArgs, RestoreError};
 use gossip_cdn_platform::threads::spawn_blocking;
 
 use crate::output::{FAILED, fail, note};
 
-/// Prepares a data folder from a backup, and returns the exit code. A backup on another S3 server
-/// is first downloaded into a folder, which is removed after a successful restore.
-pub(crate) async fn run(mut arguments: RestoreArgs, download: DownloadArgs) -> i32 {
-    let Some(url) = arguments.backup.as_deref().and_then(backup_url) else {
-        return report_restore(restore(arguments).await);
+/// Prepares a data folder from a backup or from a copy, and returns the exit code.
+pub(crate) async fn run(arguments: RestoreArgs, download: DownloadArgs) -> i32 {
+    if let Err(error) = arguments.check() {
+        return fail(&error, USAGE);
+    }
+    let Some(location) = &arguments.backup else {
+        return report_restore(in_thread(move || daemon::restore(&arguments, None)).await);
+    };
+    let source = match RestoreSource::open(location, download, &arguments.data).await {
+        Ok(source) => source,
+        Err(error) => return fail(&error, gossip_cdn_cli::exit_code(&error)),
     };
 
-    let folder = match &download.download_to {
-        Some(folder) => folder.clone(),
-        None => arguments.data.with_added_extension("download"),
-    };
-    if let Err(error) = download_backup(url, download, arguments.previous, &folder).await {
-        return fail(&error, FAILED);
+    let is_local = arguments.local;
+    let folder = source.folder().to_owned();
+    let manifest = source.manifest().clone();
+    let restore = move || daemon::restore(&arguments, Some((&folder, &manifest)));
+    let mut result = in_thread(restore).await;
+    if let Ok(restored) = &mut result {
+        restored.is_damaged |= source.report_missing_files(is_local, restored.is_damaged);
     }
-
-    // The download has already chosen between the latest and the previous backup.
-    arguments.backup = Some(folder.clone());
-    arguments.previous = false;
-    let result = restore(arguments).await;
-
-    let is_download_removed = result.is_ok() && std::fs::remove_dir_all(&folder).is_ok();
-    if !is_download_removed {
-        note(&format!(
-            "the decrypted backup is still in {}",
-            folder.display()
-        ));
-    }
+    source.close(result.is_ok());
     report_restore(result)
 }
 
-/// Prepares the data folder from a backup or a copy on this machine.
-async fn restore(arguments: RestoreArgs) -> Result<daemon::Restored, RestoreError> {
-    spawn_blocking(move || daemon::restore(arguments))
+/// Runs blocking work on another thread.
+async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    spawn_blocking(work)
         .await
         .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }

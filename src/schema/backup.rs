@@ -1,14 +1,13 @@
 //! The format of a backup: the stream that a node sends, and the folder in which the command line
 //! stores it.
 //!
-//! A backup consists of *pieces*, which are named by their hashes, and a manifest. Each block is
-//! a piece, and so is the dump of the node's database.
+//! The stream consists of *pieces*, which are named by their hashes, and a manifest. Each block is
+//! a piece, and so are the dump of the node's database and the catalog of its files.
 //!
 //! ```text
-//! DIR/backup.lock       marks the folder as a backup; locked while it is written or restored
-//! DIR/backup.json       the manifest of the last run that came to its end
-//! DIR/previous.json     while runs lack contents: the manifest from before the first of them
-//! DIR/pieces/ab/<hash>  the pieces, by the first byte of their hash; they never change
+//! DIR/generations.lock  marks the folder as a backup; locked while it is written or read
+//! DIR/generations/      one signed file for each run that came to its end, and is still kept
+//! DIR/pieces/ab/<hash>  the pieces of all generations, by the first byte of their hash
 //! DIR/tmp/              pieces that are not durable yet
 //! ```
 
@@ -16,15 +15,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use gossip_cdn_model::blocks::{BlockList, Segment};
 use gossip_cdn_model::{ContentHash, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The name of the file that marks a folder as a backup.
-pub const LOCK: &str = "backup.lock";
-/// The name of the manifest's file.
-pub const MANIFEST: &str = "backup.json";
-/// The name of the manifest that is kept while later runs lack contents.
-pub const PREVIOUS: &str = "previous.json";
+pub const LOCK: &str = "generations.lock";
+/// The name of the file that marks a backup in the format without generations.
+pub const OLD_LOCK: &str = "backup.lock";
 /// The name of the folder of pieces.
 pub const PIECES: &str = "pieces";
 /// The most bytes in a [`Frame::Data`].
@@ -37,7 +35,7 @@ const HEAD: usize = 5;
 const RAW: u8 = 0;
 const JSON: u8 = 1;
 
-/// Describes a complete backup.
+/// Describes what a node has sent in one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The format of the dump.
@@ -56,6 +54,8 @@ pub struct Manifest {
     pub is_current: bool,
     /// The piece that holds the dump of the database.
     pub database: ContentHash,
+    /// The piece that lists the files: one [`CatalogEntry`] on each line, as JSON, in no order.
+    pub catalog: ContentHash,
     /// The number of blobs, objects and bucket settings.
     pub files: u64,
     /// The number of blocks that were not asked for, because only other nodes have them.
@@ -66,14 +66,30 @@ pub struct Manifest {
     pub link_aliases: String,
 }
 
-impl Manifest {
-    /// Parses the result of reading the manifest's file. Returns `None` if there is no such file.
-    pub fn parse(contents: io::Result<Vec<u8>>) -> io::Result<Option<Self>> {
-        match contents {
-            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+/// The current version of a file. With this entry, the file can be read without the dump.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogEntry {
+    /// `BUCKET/KEY`, or `blobs/GUID` for a blob outside buckets.
+    pub path: String,
+    /// The file name of a blob outside buckets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_name: Option<String>,
+    /// When the file was uploaded, in the format of RFC 3339.
+    pub modified: String,
+    /// The length in bytes.
+    pub size: u64,
+    /// See [`gossip_cdn_model::Payload::hash`].
+    pub hash: ContentHash,
+    /// The blocks, unless the file is one plain block.
+    #[serde(default, skip_serializing_if = "BlockList::is_empty")]
+    pub blocks: BlockList,
+}
+
+impl CatalogEntry {
+    /// Returns the file's segments, in their order. An empty file has none.
+    pub fn segments(&self) -> impl Iterator<Item = Segment> {
+        let segments = self.blocks.segments_of_file(self.hash, self.size);
+        segments.filter(|segment| segment.plain.size > 0)
     }
 }
 

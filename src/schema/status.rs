@@ -26,6 +26,15 @@ pub struct UploadQueue {
     pub abandoned: u64,
 }
 
+/// The last complete backup of an owner's files.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct LastBackup {
+    /// The time that the backup shows, in the format of RFC 3339.
+    pub time: String,
+    /// Whether that time is more than two days from the present.
+    pub overdue: bool,
+}
+
 /// The status of a node.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct StatusResponse {
@@ -131,6 +140,8 @@ pub struct StatusResponse {
     pub damage: Damage,
     /// The progress or result of the latest scrub (integrity check).
     pub scrub: ScrubResponse,
+    /// The last complete backup at any node of this owner, or null if none is recorded.
+    pub last_backup: Option<LastBackup>,
     /// The state of each background job, by its name.
     pub jobs: BTreeMap<String, JobState>,
     /// Protocol violations by peers.

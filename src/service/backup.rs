@@ -8,6 +8,9 @@
 //! 4. A node sends one backup at a time, and buffers only a few frames for it. It reads them
 //!    in short jobs, so no thread waits for the client.
 
+mod catalog;
+mod completion;
+
 use std::io;
 use std::sync::Arc;
 
@@ -124,7 +127,7 @@ impl Service {
         Ok(manifest)
     }
 
-    /// Takes a snapshot of the store, and sends three things: the dump of its database, the hashes
+    /// Takes a snapshot of the store, and sends its catalog, the dump of its database, the hashes
     /// of those blocks that the client already has (`saved`) and must keep, and the small blocks
     /// that are stored in the database. Returns the manifest, and the blocks that remain to be
     /// sent.
@@ -151,6 +154,7 @@ impl Service {
         });
         let (snapshot, saved_blocks, new_blocks) = taking.await.map_err(Error::internal)??;
 
+        let catalog = catalog::send(&snapshot, owner, frames).await?;
         let manifest = Manifest {
             format: Snapshot::FORMAT,
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -160,9 +164,10 @@ impl Service {
             time,
             is_current,
             database: send_dump(&snapshot, frames).await?,
+            catalog: catalog.hash,
             files: snapshot.live_blobs(),
             skipped: 0,
-            unreadable: 0,
+            unreadable: catalog.damaged_records,
             link_aliases: self.settings.link_aliases.stored.clone(),
         };
 

@@ -287,8 +287,9 @@ def operate(network):
         network.mc("mb", "old/backups")
         remote = f"http://{MINIO}/backups/cdn"
         network.command("backup", remote, "--recipient", run("age-keygen", "-y", identity).strip(), GOSSIP_CDN_REMOTE_KEY=MINIO_KEY)
-        restore(remote, "--identity", identity, GOSSIP_CDN_REMOTE_KEY=MINIO_KEY)
-    network.command("backup", backup, "--replace")
+        secret = first.environment["GOSSIP_CDN_SECRET"]
+        restore(remote, "--identity", identity, GOSSIP_CDN_REMOTE_KEY=MINIO_KEY, GOSSIP_CDN_SECRET=secret)
+    network.command("backup", backup)
 
     def check(node):
         expect_answer(visit(node, hosts[node], "/metrics", key=metrics_key), 200)

@@ -285,16 +285,16 @@ def cdn(guide, internet):
 
 def nightly_backup_runs(machine):
     """Makes the timer believe that it has missed a night, and waits for a new backup."""
-    timer, manifest = "gossip-cdn-backup@mnt-backups-cdn.timer", machine.root / "mnt/backups/cdn/backup.json"
-    before = manifest.read_text()
+    timer, generations = "gossip-cdn-backup@mnt-backups-cdn.timer", machine.root / "mnt/backups/cdn/generations"
+    before = max(generations.iterdir())
     machine.sh(f"""systemctl is-enabled {timer}
         systemctl stop {timer}
         touch --date '2 days ago' /var/lib/systemd/timers/stamp-{timer}
         systemctl start {timer}""")
 
-    def is_replaced():
-        assert manifest.read_text() != before, machine.sh("journalctl -u 'gossip-cdn-backup@*'")
-    eventually(is_replaced)
+    def is_added():
+        assert max(generations.iterdir()) > before, machine.sh("journalctl -u 'gossip-cdn-backup@*'")
+    eventually(is_added)
     expect(machine, "systemctl show -p ActiveState gossip-cdn-backup@mnt-backups-cdn", "=inactive", 30)
 
 

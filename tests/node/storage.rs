@@ -6,6 +6,7 @@ pub(crate) mod damage;
 mod disks;
 pub(crate) mod durability;
 mod full_disk;
+mod generations;
 mod restore;
 pub(crate) mod shards;
 mod suspects;

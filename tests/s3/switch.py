@@ -417,13 +417,15 @@ class Minio(WithPrograms):
         key, before = nodes[0].issue("read"), inventory(nodes[0].s3, mark)
         self.old.create_bucket(Bucket="offsite")
         self.say("age-keygen", "-pq", "-o", "key")
-        nodes[0].output("backup", f"{self.url}/offsite", "--recipient", self.say("age-keygen", "-y", "key").strip(), **REMOTE)
+        recipient = self.say("age-keygen", "-y", "key").strip()
+        made = json.loads(nodes[0].output("backup", f"{self.url}/offsite", "--recipient", recipient, "--json", **REMOTE))
         for node in nodes:
             node.destroy()
         for file in (self.folder / "minio").rglob("*"):
             self.assertFalse(mark in file.name or file.is_file() and mark.encode() in file.read_bytes(), file)
 
-        self.say(Node.binary, "restore", f"{self.url}/offsite", "--identity", "key", "--data", "restored", **REMOTE)
+        source = f"{self.url}/offsite", "--identity", "key", "--fingerprint", made["fingerprint"]
+        self.say(Node.binary, "restore", *source, "--data", "restored", **REMOTE)
         first = harness.Node(Node.binary, self.folder / "restored", "--no-bootstrap", log=self.folder / "log").start()
         self.addCleanup(first.kill)
         wait_until("it has recovered", lambda: first.command("data", "recover", "--yes").returncode == 0, 180, 1)

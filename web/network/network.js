@@ -2,6 +2,7 @@
 
 import { read } from '../api.js';
 import { h, show } from '../dom.js';
+import { date } from '../format.js';
 import { calmly, follow, inTurn } from '../live.js';
 import { notice, problem } from '../notices.js';
 import { general, messages, network as texts } from '../texts.js';
@@ -17,12 +18,13 @@ export function networkView(place) {
   const table = h('div', { className: 'scroll', tabIndex: 0, role: 'group', 'aria-label': texts.table }, general.loading);
   const alone = h('div', { hidden: true }, notice(texts.alone));
   const disks = h('section', { className: 'card', hidden: true });
+  const backup = h('p', { id: 'backup' });
   let members = [];
   let surveying = false;
   let states = new Map();
   let said = new Map();
   place.append(h('div', { className: 'title' }, h('h1', null, texts.title), h('div', { className: 'row' }, add, h('a', { className: 'button', href: '#/messages' }, messages.title))),
-    h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), numbers, disks,
+    h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), numbers, backup, disks,
     h('section', { className: 'card' }, h('h2', null, texts.gossip), h('p', { className: 'soft' }, texts.lead), map.element));
 
   // What members say of themselves is asked with every look, not with every hint: the node asks them, so it takes a moment longer.
@@ -53,7 +55,15 @@ export function networkView(place) {
     } catch (error) { if (members.length === 0) show(table, problem(error, refresh)); }
   });
 
-  function look() { surveying = true; refresh(); }
+  async function showBackup() {
+    try {
+      const { last_backup: last } = await read('/-/status');
+      backup.className = last?.overdue ? 'warning' : 'soft';
+      show(backup, last ? texts.backup(date(last.time)) : texts.noBackup, last?.overdue && texts.overdue);
+    } catch { /* The banner says that the node does not answer. */ }
+  }
+
+  function look() { surveying = true; refresh(); showBackup(); }
 
   const soon = calmly(refresh);
   const stop = follow('/-/events', {

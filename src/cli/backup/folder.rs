@@ -1,13 +1,9 @@
 //! Writes the folder of a backup, whose layout is defined in [`gossip_cdn_schema::backup`].
 //!
 //! 1. A piece gets its name only after it was verified and synced.
-//! 2. The manifest is replaced atomically, after all its pieces are durable. Only then are the
-//!    pieces of the previous backup removed. So the folder holds a complete backup at every moment
-//!    after the first run.
-//! 3. A run that lacks contents removes no block, and keeps the previous backup, which may have
-//!    the last version of a file that was lost since.
-//! 4. Only the owner can read the folder, because a backup has secret keys.
-//! 5. A folder that holds anything else is never touched.
+//! 2. One run writes at a time, and nobody reads meanwhile.
+//! 3. Only the owner can read the folder, because a backup has secret keys.
+//! 4. A folder that holds anything else is never touched.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
@@ -16,12 +12,14 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_model::ContentHash;
-use gossip_cdn_platform::file::{Locked, publish, replace};
-use gossip_cdn_schema::backup::{Frame, LOCK, MANIFEST, Manifest, PIECES, PREVIOUS, piece_path};
-use indicatif::ProgressBar;
+use gossip_cdn_platform::file::{Locked, replace};
+use gossip_cdn_schema::backup::{Frame, LOCK, Manifest, PIECES, piece_path};
 
+use super::generation::Index;
+use super::writer::{Written, check_metadata};
+use super::{random_name, to_json};
 use crate::error::CommandError;
-use crate::screen::{Screen, printable};
+use crate::get::folder::TEMPORARY_PREFIX;
 
 /// Most pieces that wait for their sync. Syncing many files in a row is much cheaper than syncing
 /// each when it is written.
@@ -33,10 +31,6 @@ const MAX_UNSYNCED: u64 = 64 << 20;
 pub(super) struct BackupFolder {
     dir: PathBuf,
     _lock: Locked,
-    /// The manifest that the folder had before this run.
-    last_manifest: Option<Manifest>,
-    /// The pieces that were in the folder before this run, except those that were found damaged.
-    pub(super) existing: BTreeSet<ContentHash>,
     /// The pieces of the new backup.
     needed: BTreeSet<ContentHash>,
     arriving: Option<ArrivingPiece>,
@@ -45,9 +39,28 @@ pub(super) struct BackupFolder {
     /// The bytes that were written since the last sync.
     unsynced_bytes: u64,
     /// The bytes that this run has written.
-    pub(super) copied: u64,
+    copied: u64,
     /// How many pieces did not match their hashes.
-    pub(super) rejected: u64,
+    rejected: u64,
+}
+
+/// A private temporary folder, which is removed when this value is dropped.
+pub(super) struct Scratch(pub(super) PathBuf);
+
+impl Scratch {
+    /// Chooses a name in `parent`. The folder is created when it is first used.
+    pub(super) fn new_in(parent: &Path) -> Result<Self, CommandError> {
+        Ok(Self(
+            parent.join(format!("{TEMPORARY_PREFIX}{}", random_name()?)),
+        ))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // If the folder stays, only this user can read it.
+        fs::remove_dir_all(&self.0).ok();
+    }
 }
 
 /// The piece that is being received: its temporary file, and the hash of its bytes so far.
@@ -105,16 +118,11 @@ impl BackupFolder {
             TryLockError::Error(error) => folder_error(error),
         })?;
 
-        let manifest_path = dir.join(MANIFEST);
-        let last_manifest = Manifest::parse(fs::read(&manifest_path))
-            .map_err(|error| CommandError::of_file("read", &manifest_path, &error))?;
         clear_tmp(dir).map_err(folder_error)?;
-        let existing = list_pieces(dir).map_err(folder_error)?;
+        create_private_dir(&dir.join(PIECES)).map_err(folder_error)?;
         Ok(Self {
             dir: dir.to_owned(),
             _lock: Locked(lock),
-            last_manifest,
-            existing,
             needed: BTreeSet::new(),
             arriving: None,
             staged: Vec::new(),
@@ -122,38 +130,6 @@ impl BackupFolder {
             copied: 0,
             rejected: 0,
         })
-    }
-
-    /// Fails if the folder holds the backup of a node other than `node`. This keeps a node that has
-    /// lost its disk, and has started empty under a new id, from overwriting the backup.
-    pub(super) fn check_node(&self, node: &str) -> Result<(), CommandError> {
-        let Some(manifest) = &self.last_manifest else {
-            return Ok(());
-        };
-        if manifest.node.to_string() == node {
-            return Ok(());
-        }
-        Err(CommandError::Usage(format!(
-            "{} holds a backup of {} (node {}) from {}, but this is node {node}; choose another \
-             folder, or add --replace",
-            self.dir.display(),
-            printable(&manifest.name),
-            manifest.node,
-            printable(&manifest.time)
-        )))
-    }
-
-    /// Checks the existing pieces against their hashes, and returns how many are damaged. Those no
-    /// longer count as existing, so the node sends them again.
-    pub(super) fn verify(&mut self, screen: &Screen) -> usize {
-        let bar = screen.bar("verifying", None);
-        let count_before = self.existing.len();
-        self.existing.retain(|expected| {
-            let path = piece_path(&self.dir, *expected);
-            hash_file(&path, &bar).is_ok_and(|actual| actual == expected.0)
-        });
-        bar.finish_and_clear();
-        count_before - self.existing.len()
     }
 
     /// Applies one frame of a backup stream to the folder.
@@ -252,79 +228,34 @@ impl BackupFolder {
         Ok(())
     }
 
-    /// Completes the backup by writing its `manifest`. Then removes the pieces (files named by
-    /// their hashes) that it does not need, unless the node could not read some files.
-    pub(super) fn commit(&self, manifest: &Manifest) -> Result<(), CommandError> {
-        if !self.needed.contains(&manifest.database) {
-            return Err(CommandError::Failed(
-                "the node's database was damaged on its way; run the command again".to_owned(),
-            ));
-        }
-        self.replace_manifest(manifest)
-            .map_err(|error| self.write_error(&error))
+    /// Makes all pieces and their names durable, and returns the contents of the new generation.
+    pub(super) fn finish(&mut self, mut manifest: Manifest) -> Result<Written, CommandError> {
+        self.store_staged()?;
+        check_metadata(&manifest, &self.needed)?;
+        self.sync_names()
+            .and_then(|()| clear_tmp(&self.dir))
+            .map_err(|error| self.write_error(&error))?;
+
+        manifest.unreadable += self.rejected;
+        let index = Index {
+            manifest,
+            packs: Vec::new(),
+        };
+        Ok(Written {
+            index: to_json(&index)?.into(),
+            manifest: index.manifest,
+            objects: std::mem::take(&mut self.needed),
+            copied: self.copied,
+        })
     }
 
-    /// Replaces the manifest atomically, and then removes the pieces that are no longer needed.
-    fn replace_manifest(&self, manifest: &Manifest) -> io::Result<()> {
-        // The names of all pieces must be durable before the manifest refers to them.
+    fn sync_names(&self) -> io::Result<()> {
         let pieces_dir = self.dir.join(PIECES);
         for subfolder in entry_names(&pieces_dir)? {
             sync_path(&pieces_dir.join(subfolder))?;
         }
-        let draft_path = self.temporary_path(0);
-        let mut draft = create_private_file(&draft_path)?;
-        draft.write_all(&serde_json::to_vec_pretty(manifest)?)?;
-        sync_path(&draft_path)?;
         sync_path(&pieces_dir)?;
-        sync_path(&self.dir)?;
-
-        // If the node could not read some files, the previous backup may still have them, so keep
-        // it. Otherwise every piece that the new manifest does not need may go.
-        let removable = if manifest.unreadable > 0 {
-            self.keep_previous_backup()?
-        } else {
-            self.remove_previous_manifest()?;
-            list_pieces(&self.dir)?
-        };
-        // Rename the draft over the old manifest.
-        publish(&draft, &draft_path, &self.dir.join(MANIFEST))?;
-
-        for hash in removable.difference(&self.needed) {
-            fs::remove_file(piece_path(&self.dir, *hash))?;
-        }
-        clear_tmp(&self.dir)
-    }
-
-    /// Keeps the earlier backup restorable when the new one is incomplete: saves the last run's
-    /// manifest as `PREVIOUS`, unless an older manifest is saved there already.
-    ///
-    /// Returns the pieces that may be removed: at most the last run's dump of the database, if no
-    /// manifest will refer to it any more.
-    fn keep_previous_backup(&self) -> io::Result<BTreeSet<ContentHash>> {
-        let mut removable = BTreeSet::new();
-        let Some(last) = &self.last_manifest else {
-            return Ok(removable);
-        };
-        let path = self.dir.join(PREVIOUS);
-        if let Some(older) = Manifest::parse(fs::read(&path))? {
-            // The older manifest stays, so the last run's manifest is about to be lost.
-            if last.database != older.database && self.existing.contains(&last.database) {
-                removable.insert(last.database);
-            }
-        } else {
-            // The first temporary file is the draft of the new manifest.
-            let draft_path = self.temporary_path(1);
-            replace(&path, &draft_path, &serde_json::to_vec_pretty(last)?)?;
-        }
-        Ok(removable)
-    }
-
-    /// Removes the manifest of the previous backup, if there is one.
-    fn remove_previous_manifest(&self) -> io::Result<()> {
-        match fs::remove_file(self.dir.join(PREVIOUS)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
+        sync_path(&self.dir)
     }
 
     fn temporary_path(&self, position: usize) -> PathBuf {
@@ -336,12 +267,37 @@ impl BackupFolder {
     }
 }
 
+/// Keeps runs from changing the backup at `dir` until the result is dropped.
+pub(super) fn lock_for_reading(dir: &Path) -> Result<Locked, CommandError> {
+    let file = File::open(dir.join(LOCK)).map_err(|error| {
+        if error.kind() == io::ErrorKind::NotFound {
+            CommandError::Usage(format!("{} is not a backup", dir.display()))
+        } else {
+            CommandError::of_file("read", dir, &error)
+        }
+    })?;
+    // Other errors do not matter: read-only media may not support locks, and need none.
+    if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
+        return Err(CommandError::Usage(format!(
+            "a backup is being written to {}; wait until it has ended",
+            dir.display()
+        )));
+    }
+    Ok(Locked(file))
+}
+
+/// Creates or replaces the file `path` in a subfolder of the backup at `dir`, atomically.
+pub(super) fn write_durably(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let subfolder = path.parent().unwrap_or(dir);
+    create_private_dir(subfolder)?;
+    sync_path(subfolder.parent().unwrap_or(dir))?;
+    replace(path, &dir.join("tmp/draft"), bytes).map(drop)
+}
+
 /// Returns the hashes of all pieces in the backup at `dir`. Ignores files that are not named by a
 /// hash, or are in the wrong subfolder for their hash.
-fn list_pieces(dir: &Path) -> io::Result<BTreeSet<ContentHash>> {
+pub(super) fn list_pieces(dir: &Path) -> io::Result<BTreeSet<ContentHash>> {
     let pieces_dir = dir.join(PIECES);
-    create_private_dir(&pieces_dir)?;
-
     let mut hashes = BTreeSet::new();
     for subfolder_name in entry_names(&pieces_dir)? {
         let subfolder = pieces_dir.join(subfolder_name);
@@ -359,14 +315,15 @@ fn list_pieces(dir: &Path) -> io::Result<BTreeSet<ContentHash>> {
     Ok(hashes)
 }
 
-/// Hashes a file, and advances `bar` by the bytes that are read.
-fn hash_file(path: &Path, bar: &ProgressBar) -> io::Result<blake3::Hash> {
+/// Returns the size of a piece of the backup at `dir`, or `None` if it is unreadable or damaged.
+pub(super) fn verify_piece(dir: &Path, hash: ContentHash) -> Option<u64> {
+    let file = File::open(piece_path(dir, hash)).ok()?;
     let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(bar.wrap_read(File::open(path)?))?;
-    Ok(hasher.finalize())
+    hasher.update_reader(file).ok()?;
+    (hasher.finalize() == hash.0).then(|| hasher.count())
 }
 
-fn entry_names(dir: &Path) -> io::Result<Vec<String>> {
+pub(super) fn entry_names(dir: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(dir)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect()
@@ -382,7 +339,7 @@ fn clear_tmp(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn create_private_dir(path: &Path) -> io::Result<()> {
+pub(super) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
@@ -396,6 +353,6 @@ fn create_private_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-fn sync_path(path: &Path) -> io::Result<()> {
+pub(super) fn sync_path(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

@@ -62,7 +62,7 @@ pub(super) struct RestoreArgs {
 }
 
 /// Parses a time with an offset, or else a local time.
-fn parse_time(text: &str) -> Result<Timestamp, jiff::Error> {
+pub(crate) fn parse_time(text: &str) -> Result<Timestamp, jiff::Error> {
     if let Ok(timestamp) = text.parse() {
         return Ok(timestamp);
     }

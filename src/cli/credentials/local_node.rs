@@ -1,4 +1,5 @@
-//! Finds the node on this machine, so that commands there work on whichever port it listens.
+//! Finds the node on this machine, so that commands there work on whichever port it listens. Also
+//! finds its network secret.
 //!
 //! A container has the node's settings in its environment, and the systemd service has them in a
 //! file.
@@ -22,6 +23,19 @@ pub(super) fn url() -> String {
         .unwrap_or_else(|| DEFAULT_URL.to_owned())
 }
 
+/// Returns the network secret that the node on this machine is configured with, if it can be read.
+pub(crate) fn secret() -> Option<String> {
+    secret_in(variable).or_else(|| secret_in(service_variable))
+}
+
+/// Returns the network secret that a node's environment sets, directly or through a file.
+fn secret_in(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    if let Some(path) = variable("GOSSIP_CDN_SECRET_FILE") {
+        return fs::read_to_string(path).ok();
+    }
+    variable("GOSSIP_CDN_SECRET").or_else(|| configured(variable, "secret"))
+}
+
 /// Returns the value of a variable in the environment file of the systemd service.
 fn service_variable(name: &str) -> Option<String> {
     value_in(&fs::read_to_string(SERVICE_SETTINGS).ok()?, name)
@@ -30,12 +44,14 @@ fn service_variable(name: &str) -> Option<String> {
 /// Returns the listening address that a node's environment sets, either directly or through the
 /// configuration file that it names. `variable` looks up a variable of that environment.
 fn listen_address(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    if let Some(address) = variable("GOSSIP_CDN_LISTEN") {
-        return Some(address);
-    }
+    variable("GOSSIP_CDN_LISTEN").or_else(|| configured(variable, "listen"))
+}
+
+/// Returns a setting in the configuration file that a node's environment names.
+fn configured(variable: impl Fn(&str) -> Option<String>, setting: &str) -> Option<String> {
     let config_path = variable("GOSSIP_CDN_CONFIG")?;
     let config: toml::Table = fs::read_to_string(config_path).ok()?.parse().ok()?;
-    Some(config.get("listen")?.as_str()?.to_owned())
+    Some(config.get(setting)?.as_str()?.to_owned())
 }
 
 /// Returns the value of a variable in the text of an environment file. As in systemd, the last

@@ -21,7 +21,7 @@ use crate::files::key_ref::KeyRef;
 use crate::screen::{Screen, printable};
 
 /// How the temporary names begin.
-const TEMPORARY_PREFIX: &str = ".gossip-cdn-";
+pub(crate) const TEMPORARY_PREFIX: &str = ".gossip-cdn-";
 
 /// Lists `folder` with `client`, and downloads its files from `nodes` into `output`. An error for
 /// one file is reported and added to `tally`, and the other files are still downloaded.
@@ -114,7 +114,7 @@ async fn download_file(
 
 /// Joins an untrusted relative path to `output`. Fails if the result could be outside `output`, or
 /// could collide with a temporary file.
-fn safe_path(output: &Path, relative: &str) -> Result<PathBuf, CommandError> {
+pub(crate) fn safe_path(output: &Path, relative: &str) -> Result<PathBuf, CommandError> {
     let mut path = output.to_owned();
     for name in relative.split('/') {
         // A plain name is one normal component: not empty, `.` or `..`.

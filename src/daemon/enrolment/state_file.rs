@@ -13,7 +13,7 @@ use std::sync::Arc;
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_runtime::driver::Handle;
-use gossip_cdn_schema::backup::{LOCK, MANIFEST};
+use gossip_cdn_schema::backup::{LOCK, OLD_LOCK};
 use gossip_cdn_service::readiness::joining::{JoinGate, JoinState, Meeting};
 use gossip_cdn_store::{OpenError, Store, checked_json, make_dir};
 use parking_lot::Mutex;
@@ -34,7 +34,7 @@ const OLD_NAMES: [&str; 4] = [
 
 /// Returns whether `gossip-cdn backup` has written the folder `dir`. No node may use such a folder.
 pub(crate) fn is_backup(dir: &Path) -> bool {
-    dir.join(LOCK).exists() || dir.join(MANIFEST).exists()
+    dir.join(LOCK).exists() || dir.join(OLD_LOCK).exists()
 }
 
 /// Returns whether the folder `dir` has a store, but no state file. It may have been in any state.

@@ -1,21 +1,25 @@
-//! `POST /-/backup`, which streams a backup of the running node.
+//! `POST /-/backup`, which streams a backup of the running node, and the routes that sign a backup
+//! and record its time.
 //!
 //! A backup has the secrets of all issued keys, and the network secret if the node has it. So it
 //! needs the same credential as the download of that secret. The backup of an open node has no
 //! secrets.
 
 use actix_web::web::{Data, Payload, Query};
-use actix_web::{HttpRequest, HttpResponse, post};
+use actix_web::{HttpRequest, HttpResponse, post, put};
 use futures_util::StreamExt as _;
 use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_schema::time::parse_rfc3339;
 use gossip_cdn_server::body::Body;
+use gossip_cdn_server::exposition::register_gauges;
 use gossip_cdn_service::backup::BackupRequest;
 use gossip_cdn_service::{Error, Service};
+use prometheus_client::registry::Registry;
 use serde::Deserialize;
 
-use crate::auth::may::{MayAdmin, OwnerKeyExport};
-use crate::errors::HttpError;
-use crate::{NO_STORE, body};
+use crate::auth::may::{MayAdmin, Membership, OwnerKeyExport};
+use crate::errors::{HttpError, bad_query};
+use crate::{NO_STORE, body, uncached_json};
 
 /// The maximum number of blocks that a client may report as already saved. Their hashes take 1 GiB
 /// of memory, which is acceptable because only one backup runs at a time.
@@ -73,6 +77,71 @@ pub(crate) async fn backup(
         .insert_header(NO_STORE)
         .content_type("application/octet-stream")
         .streaming(frames.map(|frame| frame.encode())))
+}
+
+/// What to sign.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct SignatureQuery {
+    /// The digest of the backup, as 64 hexadecimal digits.
+    digest: String,
+}
+
+/// Signs a backup, for `gossip-cdn backup`. On a locked node, only the admin key may do this.
+#[utoipa::path(
+    tag = "node",
+    params(SignatureQuery),
+    responses((status = 200, description = "The signature and the admission", body = Object)),
+)]
+#[post("/-/backup/signature")]
+pub(crate) async fn sign_backup(
+    _may: MayAdmin<OwnerKeyExport>,
+    query: Query<SignatureQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let Ok(digest) = query.digest.parse() else {
+        return Err(bad_query("`digest` must have 64 hexadecimal digits.").into());
+    };
+    Ok(uncached_json(service.sign_backup(digest)))
+}
+
+/// The backup to record.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct LastBackupQuery {
+    /// The time that the backup shows, in RFC 3339 and in UTC, such as `2026-05-01T12:00:00Z`.
+    time: String,
+}
+
+/// Records the time of the last complete backup, for all nodes of this owner.
+#[utoipa::path(
+    tag = "node",
+    params(LastBackupQuery),
+    responses((status = 204, description = "The time is recorded")),
+)]
+#[put("/-/backup/last")]
+pub(crate) async fn record_backup(
+    _may: MayAdmin<Membership>,
+    query: Query<LastBackupQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let Some(time) = parse_rfc3339(&query.time) else {
+        let detail = "`time` must be a time in UTC, such as 2026-05-01T12:00:00Z.";
+        return Err(bad_query(detail).into());
+    };
+    service.record_backup(time).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Registers the time of the last complete backup as a metric.
+pub(super) fn register(registry: &mut Registry, service: &Service) -> Result<(), Error> {
+    let time = service.owner_settings()?.last_backup.unwrap_or_default();
+    let help = "Unix time of the last complete backup at any node; 0 if none is recorded";
+    register_gauges(
+        registry,
+        &[("last_backup_timestamp_seconds", help, time.0 / 1000)],
+    );
+    Ok(())
 }
 
 /// Reads a request body that is a sequence of 32-byte hashes.

@@ -93,6 +93,7 @@ pub(crate) async fn metrics(
     register_store(&mut registry, store);
     register_repair(&mut registry, store, placement);
     register_scrub(&mut registry, state);
+    super::backup::register(&mut registry, &service)?;
     register_node(&mut registry, &service, &snapshot);
     register_log(&mut registry, &status.log);
     register_counters(&mut registry, state, status, store);

@@ -97,7 +97,7 @@ impl Successor {
     }
 
     /// Returns whether the key `old` has signed this successor.
-    fn follows(&self, old: PublicKey, network: Network) -> bool {
+    pub(super) fn follows(&self, old: PublicKey, network: Network) -> bool {
         old.has_signed(&succession_bytes(network, self.key), self.signature)
     }
 }

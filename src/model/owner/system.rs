@@ -53,6 +53,9 @@ pub struct OwnerSettings {
     /// The access logs, by the names of their sites and buckets.
     #[serde(skip_serializing_if = "is_default")]
     pub access_logs: BTreeMap<String, AccessLog>,
+    /// The time that the last complete backup shows.
+    #[serde(skip_serializing_if = "is_default")]
+    pub last_backup: Option<WallTime>,
 }
 
 /// A receiver of bucket events.
@@ -135,6 +138,7 @@ impl OwnerSettings {
             merged.domains.extend(settings.domains.clone());
             merged.withheld.extend(&settings.withheld);
             merged.access_logs.extend(settings.access_logs.clone());
+            merged.last_backup = settings.last_backup.or(merged.last_backup);
             // `applied` lists setup files, the latest last. Move this version's files to its end.
             merged
                 .applied

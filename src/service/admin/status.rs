@@ -110,6 +110,8 @@ impl Service {
             time: describe_time(status.time, &status.wrong_clocks),
             damage: describe_damage(&self.store),
             scrub: surroundings.scrub,
+            // The status must also be available while the store cannot be read.
+            last_backup: self.last_backup().unwrap_or_default(),
             jobs: surroundings.jobs,
             misbehaviour,
             disks: self.disks(),

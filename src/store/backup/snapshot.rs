@@ -6,11 +6,12 @@
 //!    overwritten or deleted. So does a missing block that arrives later.
 
 use std::io::{self, Write};
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
+use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
+use gossip_cdn_protocol::{ContentHash, NodeId, Record, StoreError};
 use redb::Error;
 
 use super::{missing_blocks, predecessor, stored_blocks};
@@ -169,6 +170,30 @@ impl Snapshot {
                 blocks.push(bytes.filter(|bytes| ContentHash::of(bytes) == hash));
             }
             Ok(blocks)
+        })
+    }
+
+    /// Returns at most `limit` records that follow the key `after`, in the order of their keys. A
+    /// record is `None` if its row is damaged. Blocks the thread.
+    pub fn records(
+        &self,
+        after: Option<RecordKey>,
+        limit: usize,
+    ) -> Result<Vec<(RecordKey, Option<Record>)>, StoreError> {
+        reading(|| {
+            let view = self.view.open();
+            let after = after.map(tables::key_bytes);
+            let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+            let mut records = Vec::new();
+            for row in view
+                .range(tables::RECORDS, (start, Bound::Unbounded))?
+                .take(limit)
+            {
+                let (key, value) = row?;
+                let record = tables::encoding::record_of(value.value()).ok();
+                records.push((tables::key_of(key.value()), record));
+            }
+            Ok(records)
         })
     }
 

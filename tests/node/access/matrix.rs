@@ -115,6 +115,8 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ),
     ("POST /-/secret", "", Only("admin-key")),
     ("POST /-/backup", "", Only("admin-key")),
+    ("POST /-/backup/signature", "", Only("admin-key")),
+    ("PUT /-/backup/last", "", Only("admin-key")),
     ("GET /-/buckets", "", AnyKey),
     (
         "GET /-/buckets/{bucket}",

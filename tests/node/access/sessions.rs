@@ -44,6 +44,7 @@ fn a_session_has_the_rights_of_its_key_but_cannot_renew_itself_or_take_the_netwo
             "/-/sessions",
             "/-/secret",
             "/-/backup",
+            "/-/backup/signature",
             "/-/invitations",
             "/-/invitations?owner=ada",
         ] {

@@ -87,6 +87,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("options", "/{bucket}/{key}"),
     ("patch", "/-/buckets/{bucket}"),
     ("post", "/-/backup"),
+    ("post", "/-/backup/signature"),
+    ("put", "/-/backup/last"),
     ("post", "/-/secret"),
     ("post", "/blobs"),
     ("post", "/-/invitations"),

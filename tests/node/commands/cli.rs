@@ -59,7 +59,10 @@ impl Ended {
 /// A command for the node at `url`.
 pub(crate) fn command(url: &str, arguments: &[&str]) -> Command {
     let mut command = node_command();
-    command.args(arguments).env("GOSSIP_CDN_NODE", url);
+    command.args(arguments);
+    if !url.is_empty() {
+        command.env("GOSSIP_CDN_NODE", url);
+    }
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -1,12 +1,15 @@
 //! Tests encrypted backups at another S3 server, with the keys and the decryption of the program
 //! `age`.
 
+use std::cell::OnceCell;
 use std::process::Command;
 
 use gossip_cdn_cluster::{Node, ROOT, noise};
 use tempfile::TempDir;
 
 use crate::commands::cli::{Ended, at, feed_command, run_with};
+use crate::storage::backup::KEEP_ONE;
+use crate::virtual_time;
 
 const REMOTE_KEY: [(&str, &str); 1] = [("GOSSIP_CDN_REMOTE_KEY", "gossip:gossip-cdn")];
 const MARK: &str = "confidential";
@@ -15,6 +18,8 @@ const MARK: &str = "confidential";
 struct Offsite {
     server: Node,
     folder: TempDir,
+    /// The fingerprint that the first run has printed.
+    fingerprint: OnceCell<String>,
 }
 
 impl Offsite {
@@ -22,6 +27,7 @@ impl Offsite {
         let offsite = Self {
             server: Node::alone(),
             folder: tempfile::tempdir().unwrap(),
+            fingerprint: OnceCell::new(),
         };
         assert_eq!(offsite.server.put("/-/buckets/offsite", b"").status, 201);
         for key in ["key", "other-key"] {
@@ -42,7 +48,11 @@ impl Offsite {
     }
 
     fn back_up(&self, node: &Node, key: &str, flags: &[&str]) -> Ended {
-        self.back_up_with(&REMOTE_KEY, node, key, flags)
+        let ended = self.back_up_with(&REMOTE_KEY, node, key, flags);
+        if let Some((_, rest)) = ended.said.split_once("the fingerprint ") {
+            self.fingerprint.get_or_init(|| format!("{rest:.32}"));
+        }
+        ended
     }
 
     fn back_up_with(
@@ -76,19 +86,39 @@ impl Offsite {
         )
     }
 
+    /// Runs a command that reads the backup, with this network secret unless that is empty.
+    fn read(&self, command: &[&str], key: &str, secret: &str, flags: &[&str]) -> Ended {
+        let source = [
+            &self.server.url("/offsite/a"),
+            "--identity",
+            &self.path(key),
+        ];
+        let variables = [REMOTE_KEY[0], ("GOSSIP_CDN_SECRET", secret)];
+        run_with("", &variables, &[command, &source, flags].concat())
+    }
+
     fn restore(&self, key: &str, data: &str) -> Ended {
-        run_with(
-            "",
-            &REMOTE_KEY,
-            &[
-                "restore",
-                &self.server.url("/offsite/a"),
-                "--identity",
-                &self.path(key),
-                "--data",
-                &self.path(data),
-            ],
-        )
+        self.restore_with(key, data, &[])
+    }
+
+    fn restore_with(&self, key: &str, data: &str, flags: &[&str]) -> Ended {
+        let fingerprint = self.fingerprint.get().unwrap();
+        let command = [
+            "restore",
+            "--fingerprint",
+            fingerprint,
+            "--data",
+            &self.path(data),
+        ];
+        self.read(&command, key, "", flags)
+    }
+
+    /// The paths of the objects in one folder of the backup.
+    fn paths_in(&self, folder: &str) -> Vec<String> {
+        let paths = self.objects().into_iter().map(|(_, path)| path);
+        paths
+            .filter(|path| path.contains(&format!("/a/{folder}/")))
+            .collect()
     }
 
     fn start(&self, data: &str) -> Node {
@@ -111,7 +141,7 @@ impl Offsite {
 }
 
 #[test]
-fn only_the_private_key_opens_a_backup_and_another_node_does_not_replace_it() {
+fn only_the_private_key_opens_a_backup_and_another_network_does_not_replace_it() {
     let offsite = Offsite::new();
     let node = Node::locked();
     assert_eq!(
@@ -138,14 +168,18 @@ fn only_the_private_key_opens_a_backup_and_another_node_does_not_replace_it() {
     for (_, path) in offsite.objects() {
         assert!(!String::from_utf8_lossy(&offsite.server.get(&path).body).contains(MARK));
     }
+    let generation = offsite
+        .server
+        .get(&offsite.paths_in("generations")[0])
+        .json();
+    let index = generation["summary"]["index"].as_str().unwrap();
+    let index = offsite.server.get(&format!("/offsite/a/data/{index}.bin"));
     let mut age = Command::new("age");
     age.args(["--decrypt", "--identity", &offsite.path("key")])
         .stdout(std::process::Stdio::piped())
         .stderr(std::process::Stdio::piped());
     assert_eq!(
-        feed_command(age, &offsite.server.get("/offsite/a/index.age").body)
-            .expect(0)
-            .json()["manifest"]["node"],
+        feed_command(age, &index.body).expect(0).json()["manifest"]["node"],
         node.id()
     );
     assert!(
@@ -162,7 +196,7 @@ fn only_the_private_key_opens_a_backup_and_another_node_does_not_replace_it() {
             .back_up(&Node::locked(), "key", &[])
             .expect(2)
             .said
-            .contains("--replace")
+            .contains("another network")
     );
     drop(node);
     offsite.restore("other-key", "data").expect(0);
@@ -194,13 +228,13 @@ fn later_runs_send_only_what_is_new_or_damaged_and_remove_what_is_obsolete() {
             .restore("key", "damaged")
             .expect(1)
             .said
-            .contains("damaged or missing")
+            .contains("app/large: its content is damaged or missing")
     );
     assert_eq!(offsite.start("damaged").get("/app/small").text(), "new");
     assert!(
         offsite
             .back_up(&node, "key", &["--verify"])
-            .expect(0)
+            .expect(1)
             .said
             .contains("1 damaged")
     );
@@ -208,6 +242,125 @@ fn later_runs_send_only_what_is_new_or_damaged_and_remove_what_is_obsolete() {
     assert!(offsite.start("data").get("/app/large").body == bytes);
 
     node.delete("/app/large");
-    offsite.back_up(&node, "key", &[]).expect(0);
+    offsite.back_up(&node, "key", KEEP_ONE).expect(0);
     assert!(offsite.objects().iter().all(|(size, _)| *size < 1 << 20));
+}
+
+#[test]
+fn files_that_were_deleted_before_the_last_run_are_restored_from_an_earlier_generation() {
+    let _world = virtual_time();
+    let offsite = Offsite::new();
+    let node = Node::locked();
+    let bytes = noise(300_000, 1);
+    node.write("/app/file", &bytes);
+    offsite.back_up(&node, "key", &[]).expect(0);
+    assert_eq!(node.as_admin("DELETE", "/app/file").status, 204);
+    offsite.back_up(&node, "key", &[]).expect(0);
+    let secret = node.secret();
+    drop(node);
+
+    let flags = ["app/file", "--at=1", "-o", &offsite.path("file")];
+    offsite
+        .read(&["backup", "get"], "key", &secret, &flags)
+        .expect(0);
+    assert!(std::fs::read(offsite.path("file")).unwrap() == bytes);
+    offsite.restore_with("key", "data", &["--at=1"]).expect(0);
+    let restored = offsite.start("data");
+    assert!(restored.as_admin("GET", "/app/file").body == bytes);
+
+    // The new node cannot read the state, and continues all the same.
+    offsite.back_up(&restored, "key", KEEP_ONE).expect(0);
+    assert_eq!(offsite.paths_in("generations").len(), 1);
+    offsite.restore("key", "again").expect(0);
+}
+
+#[test]
+fn a_backup_that_another_network_has_put_in_its_place_is_refused() {
+    let _world = virtual_time();
+    let offsite = Offsite::new();
+    let owner = Node::locked();
+    offsite.back_up(&owner, "key", &[]).expect(0);
+    let path = offsite.paths_in("generations").remove(0);
+    let genuine = offsite.server.get(&path).json();
+    offsite.server.delete(&path);
+    let forger = Node::locked();
+    forger.write("/app/file", b"forged");
+    offsite.back_up(&forger, "key", &[]).expect(0);
+
+    let data = offsite.path("data");
+    let assert_refused = || {
+        let mut attempts = vec![offsite.restore("key", "data")];
+        for secret in [&owner.secret(), ""] {
+            attempts.push(offsite.read(&["restore"], "key", secret, &["--data", &data]));
+            attempts.push(offsite.read(&["backup", "get"], "key", secret, &["app", "-o", &data]));
+        }
+        for attempt in attempts {
+            assert!(attempt.expect(1).said.contains("forged"));
+        }
+        assert_eq!(
+            offsite.folder.path().read_dir().unwrap().count(),
+            2,
+            "only the keys"
+        );
+    };
+    assert_refused();
+
+    // The owner's admission is public, but does not help the forger.
+    let path = offsite.paths_in("generations").remove(0);
+    let mut forged = offsite.server.get(&path).json();
+    for field in ["chain", "first", "signature"] {
+        forged["attestation"][field] = genuine["attestation"][field].clone();
+        offsite.server.put(&path, forged.to_string().as_bytes());
+        assert_refused();
+    }
+}
+
+#[test]
+fn no_object_is_removed_until_the_lock_of_another_run_is_stale() {
+    let _world = virtual_time();
+    let offsite = Offsite::new();
+    let node = Node::alone();
+    let unnamed = format!("/offsite/a/data/{}.bin", blake3::hash(b"pack"));
+    offsite.server.put(&unnamed, b"pack");
+    offsite.server.put("/offsite/a/locks/other.run", b"lock");
+    for (minutes, locks) in [(0, 1), (25, 1), (35, 0)] {
+        offsite.server.machine().set_clock_offset(minutes * 60_000);
+        gossip_cdn_world::Machine::of_test().set_clock_offset(minutes * 60_000);
+        offsite.back_up(&node, "key", &[]).expect(0);
+        assert_eq!(offsite.paths_in("locks").len(), locks);
+        assert_eq!(offsite.paths_in("data").contains(&unnamed), locks > 0);
+    }
+}
+
+#[test]
+fn a_run_reuses_objects_without_a_generation_unless_another_run_may_be_removing_them() {
+    let _world = virtual_time();
+    let offsite = Offsite::new();
+    let node = Node::alone();
+    node.put("/app/file", &noise(300_000, 1));
+    let sends_file = || {
+        let result = offsite.back_up(&node, "key", &["--json"]).expect(0).json();
+        result["copied_bytes"].as_u64().unwrap() > 300_000
+    };
+    assert!(sends_file());
+    offsite.server.delete(&offsite.paths_in("generations")[0]);
+    assert!(!sends_file());
+    offsite.server.delete(&offsite.paths_in("generations")[0]);
+    offsite.server.put("/offsite/a/locks/other.prune", b"lock");
+    assert!(sends_file());
+    assert!(!sends_file());
+}
+
+#[test]
+fn a_place_with_a_backup_of_the_older_format_is_refused_and_stays_unchanged() {
+    let _world = virtual_time();
+    let offsite = Offsite::new();
+    offsite.server.put("/offsite/a/index.age", b"old");
+    for ended in [
+        offsite.back_up(&Node::alone(), "key", &[]),
+        offsite.read(&["restore"], "key", "", &["--data", &offsite.path("data")]),
+    ] {
+        assert!(ended.expect(2).said.contains("the build that wrote it"));
+    }
+    assert_eq!(offsite.objects().len(), 1);
 }

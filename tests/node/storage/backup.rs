@@ -6,12 +6,22 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_cluster::{Network, Node, ROOT, eventually, node_command, noise, refusal};
+use gossip_cdn_schema::backup::piece_path;
 use gossip_cdn_world::net::{TcpListener, TcpStream};
 use gossip_cdn_world::thread;
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::commands::cli::{Ended, at, run, run_with};
 use crate::virtual_time;
+
+/// The flags with which a run keeps only its own generation.
+pub(crate) const KEEP_ONE: &[&str] = &[
+    "--keep-last=1",
+    "--keep-daily=0",
+    "--keep-weekly=0",
+    "--keep-monthly=0",
+];
 
 pub(crate) fn back_up(node: &Node, dir: &Path, flags: &[&str]) -> Ended {
     run(
@@ -33,7 +43,7 @@ pub(crate) fn restore(backup: &Path, data: &Path) -> Ended {
 }
 
 /// The inode of each file in a folder, which changes when the file is written again.
-fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
+pub(super) fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
     let entries = walkdir::WalkDir::new(dir)
         .into_iter()
         .map(Result::unwrap)
@@ -43,9 +53,52 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
         .collect()
 }
 
-fn piece(dir: &Path, bytes: &[u8]) -> PathBuf {
+pub(super) fn piece(dir: &Path, bytes: &[u8]) -> PathBuf {
     let hash = blake3::hash(bytes).to_hex();
     dir.join("pieces").join(hash.split_at(2).0).join(hash)
+}
+
+/// The file of the latest generation.
+pub(super) fn latest_generation(dir: &Path) -> PathBuf {
+    files(&dir.join("generations")).pop_last().unwrap().0
+}
+
+pub(super) fn json_in(path: &Path) -> Value {
+    serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
+}
+
+/// The path of the piece with this hash.
+pub(super) fn piece_named(dir: &Path, hash: &Value) -> PathBuf {
+    piece_path(dir, hash.as_str().unwrap().parse().unwrap())
+}
+
+fn latest_index(dir: &Path) -> Value {
+    let generation = json_in(&latest_generation(dir));
+    json_in(&piece_named(dir, &generation["summary"]["index"]))
+}
+
+/// Adds a second generation with this index, and has the open `node` sign it.
+fn add_generation(node: &Node, dir: &Path, index: &Value) {
+    let bytes = index.to_string().into_bytes();
+    let path = piece(dir, &bytes);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, &bytes).unwrap();
+
+    let hash = blake3::hash(&bytes).to_string();
+    let summary = [
+        format!(r#"{{"number":2,"time":0,"cluster":"{hash}","is_complete":true,"#),
+        format!(r#""is_local":false,"index":"{hash}","list":"{hash}"}}"#),
+    ]
+    .concat();
+    let purpose = "gossip-cdn 2026 a generation of a backup, format 1";
+    let digest = blake3::Hash::from(blake3::derive_key(purpose, summary.as_bytes()));
+    let route = format!("/-/backup/signature?digest={digest}");
+    let attestation = node.post_with(&route, &[], b"").text();
+    std::fs::write(
+        dir.join(format!("generations/000002-1970-01-01-{hash:.8}.json")),
+        format!(r#"{{"summary":{summary},"attestation":{attestation}}}"#),
+    )
+    .unwrap();
 }
 
 fn refused_start(data: &Path) -> String {
@@ -126,7 +179,7 @@ fn a_later_run_copies_only_what_is_new_and_an_interrupted_one_spoils_nothing() {
     eventually("the node has noticed the interruption", || {
         node.post_with("/-/backup", &[], b"odd").status == 400
     });
-    back_up(&node, &dir, &[]).expect(0);
+    back_up(&node, &dir, KEEP_ONE).expect(0);
     let last = files(&dir);
     assert!(
         [&small, &large, &new_small]
@@ -139,8 +192,8 @@ fn a_later_run_copies_only_what_is_new_and_an_interrupted_one_spoils_nothing() {
     );
     assert_eq!(
         last.len(),
-        4 + 3,
-        "the blocks, the database, the manifest and the lock"
+        4 + 6,
+        "the blocks, the database, the catalog, the index, the list, the generation and the lock"
     );
 }
 
@@ -157,12 +210,10 @@ fn damage_in_a_backup_is_reported_by_a_restore_and_repaired_by_verify() {
     contents[..2]
         .iter()
         .for_each(|bytes| std::fs::write(piece(&dir, bytes), vec![0; bytes.len()]).unwrap());
-    assert!(
-        restore(&dir, &damaged)
-            .expect(1)
-            .said
-            .contains("2 files are damaged")
-    );
+    let said = restore(&dir, &damaged).expect(1).said;
+    assert!(said.contains("2 files are damaged"));
+    let is_named = |path: &String| said.contains(path.split('/').nth(2).unwrap());
+    assert_eq!(paths.each_ref().map(is_named), [true, true, false]);
     let restored = Node::start_in(&damaged, &["--no-bootstrap"]);
     assert_eq!(
         paths.each_ref().map(|path| restored.get(path).status),
@@ -182,12 +233,7 @@ fn damage_in_a_backup_is_reported_by_a_restore_and_repaired_by_verify() {
             .contains("found 2 damaged pieces")
     );
     restore(&dir, &repaired).expect(0);
-    let manifest: serde_json::Value =
-        serde_json::from_slice(&std::fs::read(dir.join("backup.json")).unwrap()).unwrap();
-    let dump = files(&dir)
-        .into_keys()
-        .find(|path| path.ends_with(manifest["database"].as_str().unwrap()))
-        .unwrap();
+    let dump = piece_named(&dir, &latest_index(&dir)["manifest"]["database"]);
     std::fs::write(dump, b"").unwrap();
     assert!(
         restore(&dir, &folder.path().join("none"))
@@ -210,6 +256,13 @@ fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
         &["backup", dir.to_str().unwrap()],
     );
     assert!(as_root.expect(1).said.contains("admin key"));
+    assert!(!dir.exists());
+    other.upload("large.bin", &noise(200_000, 1));
+    run(
+        &cutting_proxy(&other, 100_000),
+        &["backup", dir.to_str().unwrap()],
+    )
+    .expect(1);
     assert!(
         restore(&dir, &data)
             .expect(2)
@@ -275,6 +328,15 @@ fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
     );
     assert!(refused_start(&dir).contains("gossip-cdn restore"));
     assert_eq!(files(folder.path()), before);
+}
+
+#[test]
+fn no_node_starts_on_an_unfinished_restore() {
+    let node = Node::locked();
+    let folder = TempDir::new().unwrap();
+    let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
+    node.upload("a.txt", b"a");
+    back_up(&node, &dir, &[]).expect(0);
 
     // The restore stops at a piece that it cannot read.
     let path = piece(&dir, b"a");
@@ -297,7 +359,6 @@ fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
         .and_then(|()| std::fs::rename(&aside, &path))
         .unwrap();
     restore(&dir, &data).expect(0);
-    back_up(&other, &dir, &["--replace"]).expect(0);
 }
 
 #[test]
@@ -307,11 +368,12 @@ fn a_backup_of_an_older_format_is_refused_and_nothing_is_written() {
     let folder = TempDir::new().unwrap();
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
     back_up(&node, &dir, &[]).expect(0);
-    let path = dir.join("backup.json");
-    let mut manifest: serde_json::Value =
-        serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-    manifest["format"] = 9.into();
-    std::fs::write(&path, manifest.to_string()).unwrap();
+    let mut index = latest_index(&dir);
+    index["manifest"]["format"] = 9.into();
+    add_generation(&node, &dir, &index);
+    let old = folder.path().join("old");
+    std::fs::create_dir(&old).unwrap();
+    std::fs::write(old.join("backup.lock"), "").unwrap();
 
     let before = files(folder.path());
     let said = restore(&dir, &data).expect(2).said;
@@ -320,6 +382,9 @@ fn a_backup_of_an_older_format_is_refused_and_nothing_is_written() {
             && said.contains("Restore it with the build that wrote it"),
         "{said}"
     );
+    for ended in [restore(&old, &data), back_up(&node, &old, &[])] {
+        assert!(ended.expect(2).said.contains("the build that wrote it"));
+    }
     assert_eq!(files(folder.path()), before);
 }
 
@@ -381,21 +446,21 @@ fn a_run_that_lacks_contents_keeps_the_backup_before_it() {
     node.restart();
     for _ in 0..2 {
         assert!(
-            back_up(&node, &dir, &[])
+            back_up(&node, &dir, KEEP_ONE)
                 .expect(1)
                 .said
-                .contains("--previous")
+                .contains("displaces no complete one")
         );
         node.upload("other.txt", b"the next dump differs");
     }
 
-    assert!(restore(&dir, &latest).expect(1).said.contains("--previous"));
+    assert!(restore(&dir, &latest).expect(1).said.contains("--at"));
     run(
         "",
         &[
             "restore",
             dir.to_str().unwrap(),
-            "--previous",
+            "--at=1",
             "--data",
             earlier.to_str().unwrap(),
         ],
@@ -408,6 +473,6 @@ fn a_run_that_lacks_contents_keeps_the_backup_before_it() {
             == old
     );
     assert_eq!(node.delete(&path).status, 204);
-    back_up(&node, &dir, &[]).expect(0);
-    assert!(!piece(&dir, &old).exists() && !dir.join("previous.json").exists());
+    back_up(&node, &dir, KEEP_ONE).expect(0);
+    assert!(!piece(&dir, &old).exists() && files(&dir.join("generations")).len() == 1);
 }

@@ -305,3 +305,13 @@ fn a_node_that_goes_away_is_missed_and_comes_back_by_itself() {
     );
     browser.says("table.blobs", "after.txt");
 }
+
+#[test]
+fn the_network_view_warns_of_an_old_backup() {
+    let node = Node::alone();
+    let browser = Browser::at(&node.url("/#/network"));
+    browser.says("#backup", "No backup is recorded.");
+    let route = "/-/backup/last?time=2020-06-15T12:00:00Z";
+    assert_eq!(node.put(route, b"").status, 204);
+    browser.says("#backup.warning", "2020");
+}

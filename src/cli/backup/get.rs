@@ -1,0 +1,202 @@
+//! `backup get`: writes a file or a folder from a generation to disk.
+//!
+//! 1. No local file is overwritten, and nothing is written outside the output folder.
+//! 2. A file gets its name only after all its bytes were verified.
+//! 3. Each file that cannot be written is named, the others are still written, and the command
+//!    fails.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use gossip_cdn_schema::backup::{CatalogEntry, piece_path};
+use gossip_cdn_schema::keys::is_folder;
+use serde_json::json;
+
+use super::folder::{Scratch, create_private_dir, verify_piece};
+use super::source::{Source, SourceArgs, folder_prefix};
+use crate::Outcome;
+use crate::error::{CommandError, Tally};
+use crate::get::folder::safe_path;
+use crate::screen::{Screen, printable};
+
+/// Arguments of `backup get`.
+#[derive(Debug, Args)]
+pub(super) struct ExtractArgs {
+    /// Folder or URL to which `gossip-cdn backup` has written
+    #[arg(value_name = "DIR|URL")]
+    backup: PathBuf,
+    /// The file, folder or bucket, as `backup ls` shows it; `/` stands for all files
+    #[arg(value_name = "BUCKET/PATH")]
+    path: String,
+    /// The file to create, or the folder to write into
+    #[arg(short, long, value_name = "FILE|DIR/")]
+    output: PathBuf,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+/// Where the files go.
+enum Destination<'a> {
+    /// The only file gets this path.
+    File(&'a Path),
+    /// The files go into this folder, with their paths after this prefix.
+    Folder(&'a Path, String),
+}
+
+pub(super) async fn run(screen: &Screen, arguments: ExtractArgs) -> Outcome {
+    let source = Source::open(screen, &arguments.backup, &arguments.source).await?;
+    let mut files = source.files(screen, &arguments.path).await?;
+    // Some S3 clients mark a folder with an empty object.
+    files.retain(|file| !is_folder(&file.path) || file.size > 0);
+    // A file and a folder can have the same path. The folder then needs its slash.
+    let is_file = !is_folder(&arguments.path)
+        && files
+            .first()
+            .is_some_and(|file| file.path == arguments.path);
+    if is_file {
+        files.truncate(1);
+    }
+    let destination = Destination::new(&arguments, is_file);
+
+    let mut wanted = BTreeSet::new();
+    for file in &files {
+        if destination.path_of(file).is_ok_and(|path| !path.exists()) {
+            wanted.extend(file.segments().map(|segment| segment.block.hash));
+        }
+    }
+    // A rename needs the draft on the same file system.
+    let folder = destination.folder();
+    let scratch = Scratch::new_in(folder)?;
+    fs::create_dir_all(folder)
+        .and_then(|()| create_private_dir(&scratch.0))
+        .map_err(|error| CommandError::of_file("write to", folder, &error))?;
+    let pieces = source.fetch(screen, wanted, &scratch.0).await?;
+
+    let draft = scratch.0.join("draft");
+    let mut tally = Tally::default();
+    for file in &files {
+        match extract(file, &pieces, &draft, &destination) {
+            Ok(path) => {
+                let path = path.display().to_string();
+                screen.show(&json!({ "path": path }), &path)?;
+            }
+            Err(error) => {
+                screen.note(&format!("{}: {error}", printable(&file.path)));
+                tally.add(error);
+            }
+        }
+    }
+    Ok(tally)
+}
+
+impl<'a> Destination<'a> {
+    fn new(arguments: &'a ExtractArgs, is_file: bool) -> Self {
+        let ExtractArgs { path, output, .. } = arguments;
+        if !is_file {
+            Self::Folder(output, folder_prefix(path))
+        } else if output.is_dir() || output.to_string_lossy().ends_with('/') {
+            let (parent, _) = path.rsplit_once('/').unwrap_or_default();
+            Self::Folder(output, format!("{parent}/"))
+        } else {
+            Self::File(output)
+        }
+    }
+
+    fn folder(&self) -> &Path {
+        match self {
+            Self::File(path) => path.parent().unwrap_or(path),
+            Self::Folder(folder, _) => folder,
+        }
+    }
+
+    fn path_of(&self, file: &CatalogEntry) -> Result<PathBuf, CommandError> {
+        match self {
+            Self::File(path) => Ok(path.to_path_buf()),
+            Self::Folder(folder, prefix) => {
+                safe_path(folder, file.path.strip_prefix(prefix).unwrap_or_default())
+            }
+        }
+    }
+}
+
+/// Writes one file from the folder `pieces`, unless it is there already, and returns its path.
+fn extract(
+    file: &CatalogEntry,
+    pieces: &Path,
+    draft: &Path,
+    destination: &Destination<'_>,
+) -> Result<PathBuf, CommandError> {
+    let path = destination.path_of(file)?;
+    let write_error = |error| CommandError::of_file("write", &path, &error);
+    if path.is_file() && holds(&path, file).map_err(write_error)? {
+        return Ok(path);
+    }
+    check_absent(&path)?;
+
+    let damaged = || {
+        let why = "its content is damaged or missing in this generation; try another one with --at";
+        CommandError::Failed(why.to_owned())
+    };
+    if let Err(error) = assemble(file, pieces, draft) {
+        let mut segments = file.segments();
+        let is_intact = segments.all(|segment| verify_piece(pieces, segment.block.hash).is_some());
+        return Err(if is_intact {
+            write_error(error)
+        } else {
+            damaged()
+        });
+    }
+    if !holds(draft, file).map_err(write_error)? {
+        return Err(damaged());
+    }
+
+    fs::create_dir_all(path.parent().unwrap_or(&path)).map_err(write_error)?;
+    // A large file takes long, so the name may have been taken meanwhile.
+    check_absent(&path)?;
+    fs::rename(draft, &path).map_err(write_error)?;
+    Ok(path)
+}
+
+fn check_absent(path: &Path) -> Result<(), CommandError> {
+    if path.exists() || path.is_symlink() {
+        return Err(CommandError::Conflict(format!(
+            "{} exists with other content; move it aside, or choose another place with -o",
+            path.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Writes the plain bytes of the file's blocks to `draft`, without verifying them.
+fn assemble(file: &CatalogEntry, pieces: &Path, draft: &Path) -> io::Result<()> {
+    let mut output = File::create(draft)?;
+    for segment in file.segments() {
+        let piece = File::open(piece_path(pieces, segment.block.hash))?;
+        let size = segment.plain.size;
+        if segment.is_compressed() {
+            io::copy(&mut zstd::Decoder::new(piece)?.take(size), &mut output)?;
+        } else {
+            io::copy(&mut piece.take(size), &mut output)?;
+        }
+    }
+    output.sync_data()
+}
+
+/// Returns whether the local file at `path` has exactly the bytes of `file`.
+fn holds(path: &Path, file: &CatalogEntry) -> io::Result<bool> {
+    let local = File::open(path)?;
+    if local.metadata()?.len() != file.size {
+        return Ok(false);
+    }
+    for segment in file.segments() {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update_reader((&local).take(segment.plain.size))?;
+        if hasher.finalize() != segment.plain.hash.0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,186 @@
+//! The rule that says which generations are kept. It follows restic's `forget`.
+//!
+//! 1. Only periods with a run count, and the rule never asks for the present time. So a pause
+//!    removes nothing, and a run with a wrong date takes at most one day, one week and one month.
+//! 2. The rule is applied to the complete generations alone, so an incomplete one displaces none of
+//!    them. It is also applied to all, so a network with one lost file still has its history.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+
+use clap::Args;
+use gossip_cdn_model::WallTime;
+use gossip_cdn_schema::time::rfc3339;
+
+use super::generation::Summary;
+
+const DAY_MILLIS: u64 = 24 * 3600 * 1000;
+
+/// How many generations are kept.
+#[derive(Debug, Clone, Copy, Args)]
+pub(super) struct Retention {
+    /// Keep the generations of this many latest runs
+    #[arg(
+        long,
+        value_name = "RUNS",
+        default_value = "3",
+        env = "GOSSIP_CDN_KEEP_LAST"
+    )]
+    keep_last: NonZeroUsize,
+    /// Also keep the last generation of this many days, in UTC; only days with a run count
+    #[arg(
+        long,
+        value_name = "DAYS",
+        default_value_t = 7,
+        env = "GOSSIP_CDN_KEEP_DAILY"
+    )]
+    keep_daily: usize,
+    /// Also keep the last generation of this many weeks, which begin on Monday
+    #[arg(
+        long,
+        value_name = "WEEKS",
+        default_value_t = 4,
+        env = "GOSSIP_CDN_KEEP_WEEKLY"
+    )]
+    keep_weekly: usize,
+    /// Also keep the last generation of this many months
+    #[arg(
+        long,
+        value_name = "MONTHS",
+        default_value_t = 6,
+        env = "GOSSIP_CDN_KEEP_MONTHLY"
+    )]
+    keep_monthly: usize,
+}
+
+impl Retention {
+    /// Returns those of `runs` that are not kept. `runs` are in their order, the latest last.
+    pub(super) fn expired(self, runs: &[Summary]) -> Vec<Summary> {
+        let mut candidates: Vec<&Summary> = runs.iter().rev().collect();
+        let mut kept = self.kept(&candidates);
+        candidates.retain(|run| run.is_complete);
+        kept.extend(self.kept(&candidates));
+        runs.iter()
+            .filter(|run| !kept.contains(run))
+            .cloned()
+            .collect()
+    }
+
+    fn kept<'a>(self, latest_first: &[&'a Summary]) -> Vec<&'a Summary> {
+        let mut kept = latest_first.to_vec();
+        kept.truncate(self.keep_last.get());
+        kept.extend(last_of_periods(latest_first, self.keep_daily, day));
+        kept.extend(last_of_periods(latest_first, self.keep_weekly, week));
+        kept.extend(last_of_periods(latest_first, self.keep_monthly, month));
+        kept
+    }
+}
+
+/// Returns the last run in each of the last `count` periods that have a run.
+fn last_of_periods<'a, P: Ord>(
+    latest_first: &[&'a Summary],
+    count: usize,
+    period_of: fn(WallTime) -> P,
+) -> Vec<&'a Summary> {
+    let mut periods = BTreeSet::new();
+    let mut kept = Vec::new();
+    for &run in latest_first {
+        if kept.len() < count && periods.insert(period_of(run.time)) {
+            kept.push(run);
+        }
+    }
+    kept
+}
+
+fn day(time: WallTime) -> u64 {
+    time.0 / DAY_MILLIS
+}
+
+fn week(time: WallTime) -> u64 {
+    // Day 0 was a Thursday.
+    (day(time) + 3) / 7
+}
+
+/// Returns the month as `2026-12`.
+fn month(time: WallTime) -> String {
+    format!("{:.7}", rfc3339(time))
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_model::ContentHash;
+    use gossip_cdn_schema::time::parse_rfc3339;
+
+    use super::*;
+
+    const RULE: Retention = Retention {
+        keep_last: NonZeroUsize::new(3).unwrap(),
+        keep_daily: 7,
+        keep_weekly: 4,
+        keep_monthly: 6,
+    };
+
+    /// Adds a run for each of these nights, counted from 1 January 2026, and applies the rule.
+    fn back_up(runs: &mut Vec<Summary>, nights: impl IntoIterator<Item = u64>, is_complete: bool) {
+        let first = parse_rfc3339("2026-01-01T03:30:00Z").unwrap();
+        let hash = ContentHash([0; 32]);
+        for night in nights {
+            runs.push(Summary {
+                number: runs.last().map_or(1, |last| last.number + 1),
+                time: WallTime(first.0 + night * DAY_MILLIS),
+                cluster: hash,
+                is_complete,
+                is_local: false,
+                index: hash,
+                list: hash,
+            });
+            let expired = RULE.expired(runs);
+            runs.retain(|run| !expired.contains(run));
+        }
+    }
+
+    fn after_400_nights() -> Vec<Summary> {
+        let mut runs = Vec::new();
+        back_up(&mut runs, 0..400, true);
+        runs
+    }
+
+    #[test]
+    fn nightly_runs_leave_the_last_days_and_the_ends_of_weeks_and_months() {
+        let date = |run: &Summary| format!("{:.10}", rfc3339(run.time));
+        let dates: Vec<String> = after_400_nights().iter().map(date).collect();
+        assert_eq!(
+            dates.join(" "),
+            "2026-09-30 2026-10-31 2026-11-30 2026-12-31 2027-01-17 2027-01-24 2027-01-29 \
+             2027-01-30 2027-01-31 2027-02-01 2027-02-02 2027-02-03 2027-02-04"
+        );
+    }
+
+    #[test]
+    fn many_runs_on_one_day_displace_no_earlier_day() {
+        let mut runs = after_400_nights();
+        back_up(&mut runs, [399; 20], true);
+        assert_eq!(runs[..12], after_400_nights()[..12]);
+        assert_eq!(runs.len(), 12 + 3);
+    }
+
+    #[test]
+    fn a_pause_or_a_wrong_date_takes_one_period_of_each_kind_and_that_run_expires_too() {
+        for night in [0, 9000] {
+            let mut runs = after_400_nights();
+            back_up(&mut runs, [night], true);
+            assert_eq!(runs.len(), 13 + 1 - 3);
+            assert_eq!(runs.last().unwrap().number, 401);
+            back_up(&mut runs, 400..600, true);
+            assert!(runs[0].number > 401);
+        }
+    }
+
+    #[test]
+    fn incomplete_runs_displace_no_complete_one_and_are_thinned_out_too() {
+        let mut runs = after_400_nights();
+        back_up(&mut runs, 400..800, false);
+        assert_eq!(runs[..13], after_400_nights());
+        assert!((12..=15).contains(&runs[13..].len()));
+    }
+}
