@@ -226,7 +226,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="GossipCdnDiskOffline", instance="a"}', value: 1}
 
-  - name: a disk that is full fires, but not if the cache fills it
+  - name: a disk that is full fires, but not if the cache and the trash fill it
     interval: 1m
     input_series:
       - {series: 'gossip_cdn_disk_size_bytes{job="gossip-cdn", instance="a"}', values: 100x15}
@@ -234,11 +234,13 @@ tests:
       - {series: 'gossip_cdn_disk_reserve_bytes{job="gossip-cdn", instance="a"}', values: 5x15}
       - {series: 'gossip_cdn_disk_headroom_bytes{job="gossip-cdn", instance="a"}', values: 5x15}
       - {series: 'gossip_cdn_disk_cache_bytes{job="gossip-cdn", instance="a"}', values: 0x15}
+      - {series: 'gossip_cdn_disk_trash_bytes{job="gossip-cdn", instance="a"}', values: 0x15}
       - {series: 'gossip_cdn_disk_size_bytes{job="gossip-cdn", instance="b"}', values: 100x15}
       - {series: 'gossip_cdn_disk_free_bytes{job="gossip-cdn", instance="b"}', values: 17x15}
       - {series: 'gossip_cdn_disk_reserve_bytes{job="gossip-cdn", instance="b"}', values: 5x15}
       - {series: 'gossip_cdn_disk_headroom_bytes{job="gossip-cdn", instance="b"}', values: 5x15}
-      - {series: 'gossip_cdn_disk_cache_bytes{job="gossip-cdn", instance="b"}', values: 50x15}
+      - {series: 'gossip_cdn_disk_cache_bytes{job="gossip-cdn", instance="b"}', values: 2x15}
+      - {series: 'gossip_cdn_disk_trash_bytes{job="gossip-cdn", instance="b"}', values: 2x15}
     promql_expr_test:
       - {expr: *firing, eval_time: 14m, exp_samples: []}
       - expr: *firing

@@ -153,11 +153,11 @@ groups:
           summary: '{{ $labels.instance }} cannot use its object store'
           description: The log of the node shows the error. Check the credentials and the endpoint of --remote-tier.
 
-      # The cache may fill the disk, but it is evicted when the space is needed.
+      # The cache and the trash may fill the disk, but they give way when the space is needed.
       - alert: GossipCdnDiskAlmostFull
         expr: >-
           (
-            gossip_cdn_disk_free_bytes + gossip_cdn_disk_cache_bytes
+            gossip_cdn_disk_free_bytes + gossip_cdn_disk_cache_bytes + gossip_cdn_disk_trash_bytes
             - gossip_cdn_disk_reserve_bytes - gossip_cdn_disk_headroom_bytes
           ) / gossip_cdn_disk_size_bytes < 0.1
         for: 15m

@@ -21,11 +21,13 @@
 //! | `stream` | the chunks of one block |
 //! | `plain` | the decompressed chunks of one block |
 //! | `sequence` | the blocks of a file, one after the other |
+//! | `removed` | the blocks of a version in the trash |
 //! | `demand` | when the reads of a block justify fetching it into the cache |
 
 mod demand;
 mod open;
 mod plain;
+mod removed;
 mod sequence;
 mod stream;
 

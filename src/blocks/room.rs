@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use gossip_cdn_protocol::Node;
+use gossip_cdn_store::Upload;
 
 use crate::{Blocks, Error};
 
@@ -50,6 +51,23 @@ impl Blocks {
             }
         }
         Ok(())
+    }
+
+    /// Reserves so many `bytes` for a block from the trash. The restore's earlier blocks give their
+    /// room back when they are written, so this always waits for it.
+    pub(crate) async fn book_for_restore(
+        &self,
+        upload: &mut Upload,
+        bytes: u64,
+    ) -> Result<(), Error> {
+        for _ in 0..CHECKS {
+            if upload.book(bytes).await.is_ok() {
+                return Ok(());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        let booking = upload.book(bytes).await;
+        booking.map_err(|error| self.disk_error(error, bytes))
     }
 
     /// Returns whether this node may soon free disk space by giving up copies that other nodes

@@ -111,8 +111,8 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Keep earlier versions of a bucket's files, limit its locks, allow public uploads, or turn
-    /// compression off; prints these settings
+    /// Keep earlier versions of a bucket's files, set its trash, limit its locks, allow public
+    /// uploads, or turn compression off; prints these settings
     Set(versions::SetArgs),
     /// Put a folder back to an earlier time, in a bucket that keeps versions
     ///

@@ -146,6 +146,16 @@ impl Connection {
     }
 }
 
+/// Returns whether a command without `--node` would connect to `node`.
+pub(crate) fn is_default_node(node: &NodeUrl) -> bool {
+    let connection = Connection {
+        node: variable("GOSSIP_CDN_NODE").and_then(|url| url.parse().ok()),
+    };
+    connection
+        .without_key()
+        .is_ok_and(|(client, _)| client.node == *node)
+}
+
 /// Creates a client for each of `nodes`. The node of `client` gets that client's key. Any other
 /// node gets the key that `login` saved for it, if there is one.
 pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Client>, CommandError> {

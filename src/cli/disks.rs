@@ -151,9 +151,23 @@ async fn remove(screen: &Screen, arguments: RemoveArgs) -> Result<(), CommandErr
         connection,
     } = arguments;
     let client = connection.owner().await?;
+    let path = disk.path.display().to_string();
+    let DisksResponse(disks) = client.json("/-/disks").await?;
+    if let Some(status) = disks.get(&path)
+        && status.trash > 0
+    {
+        let fate = if force {
+            "which this removal ends"
+        } else {
+            "which is moved as far as the other disks have room, and otherwise ends"
+        };
+        screen.note(&format!(
+            "{path} has {} of trash, {fate}",
+            bytes(status.trash)
+        ));
+    }
     poll_removal(screen, &client, &disk, force).await?;
 
-    let path = disk.path.display().to_string();
     let outcome = if force {
         "is forgotten, and its files were not moved"
     } else {
@@ -206,23 +220,31 @@ fn disk_table(DisksResponse(disks): &DisksResponse) -> String {
     if disks.is_empty() {
         return "this node keeps all files in its data folder\n".to_owned();
     }
-    let heading = ["PATH", "STATE", "FILES", "USED", "FREE", "LIMIT", "NOTE"];
+    let heading = [
+        "PATH", "STATE", "FILES", "USED", "TRASH", "FREE", "LIMIT", "NOTE",
+    ];
     let mut rows = vec![heading.map(String::from).to_vec()];
     for (path, disk) in disks {
         let is_usage_known = matches!(
             disk.state,
             DiskState::Online | DiskState::Emptying | DiskState::ReadOnly
         );
-        let [files, used, free] = if is_usage_known {
-            [disk.files.to_string(), bytes(disk.used), bytes(disk.free)]
+        let [files, used, trash, free] = if is_usage_known {
+            [
+                disk.files.to_string(),
+                bytes(disk.used),
+                bytes(disk.trash),
+                bytes(disk.free),
+            ]
         } else {
-            ["-"; 3].map(String::from)
+            ["-"; 4].map(String::from)
         };
         rows.push(vec![
             printable(path),
             disk.state.name().to_owned(),
             files,
             used,
+            trash,
             free,
             disk.limit.map_or("-".to_owned(), bytes),
             printable(disk.reason.as_deref().unwrap_or_default()),

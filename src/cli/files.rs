@@ -153,13 +153,13 @@ async fn for_each_version(
 
 /// A number of files, and their size.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
-struct Amount {
-    files: u64,
+pub(crate) struct Amount {
+    pub(crate) files: u64,
     bytes: u64,
 }
 
 impl Amount {
-    fn add(&mut self, size: u64) {
+    pub(crate) fn add(&mut self, size: u64) {
         self.files += 1;
         self.bytes = self.bytes.saturating_add(size);
     }

@@ -1,9 +1,8 @@
 //! Asks whether the network's data is safe, and lists the files that are not, for `doctor`, `ls`,
-//! `forget`, `recover` and `salvage`.
+//! `forget`, `recover` and `trash restore --lost`.
 
 pub(crate) mod recover;
 pub(crate) mod returned;
-pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub(crate) mod time;
 
@@ -27,8 +26,9 @@ const MAX_WAIT: Duration = Duration::from_mins(10);
 
 /// What to do about lost files.
 pub(crate) const REPLACE_LOST: &str = "upload the files again, restore a backup as an additional \
-                                       node, replace them with older versions by `gossip-cdn data \
-                                       salvage`, or delete them with `gossip-cdn rm ID`";
+                                       node, replace them with older versions by `gossip-cdn \
+                                       trash restore --lost`, or delete them with `gossip-cdn rm \
+                                       ID`";
 
 /// What to do about a conversion that lacks room.
 pub(crate) const MAKE_ROOM: &str = "delete some files, give the full nodes more space, or add a \
@@ -69,7 +69,7 @@ pub(crate) enum Listing {
 }
 
 /// A listing of files that lack copies, which is fetched page by page.
-struct FilePages<'a> {
+pub(crate) struct FilePages<'a> {
     client: &'a Client,
     listing: Listing,
     after: Option<String>,
@@ -77,7 +77,7 @@ struct FilePages<'a> {
 }
 
 impl<'a> FilePages<'a> {
-    fn new(client: &'a Client, listing: Listing) -> Self {
+    pub(crate) fn new(client: &'a Client, listing: Listing) -> Self {
         Self {
             client,
             listing,
@@ -87,7 +87,7 @@ impl<'a> FilePages<'a> {
     }
 
     /// Fetches the next page. Returns `None` after the last page.
-    async fn next_page(&mut self) -> Result<Option<AtRiskPage>, CommandError> {
+    pub(crate) async fn next_page(&mut self) -> Result<Option<AtRiskPage>, CommandError> {
         if self.has_ended {
             return Ok(None);
         }

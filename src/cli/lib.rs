@@ -8,11 +8,11 @@
 //! - `credentials`: which node is called, which key is sent, and saved keys
 //! - `put`, `get`, `files`: uploads and downloads; listing, copying, moving, deleting and measuring
 //!   files
+//! - `trash`: listing, restoring and erasing deleted files
 //! - `bucket`, `site`: buckets, and sites with their caches, DNS and traffic
 //! - `network`, `doctor`, `placement`, `disks`: members, diagnosis, replication settings, and the
 //!   disks of a node
-//! - `health`: files that lack copies, their older versions, and scrubbing; recovery from a lost
-//!   majority
+//! - `health`: files that lack copies, and scrubbing; recovery from a lost majority
 //! - `backup`: copying a running node into a folder or to another S3 server, and reading the
 //!   generations there
 //! - `owners`, `access_keys`, `shares`: the network secret, invitations, expulsions, access keys
@@ -44,6 +44,7 @@ mod screen;
 mod setup;
 mod shares;
 mod site;
+mod trash;
 pub mod usage;
 
 use address::NodeUrl;
@@ -52,7 +53,7 @@ use credentials::Connection;
 use error::{CommandError, Tally};
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_client::{address, client, connector};
-use health::{salvage, scrub};
+use health::scrub;
 use screen::Screen;
 
 pub use self::backup::{DownloadArgs, RestoreSource};
@@ -99,12 +100,18 @@ pub enum ClientCommand {
     /// Move or rename a stored file or folder; each file is deleted after it was copied
     #[command(after_help = "Example: gossip-cdn mv photos/IMG_1.jpg photos/2026/beach.jpg")]
     Mv(files::copy::CopyArgs),
-    /// Delete files or folders from all nodes
+    /// Delete files or folders; they stay in the trash for a while, unless it is off
     #[command(
         alias = "delete",
         after_help = "Example: gossip-cdn rm -r photos/2025 --dry-run"
     )]
     Rm(files::remove::RmArgs),
+    /// List, restore and erase deleted and overwritten files
+    #[command(
+        subcommand,
+        after_help = "Example: gossip-cdn trash restore photos/2026 --since 10m"
+    )]
+    Trash(trash::TrashCommand),
     /// Show what uses the space; sizes are those of one uncompressed copy
     #[command(after_help = "Example: gossip-cdn du photos")]
     Du(files::space::DuArgs),
@@ -289,8 +296,8 @@ pub enum MemberCommand {
 /// The subcommands of `data`.
 #[derive(Debug, Subcommand)]
 pub enum DataCommand {
-    /// Show or change the replication factor, the erasure code, and the delay before an offline
-    /// node's data is rebuilt
+    /// Show or change the replication factor, the erasure code, the delay before an offline node's
+    /// data is rebuilt, and how long files stay in the trash
     #[command(after_help = "Example: gossip-cdn data settings copies=2 away=30m")]
     Settings(placement::SettingsArgs),
     /// List the current versions of a blob and explain which one is served
@@ -304,13 +311,6 @@ pub enum DataCommand {
     /// Verify all data stored on a node, and repair damaged files from other nodes
     #[command(after_help = "Example: gossip-cdn data scrub --node http://127.0.0.1:7702")]
     Scrub(scrub::ScrubArgs),
-    /// Replace lost files with older versions whose content some node still has
-    ///
-    /// A node keeps the content of an overwritten file until the new content has reached it. So if
-    /// a file was lost soon after an overwrite, the version before it often survives. Prints these
-    /// versions, each with the time of its upload.
-    #[command(after_help = "Example: gossip-cdn data salvage --yes")]
-    Salvage(salvage::SalvageArgs),
     /// Let the remaining nodes go on after a majority of the voting nodes is lost for good
     ///
     /// The live nodes merge what they know, and become the voters of a new history. Writes that
@@ -363,6 +363,7 @@ async fn run_unboxed(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,
         ClientCommand::Share(arguments) => shares::run(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
+        ClientCommand::Trash(command) => trash::run(&screen, command).await,
         ClientCommand::Disk(command) => disks::run(&screen, command).await,
         ClientCommand::Setup(command) => run_setup(&screen, command).await,
         ClientCommand::Message(command) => run_message(&screen, command).await,
@@ -421,7 +422,6 @@ async fn run_data(screen: &Screen, command: DataCommand) -> Outcome {
         DataCommand::Versions(arguments) => files::inspect::versions(screen, arguments).await,
         DataCommand::Holders(arguments) => files::inspect::holders(screen, arguments).await,
         DataCommand::Scrub(arguments) => scrub::run(screen, arguments).await,
-        DataCommand::Salvage(arguments) => salvage::run(screen, arguments).await,
         DataCommand::Recover(arguments) => recover::run(screen, arguments).await,
         DataCommand::Returned(arguments) => health::returned::run(screen, arguments).await,
         DataCommand::ConfirmTime(arguments) => health::time::confirm(screen, arguments).await,

@@ -7,9 +7,11 @@ use awc::http::Method;
 use clap::Args;
 use gossip_cdn_model::layout::CopyCount;
 use gossip_cdn_model::layout::code::Code;
+use gossip_cdn_model::trash::TrashPeriod;
 use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
+use gossip_cdn_schema::trash::TrashSettings;
 use serde_json::json;
 
 use super::client::{Client, with_query};
@@ -28,7 +30,8 @@ const POLLS_PER_REPORT: u32 = 10;
 pub struct SettingsArgs {
     /// copies=N or copies=all: how many nodes keep each blob. code=4+2 or code=off: whether large
     /// files are stored instead as 4 data and 2 parity shards, of which any 2 may be lost.
-    /// away=TIME: how long a node may be offline before its data is re-replicated
+    /// away=TIME: how long a node may be offline before its data is re-replicated. trash=7d or
+    /// trash=off: how long the files that are deleted or overwritten from now on can be restored
     #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
     changes: Vec<(&'static str, Option<String>)>,
     #[command(flatten)]
@@ -69,7 +72,17 @@ fn parse_setting(text: &str) -> Result<(&'static str, Option<String>), String> {
             let Span(duration) = value.parse::<Span>()?;
             ("away", duration.as_secs().to_string())
         }
-        _ => return Err("expected copies=3, copies=all, code=4+2, code=off or away=1h".into()),
+        Some(("trash", value)) => {
+            let period = value
+                .parse::<TrashPeriod>()
+                .map_err(|error| error.to_string())?;
+            ("trash", period.to_string())
+        }
+        _ => {
+            return Err(
+                "expected copies=3, copies=all, code=4+2, code=off, away=1h or trash=7d".into(),
+            );
+        }
     };
     Ok((name, Some(value)))
 }
@@ -84,25 +97,53 @@ async fn change_placement(
         .await
 }
 
-/// Runs `data settings`: applies any changes, and prints the replication settings.
+/// Applies the `changes` of `data settings`. The trash has a route of its own, and comes last so
+/// that it stays as it is if the node refuses the rest.
+async fn change_settings(
+    client: &Client,
+    changes: &[(&str, Option<String>)],
+) -> Result<(), CommandError> {
+    let mut trash = None;
+    let mut query = Vec::new();
+    for (name, value) in changes {
+        if *name == "trash" {
+            trash.clone_from(value);
+        } else {
+            query.push((*name, value.clone()));
+        }
+    }
+    if !query.is_empty() {
+        change_placement(client, &query).await?;
+    }
+    if let Some(period) = trash {
+        let settings = TrashSettings { period };
+        let send = || {
+            client
+                .write(Method::PUT, "/-/trash/settings")
+                .send_json(&settings)
+        };
+        client.persist(send).await?;
+    }
+    Ok(())
+}
+
+/// Runs `data settings`: applies any changes, and prints the settings.
 pub(crate) async fn settings(screen: &Screen, arguments: SettingsArgs) -> Outcome {
     let SettingsArgs {
         changes,
         connection,
     } = arguments;
     let client = connection.owner().await?;
-    let placement = if changes.is_empty() {
-        client.json("/-/placement").await?
-    } else {
-        change_placement(&client, &changes).await?
-    };
+    change_settings(&client, &changes).await?;
+    let placement: Verbatim<PlacementResponse> = client.json("/-/placement").await?;
 
+    let trash = printable(&placement.read.trash);
     let copies = printable(&placement.read.copies);
     let code = printable(placement.read.code.as_deref().unwrap_or("off"));
     let away = humantime::format_duration(Duration::from_secs(placement.read.away.into()));
     screen.show(
         &placement.json,
-        &format!("copies={copies}\ncode={code}\naway={away}"),
+        &format!("copies={copies}\ncode={code}\naway={away}\ntrash={trash}"),
     )?;
 
     if changes.iter().any(|(name, _)| *name == "code") {
@@ -146,6 +187,13 @@ pub(crate) async fn drain(screen: &Screen, arguments: DrainArgs) -> Outcome {
         check_no_uploads(&placement)?;
     }
 
+    if placement.trash_bytes > 0 {
+        screen.note(&format!(
+            "the trash is not moved: removing this node ends {} of it. Restore what you still need \
+             first; see `gossip-cdn trash ls`",
+            bytes(placement.trash_bytes)
+        ));
+    }
     let node = &client.node;
     let text = match describe_unfinished_uploads(&placement) {
         None => format!("{node} holds no more copies, and can be shut down"),

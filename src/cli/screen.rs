@@ -8,6 +8,8 @@
 
 pub(crate) mod blobs;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::time::Duration;
 
@@ -30,6 +32,8 @@ pub(crate) struct Screen {
     bars: Option<MultiProgress>,
     /// Whether results are printed as JSON, one value on each line.
     pub(crate) is_json: bool,
+    /// What [`Self::note_once`] has printed.
+    noted: RefCell<BTreeSet<String>>,
 }
 
 impl Screen {
@@ -37,6 +41,7 @@ impl Screen {
         Self {
             bars: Output::Error.is_terminal().then(MultiProgress::new),
             is_json,
+            noted: RefCell::default(),
         }
     }
 
@@ -68,6 +73,13 @@ impl Screen {
     /// Prints a message for people to standard error. Ignores write errors.
     pub(crate) fn note(&self, text: &str) {
         self.with_bars_hidden(|| writeln!(Output::Error.open(), "gossip-cdn: {text}").ok());
+    }
+
+    /// Prints a message as [`Self::note`] does, unless an earlier call has printed the same one.
+    pub(crate) fn note_once(&self, text: &str) {
+        if self.noted.borrow_mut().insert(text.to_owned()) {
+            self.note(text);
+        }
     }
 
     /// Asks a yes-or-no question, blocks until the user answers, and returns whether the answer is

@@ -22,7 +22,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Servers", &["demo", "node", "bootstrap"]),
     (
         "Files",
-        &["put", "get", "ls", "cp", "mv", "rm", "du", "share"],
+        &["put", "get", "ls", "cp", "mv", "rm", "trash", "du", "share"],
     ),
     ("Web sites and caches", &["publish", "site", "traffic"]),
     ("Setup", &["bucket", "key", "import", "setup"]),
@@ -36,7 +36,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
 ];
 
 /// The unlisted short forms, and the commands that they stand for.
-const SHORT_FORMS: [(&str, [&str; 2]); 30] = [
+const SHORT_FORMS: [(&str, [&str; 2]); 29] = [
     ("unshare", ["share", "revoke"]),
     ("login", ["key", "login"]),
     ("logout", ["key", "logout"]),
@@ -65,7 +65,6 @@ const SHORT_FORMS: [(&str, [&str; 2]); 30] = [
     ("expel", ["member", "expel"]),
     ("settings", ["data", "settings"]),
     ("scrub", ["data", "scrub"]),
-    ("salvage", ["data", "salvage"]),
     ("recover", ["data", "recover"]),
 ];
 
@@ -75,6 +74,7 @@ const DESTRUCTIVE: &[&str] = &[
     "confirm-time",
     "delete",
     "drain",
+    "empty",
     "expel",
     "forget",
     "logout",
@@ -85,7 +85,6 @@ const DESTRUCTIVE: &[&str] = &[
     "revoke",
     "rm",
     "rollback",
-    "salvage",
 ];
 
 /// What other tools call our commands.

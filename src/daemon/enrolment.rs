@@ -28,6 +28,7 @@ use gossip_cdn_platform::net::Listener;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Configured, Enrolment, OwnerKey};
+use gossip_cdn_protocol::model::trash::TrashPeriod;
 use gossip_cdn_protocol::{Member, NetworkId};
 use gossip_cdn_service::readiness::joining::JoinState;
 use gossip_cdn_store::{Identity, OpenError, Options, Owner, Store, Writer, set_aside};
@@ -123,6 +124,7 @@ impl Opening<'_> {
             fresh_key: self.fresh_key,
             new_key: config.new_key,
             entry,
+            trash: TrashPeriod::USUAL,
             refuses_open_folder: has_key_or_secret && !may_leave_open_network,
         };
         self.state_file.create_if_missing()?;

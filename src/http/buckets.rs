@@ -9,6 +9,7 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::trash::TrashPeriod;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{
     BucketResponse, BucketsResponse, Consistency, KeysResponse, ObjectResponse,
@@ -70,6 +71,9 @@ pub(crate) struct BucketChange {
     /// For how long to keep overwritten and deleted objects: a number of days such as `30d`, or
     /// `forever`. `off` keeps no further versions.
     keep_versions: Option<String>,
+    /// How long the objects that are deleted or overwritten from now on stay in the trash: a period
+    /// such as `7d`, `off`, or `default` for the network's setting.
+    trash: Option<String>,
     /// The longest retention that anybody may give a version: a number of days such as `90d`.
     /// `none` removes the limit.
     max_retention: Option<String>,
@@ -353,6 +357,9 @@ impl BucketChange {
         if let Some(text) = &self.keep_versions {
             versions::set_keep_versions(config, text)?;
         }
+        if let Some(text) = &self.trash {
+            config.trash = parse_trash(text)?;
+        }
         if let Some(text) = &self.max_retention {
             config.max_retention_days = versions::parse_max_retention(text)?;
         }
@@ -423,6 +430,17 @@ impl BucketChange {
             ));
         }
         Ok(())
+    }
+}
+
+/// Parses the setting `trash`. Returns `None` for the network's setting.
+fn parse_trash(text: &str) -> Result<Option<TrashPeriod>, Error> {
+    match text.parse() {
+        Ok(period) => Ok(Some(period)),
+        Err(_) if text == "default" => Ok(None),
+        Err(_) => Err(bad_settings(
+            "trash must be a period of up to a year such as 12h or 7d, off, or default.",
+        )),
     }
 }
 
@@ -506,6 +524,10 @@ fn describe(
         Some(days) => format!("{days}d"),
         None => "none".to_owned(),
     };
+    let trash = match config.trash {
+        Some(period) => period.to_string(),
+        None => "default".to_owned(),
+    };
     // The empty prefix stands for the whole bucket, which the field `public` reports.
     let public_prefixes = config
         .public_prefixes()
@@ -527,6 +549,7 @@ fn describe(
         proxy_targets: proxy_targets(site, Series::Releases),
         preview_proxy_targets: proxy_targets(site, Series::Previews),
         keep_versions: versions::format_keep_versions(config),
+        trash,
         max_retention,
         public_prefixes,
         name: bucket.name,

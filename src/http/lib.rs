@@ -68,7 +68,7 @@ pub use self::admin::dns::on_probe;
 pub use self::admin::traffic::{on_tail, on_traffic};
 use self::admin::{
     access_keys, admin_key, backup, disks, events, health, invitations, members, metrics, network,
-    placement, readiness, recovery, salvage, scrub, sites, status,
+    placement, readiness, recovery, scrub, sites, status, trash,
 };
 use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::objects;
@@ -247,8 +247,11 @@ fn mount_operations(routes: &mut Routes<'_>) {
     routes.add(disks::remove_disk);
     routes.add(health::health);
     routes.add(health::at_risk);
-    routes.add(salvage::salvage);
-    routes.add(salvage::list_dropped);
+    routes.add(trash::list_trash);
+    routes.add(trash::read_from_trash);
+    routes.add(trash::restore_from_trash);
+    routes.add(trash::empty_trash);
+    routes.add(trash::set_trash_period);
     routes.add(recovery::recover);
     routes.add(recovery::list_returned);
     routes.add(recovery::keep_returned);

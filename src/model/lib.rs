@@ -9,6 +9,7 @@
 //! | comparing sets of records | [`item`], with [`item::sketch`]; [`summary`] |
 //! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
 //! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::retention`] |
+//! | deleted files | [`trash`] |
 //! | the HTTP cache | [`purge`] |
 //! | webhooks and their queues | [`owner::system`] |
 //! | for tests | [`fixture`], [`planted`] |
@@ -34,6 +35,7 @@ pub mod signing;
 pub mod stamp;
 pub mod summary;
 pub mod time;
+pub mod trash;
 pub mod version;
 
 pub use blocks::Block;

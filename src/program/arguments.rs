@@ -63,7 +63,8 @@ enum Command {
         after_help = "Example: gossip-cdn restore /mnt/backups/node-1 --data ./node-1\n         \
                       gossip-cdn restore --in-place --data ./copy-of-node-1\n\nTo put a folder of \
                       a bucket back to an earlier time: gossip-cdn bucket restore photos/2026 \
-                      --at \"2026-12-24 18:00\""
+                      --at \"2026-12-24 18:00\"\nTo undo a delete: gossip-cdn trash restore \
+                      photos/2026 --since 10m"
     )]
     Restore {
         #[command(flatten)]
@@ -241,7 +242,7 @@ mod tests {
             root.get_subcommands()
                 .filter(|command| !command.is_hide_set())
                 .count()
-                <= 27
+                <= 28
         );
         let headings = Vec::from_iter(
             root.find_subcommand("node")

@@ -175,7 +175,7 @@ pub struct Persist {
     /// Records to replace. An empty one is removed.
     pub records: Vec<RecordChange>,
     /// The present time, if these records lose versions only because other nodes lack them. The
-    /// store keeps those for a while, so that an operator can salvage them.
+    /// store keeps those in its trash, even if that is off.
     pub dropped_at: Option<WallTime>,
     /// The floors, if they changed.
     pub floors: Option<Floors>,

@@ -46,6 +46,7 @@ mod pushes;
 mod records;
 mod shards;
 mod snapshot;
+mod trash;
 mod writes;
 
 use std::time::Duration;
@@ -73,6 +74,7 @@ pub use shards::{
     HashesRequest, Inventory, MAX_STRIPES, ShardHashes, StripesRequest, UnverifiedRequest,
 };
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
+pub use trash::{TrashAnswer, TrashRequest};
 pub use writes::{
     Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_REQUEST_BYTES, Submission,
     Submitted, WriteRequest,

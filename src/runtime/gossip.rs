@@ -46,7 +46,7 @@ use gossip_cdn_protocol::wire::{
     Answer, BlockRequest, BlocksRequest, Encode, Envelope, EnvelopeHead, Kind, Request,
     check_version,
 };
-use gossip_cdn_protocol::{BlobId, ContentHash, NetworkId, NodeId, Store as _};
+use gossip_cdn_protocol::{ContentHash, NetworkId, NodeId, Store as _};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
@@ -238,7 +238,7 @@ type AddHandler = fn(Route) -> Route;
 const RUNTIME_ROUTES: [(&str, AddHandler); 10] = [
     ("block", |route| route.to(on_block)),
     ("blocks", |route| route.to(on_blocks)),
-    ("surviving", |route| route.to(on_surviving)),
+    ("trash", |route| route.to(on_trash)),
     ("echo", |route| route.to(on_echo)),
     ("reading", |route| route.to(on_reading)),
     ("inventory", |route| route.to(shards::on_inventory)),
@@ -543,18 +543,26 @@ fn reserve_buffers(buffers: &Arc<Semaphore>, length: u64) -> Result<OwnedSemapho
         .map_err(|_| errors::busy("this node has reached its limit of concurrent block transfers"))
 }
 
-/// Responds with the newest version of a blob whose bytes this node has.
-async fn on_surviving(
+/// Answers a call about the files that the caller's owner has in this node's trash.
+async fn on_trash(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let (blob, _permit) = accept_request::<BlobId>(&request, body, &context, |_| 0).await?;
-    let version = context
-        .store
-        .surviving_version(blob)
-        .map_err(|error| errors::unable(&error))?;
-    Ok(json_response(&version))
+    let (question, _permit) = accept_request(&request, body, &context, |_| 0).await?;
+    let caller = authenticate(&request, &context)?;
+    let access = context
+        .driver
+        .access()
+        .map_err(|stopped| errors::unable(&stopped))?;
+    let Some(owner) = access.owner_of(caller.id) else {
+        return Err(errors::other_owner("only members may ask about the trash"));
+    };
+    let now = context.driver.reached_time();
+    let answer = context.store.answer_about_trash(owner, question, now).await;
+    Ok(json_response(
+        &answer.map_err(|error| errors::unable(&error))?,
+    ))
 }
 
 /// Notes the blocks that a reader at a peer has yet to read. The store keeps them longer if their
@@ -572,7 +580,7 @@ async fn on_reading(
     }
 
     for hash in hashes {
-        context.store.on_peer_request(hash);
+        context.store.on_announced_read(hash);
     }
     Ok(HttpResponse::Ok().json(()))
 }

@@ -50,9 +50,9 @@ use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::wire::{
     Answer, Decode as _, Encode as _, Envelope, Incompatible, Introduction, Join, Kind, MAX_BODY,
-    Request, SMALL_CALL, VERSION, check_version,
+    Request, SMALL_CALL, TrashAnswer, TrashRequest, VERSION, check_version,
 };
-use gossip_cdn_protocol::{BlobId, Member, NodeId, Version};
+use gossip_cdn_protocol::{Member, NodeId};
 use gossip_cdn_schema::status::readiness::{ReadinessProblem, Unreadiness};
 use gossip_cdn_server::problem;
 use gossip_cdn_store::{Identity, Store};
@@ -261,25 +261,26 @@ impl Peers {
         response.is_ok_and(|response| response.status() == StatusCode::NO_CONTENT)
     }
 
-    /// Asks a member for the newest version of a blob whose bytes it has.
-    pub async fn surviving_version(
+    /// Makes a call about a member's trash.
+    pub async fn ask_about_trash(
         &self,
         member: &Member,
-        question: Envelope<BlobId>,
-    ) -> Result<Option<Version>, CallError> {
+        question: Envelope<TrashRequest>,
+    ) -> Result<TrashAnswer, CallError> {
         let request = self.nodes.request(
             Method::POST,
             question.sender,
             &member.target(),
-            "/gossip/surviving",
+            "/gossip/trash",
         );
-        let body = post(request, json(&question.unnamed())?, SMALL_CALL).await?;
+        let body = post(request, json(&question.unnamed())?, 3 * SMALL_CALL).await?;
 
-        let version = Option::<Version>::decode(&body).map_err(malformed)?;
-        if let Some(version) = &version {
-            version.content.validate().map_err(malformed)?;
+        let answer = TrashAnswer::decode(&body).map_err(malformed)?;
+        for entry in &answer.entries {
+            entry.version.content.validate().map_err(malformed)?;
+            entry.version.content.fits(entry.blob).map_err(malformed)?;
         }
-        Ok(version)
+        Ok(answer)
     }
 
     /// Sends a text of so many `bytes` to a node, and receives it back. This tests whether large

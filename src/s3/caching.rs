@@ -14,7 +14,7 @@ use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::buckets::import::STORED_HEADERS;
-use gossip_cdn_service::auth::{Exposure, is_public};
+use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_service::buckets::BucketConfig;
 
 use super::access::AccessCheck;
@@ -35,7 +35,7 @@ pub(super) fn keeps_cache_headers(
         .iter()
         .any(|name| object.headers.contains_key(*name));
     let has_requested_header = request.parameter("response-cache-control").is_some();
-    (has_stored_header || has_requested_header) && is_public(config, object)
+    (has_stored_header || has_requested_header) && config.is_public_version(object)
 }
 
 /// Sets the headers that say whether caches may store a finished response. `exposure` says who may

@@ -53,6 +53,9 @@ pub struct BucketResponse {
     /// For how long overwritten and deleted objects are kept: `off`, a number of days such as
     /// `30d`, or `forever` unless other lifecycle rules say otherwise.
     pub keep_versions: String,
+    /// How long deleted and overwritten objects stay in the trash: a period such as `7d`, `off`, or
+    /// `default` if the network's setting applies.
+    pub trash: String,
     /// The longest retention that anybody may give a version: a number of days such as `90d`, or
     /// `none`.
     pub max_retention: String,

@@ -17,6 +17,10 @@ pub const IGNORES_ACLS: &str = "x-amz-gossip-ignores-acls";
 /// The header of a successful upload whose bytes are known to be on only one disk.
 pub const ONE_COPY: (&str, &str) = ("Durable-Copies", "1");
 
+/// The header with which a delete that has the parameter `undo` says that the file is now in the
+/// trash. It has the `path` and the `since` of a restore, encoded like a query.
+pub const UNDO: &str = "undo";
+
 /// A picture of at most this many bytes is its own thumbnail. A guess: a screen full of them is
 /// still below a megabyte.
 pub const SMALL_PICTURE: u64 = 16 << 10;

@@ -29,5 +29,6 @@ pub mod setup;
 pub mod site;
 pub mod status;
 pub mod time;
+pub mod trash;
 
 pub use gossip_cdn_model::blocks::size;

@@ -29,6 +29,10 @@ pub struct PlacementResponse {
     pub shards: u64,
     /// The total size of this node's replicas, in bytes.
     pub kept_bytes: u64,
+    /// How long files stay in the trash unless their bucket says otherwise, such as `7d` or `off`.
+    pub trash: String,
+    /// The bytes that only this node's trash needs. They count as free space.
+    pub trash_bytes: u64,
     /// The size of this node's cache, in bytes.
     pub cached_bytes: u64,
     /// The number of unfinished multipart uploads that only this node can complete: those that it

@@ -16,6 +16,7 @@ use gossip_cdn_model::object::archive::Versioning;
 use gossip_cdn_model::object::lock::LockSettings;
 use gossip_cdn_model::owner::access_log::AccessLog;
 use gossip_cdn_model::owner::dns::DomainSettings;
+use gossip_cdn_model::trash::TrashPeriod;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -29,6 +30,10 @@ pub struct Setup {
     /// The host names of the API. If this is left out, even pruning keeps them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hosts: Option<Vec<String>>,
+    /// How long files stay in the trash unless their bucket says otherwise, such as `7d` or `off`.
+    #[schema(value_type = Option<String>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trash: Option<TrashPeriod>,
     /// The buckets.
     #[schema(value_type = Object)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -75,6 +80,9 @@ pub struct BucketSetup {
     pub max_objects: Option<u64>,
     /// Whether new objects are compressed on disk.
     pub compression: Option<bool>,
+    /// How long deleted and overwritten objects stay in the trash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trash: Option<TrashPeriod>,
     /// The consistency mode. Pruning does not change it.
     pub consistency: Option<Consistency>,
     /// Whether it keeps versions. Pruning does not change it.

@@ -92,7 +92,7 @@ pub struct StatusResponse {
     /// The number of deleted blobs.
     pub tombstones: u64,
     /// The number of objects that were deleted while this node was away for long, and that it keeps
-    /// for a day.
+    /// in its trash.
     pub dropped: u64,
     /// The number of deleted objects that a recovery has brought back, as far as this node knows.
     pub returned: u64,
@@ -338,6 +338,9 @@ pub struct Disk {
     /// The space in bytes above the reserve that is kept for metadata and messages. Uploads may not
     /// use it.
     pub headroom: u64,
+    /// The bytes there that only the trash needs. They are not in `free`, but make way for uploads.
+    #[serde(default)]
+    pub trash: u64,
 }
 
 /// Counts of corrupted data. A block that does not match its hash is treated as missing and is

@@ -61,7 +61,6 @@ pub use self::keys::{CheckedKey, ChosenKey, KeyRequest};
 pub use self::links::{LinkOptions, LinkVisit};
 pub(crate) use self::principal::{ADMIN, ROOT};
 pub use self::principal::{LinkAccess, Principal, Shared};
-pub use self::publishing::is_public;
 pub use self::sessions::{SessionId, SessionKey};
 pub use self::throttle::{FAILED_LOGINS, Throttle};
 use crate::barriers::Freshness;
@@ -237,7 +236,10 @@ impl Service {
             && principal.check(Right::Read, resource).is_ok();
         if has_right {
             Ok(())
-        } else if is_public(&self.config_of(owner, &object.bucket)?, object) {
+        } else if self
+            .config_of(owner, &object.bucket)?
+            .is_public_version(object)
+        {
             // It is public by this node's records, so make sure that a full disk has not kept a
             // later restriction out of them.
             self.require_current_access(resource)?;
@@ -398,7 +400,7 @@ impl Service {
             return Ok(config.is_public_key(key));
         }
         // A client that may read an object can ask for any of its concurrent versions.
-        Ok(objects.all(|object| is_public(&config, object)))
+        Ok(objects.all(|object| config.is_public_version(object)))
     }
 
     /// Returns whether the resource is a listing whose objects are public. The caller has found

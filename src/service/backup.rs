@@ -2,9 +2,8 @@
 //!
 //! 1. The backup shows one moment, which follows a read barrier if a majority answers.
 //! 2. A block that the client has already is not sent.
-//! 3. A block that this node lacks is passed on from another node, without being stored here. Such
-//!    blocks are sent first, because the snapshot protects only local blocks from garbage
-//!    collection.
+//! 3. A block that this node lacks is passed on from another node, without being stored here. All
+//!    live nodes hold what is deleted meanwhile in their trash.
 //! 4. A node sends one backup at a time, and buffers only a few frames for it. It reads them
 //!    in short jobs, so no thread waits for the client.
 
@@ -19,6 +18,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::io::Barrier;
+use gossip_cdn_protocol::model::trash::TrashHold;
 use gossip_cdn_protocol::{Block, ContentHash};
 use gossip_cdn_runtime::peers::{Combiner, RemoteBlock};
 use gossip_cdn_schema::backup::{Frame, MAX_DATA, MAX_KEPT, Manifest};
@@ -26,6 +26,7 @@ use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_store::{BlockReader, DumpCursor, INLINE_MAX, Needed, Snapshot};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
+use crate::trash::new_hold_id;
 use crate::{Error, Service};
 
 /// The maximum number of frames that wait for the client.
@@ -98,7 +99,13 @@ impl Service {
         request: BackupRequest,
         frames: &'a mpsc::Sender<Frame>,
     ) -> LocalBoxFuture<'a, Result<Manifest, Error>> {
-        Box::pin(self.send_backup_unboxed(request, frames))
+        Box::pin(async move {
+            let hold = new_hold_id()?;
+            let sending = Box::pin(self.send_backup_unboxed(request, frames));
+            let result = self.with_hold(hold, TrashHold::Backup, sending).await;
+            self.release_hold(hold).await?;
+            result
+        })
     }
 
     /// Sends the database and then each block, and returns the manifest with the numbers of the
@@ -111,8 +118,7 @@ impl Service {
         let (mut manifest, mut remaining_blocks) =
             self.send_database(request.saved, frames).await?;
 
-        // Blocks of other nodes come first, because the snapshot protects only local blocks from
-        // garbage collection.
+        // Blocks of other nodes come first, because a hold gives way if a node runs out of room.
         remaining_blocks.sort_by_key(|block| block.is_here);
         for block in remaining_blocks {
             if request.is_local && !block.is_here {

@@ -422,7 +422,7 @@ impl Error {
                 "lost",
                 "The content of this file is lost: no node of the network has a copy. Upload it \
                  again, or delete it. `gossip-cdn ls --lost` lists all such files, and \
-                 `gossip-cdn data salvage` looks for their older versions."
+                 `gossip-cdn trash restore --lost` looks for their older versions."
                     .into(),
             ),
             Self::Damaged => (

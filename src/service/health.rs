@@ -13,7 +13,6 @@
 //! 4. A running count is reported as soon as it is worse than the last result.
 
 mod files;
-pub mod salvage;
 
 use std::pin::pin;
 use std::sync::Arc;

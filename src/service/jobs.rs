@@ -1,4 +1,4 @@
-//! The states of all background jobs, and the jobs that remove what has expired or was overwritten.
+//! The states of all background jobs, and the jobs that remove what has expired or is unused.
 
 mod assignment;
 mod expiry;
@@ -32,12 +32,10 @@ impl JobStates {
     }
 }
 
-/// Every second, removes the overwritten blocks that readers at other nodes no longer ask for, and
-/// frees the buffers that uploads no longer need.
-pub async fn expire_covered_blocks(store: Store) {
+/// Every second, frees the buffers that uploads and reads no longer need.
+pub async fn free_idle_buffers(store: Store) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        store.expire_covered(tokio::time::Instant::now());
         store.free_idle_buffers();
     }
 }

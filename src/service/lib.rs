@@ -20,8 +20,8 @@
 //! - [`admin`]: what operators see and change, such as the status, members and invitations.
 //! - [`network`]: queries about other nodes, replication and capacity, and recovery from a lost
 //!   majority.
-//! - [`health`]: whether the files of the network have their copies, and older versions of lost
-//!   files.
+//! - [`health`]: whether the files of the network have their copies.
+//! - [`trash`]: listing, restoring and erasing deleted and overwritten files.
 //! - [`readiness`]: whether a node is fit to serve.
 //! - [`shutdown`]: what a node waits for before it stops.
 //! - [`backup`]: a consistent copy of the running node.
@@ -47,6 +47,7 @@ pub mod readiness;
 mod settings;
 pub mod shutdown;
 pub mod sites;
+pub mod trash;
 pub mod webhooks;
 
 use std::sync::Arc;

@@ -204,6 +204,7 @@ impl Service {
             damaged,
             unfinished_uploads,
             unfinished_bytes,
+            trash: self.trash_period()?.to_string(),
             ..placement
         })
     }
@@ -227,7 +228,7 @@ pub fn is_answering(view: &MemberView) -> bool {
 }
 
 /// Describes placement as the core knows it. The caller fills in the numbers of unfinished uploads
-/// and damaged blocks.
+/// and damaged blocks, and the period of the trash.
 fn describe_placement(node: &Node<Store>) -> PlacementResponse {
     let PlacementStatus {
         settings,
@@ -262,10 +263,16 @@ fn describe_placement(node: &Node<Store>) -> PlacementResponse {
         code_error: code_error.map(|why| why.to_string()),
         cheapest_code: cheapest_code.map(|code| code.to_string()),
         usable_space: capacity::usable_space(settings, &candidates),
-        shards: usage.shards,
+        shards: usage.shards.saturating_sub(usage.trash.shards),
         space: store.space().given,
-        kept: usage.blocks.saturating_sub(usage.cached),
-        kept_bytes: usage.block_bytes.saturating_sub(usage.cached_bytes),
+        kept: usage
+            .blocks
+            .saturating_sub(usage.cached + usage.trash.pieces),
+        kept_bytes: usage
+            .bytes_outside_trash()
+            .saturating_sub(usage.cached_bytes),
+        trash: String::new(),
+        trash_bytes: usage.trash.size() + usage.trash.remote_bytes,
         cached_bytes: usage.cached_bytes,
         unfinished_uploads: 0,
         unfinished_bytes: 0,

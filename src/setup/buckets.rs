@@ -37,6 +37,7 @@ pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
         max_bytes: config.max_bytes.map(|bytes| bytes.to_string()),
         max_objects: config.max_objects,
         compression: config.is_uncompressed.then_some(false),
+        trash: config.trash,
         consistency: config.is_eventual.then_some(Consistency::Eventual),
         versioning: config.versioning,
         lock: config.lock,
@@ -85,6 +86,7 @@ pub(crate) fn configure(
     config.max_bytes = parse_size(entry.max_bytes.or(fallback.max_bytes).as_deref())?;
     config.max_objects = entry.max_objects.or(fallback.max_objects);
     config.is_uncompressed = !entry.compression.or(fallback.compression).unwrap_or(true);
+    config.trash = entry.trash.or(fallback.trash);
     if let Some(consistency) = entry.consistency {
         config.is_eventual = consistency == Consistency::Eventual;
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 const PRINTED: &str = "bytes compression consistency days domains files format ignore_acls \
                        listable lock max_bytes max_objects max_retention_days max_waiting may \
                        name name_servers networks preset public public_uploads redirect_from tags \
-                       to until versioning";
+                       to trash until versioning";
 
 /// The lines that describe the changes of a plan, one for each changed entry.
 #[derive(Default)]

@@ -33,6 +33,7 @@ use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::webhooks::{MAX_WAITING, check_rules};
 use gossip_cdn_service::{Error, ErrorKind, Service};
+use serde_json::json;
 
 use self::difference::Difference;
 
@@ -83,6 +84,7 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
     if !settings.hosts.declared.is_empty() {
         setup.hosts = Some(settings.hosts.declared.into_keys().collect());
     }
+    setup.trash = settings.trash;
     setup.dns = settings.domains;
     setup.access_logs = settings.access_logs;
     for (name, webhook) in settings.webhooks {
@@ -299,8 +301,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Plans the changes of the host names, domains, access logs and webhooks. Returns the owner's
-    /// settings as they will be afterwards.
+    /// Plans the changes of the host names, trash, domains, access logs and webhooks. Returns the
+    /// owner's settings as they will be afterwards.
     fn plan_settings(&mut self) -> Result<OwnerSettings, Error> {
         let before = OwnerSettings {
             hosts: self.service.api_hosts()?,
@@ -310,6 +312,13 @@ impl<'a> Plan<'a> {
         self.change_settings(&mut after)?;
 
         let difference = &mut self.difference;
+        let data_settings = |settings: &OwnerSettings| Some(json!({ "trash": settings.trash }));
+        difference.add(
+            "data",
+            "settings",
+            data_settings(&before),
+            data_settings(&after),
+        );
         difference.add_all("host", &before.hosts.declared, &after.hosts.declared);
         difference.add_all("domain", &before.domains, &after.domains);
         difference.add_all("access log", &before.access_logs, &after.access_logs);
@@ -332,13 +341,16 @@ impl<'a> Plan<'a> {
         Ok(after)
     }
 
-    /// Writes the setup's host names, domains, access logs and webhooks into `settings`. This does
-    /// not prune webhooks: [`Self::apply`] removes them after the buckets have stopped using them.
+    /// Writes the setup's host names, trash, domains, access logs and webhooks into `settings`.
+    /// This does not prune webhooks: [`Self::apply`] removes them after the buckets have stopped
+    /// using them.
     fn change_settings(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
         if self.prunes {
             settings.domains.clear();
             settings.access_logs.clear();
+            settings.trash = None;
         }
+        settings.trash = self.setup.trash.or(settings.trash);
         self.set_hosts(&mut settings.hosts)?;
         settings.domains.extend(self.setup.dns.clone());
         gossip_cdn_dns::settings::check(self.service, settings)?;

@@ -11,11 +11,14 @@
 //!    it has signed remain valid, and it can still be expelled.
 //! 3. A dump does not refer to the remote tier. The blocks that were there belong to the snapshot
 //!    like all others.
+//! 4. A snapshot has neither the entries nor the bytes of the trash.
 
 mod restoration;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::{ContentHash, Member, MemberState, PublicKey};
 use redb::Error;
@@ -54,15 +57,35 @@ fn predecessor(view: &View, identity: &Identity) -> Result<Option<Member>, Error
     Ok(Some(credentials.sign_claim(entry)))
 }
 
-/// Lists the hash and the size of each block that this node stores.
-fn stored_blocks(
-    view: &View,
-) -> Result<impl Iterator<Item = Result<(ContentHash, u64), Error>>, Error> {
-    let rows = view.range(tables::BLOCKS, ..)?;
-    Ok(rows.map(|row| {
+/// Lists the hash and the size of each block that this node stores, except those that only the
+/// trash has.
+fn stored_blocks(view: &View) -> Result<Vec<(ContentHash, u64)>, Error> {
+    let mut trashed = BTreeSet::new();
+    for block in blocks_only_in_trash(view)? {
+        trashed.extend(view.possible_pieces(block)?.into_values());
+    }
+    let mut blocks = Vec::new();
+    for row in view.range(tables::BLOCKS, ..)? {
         let (hash, size) = row?;
-        Ok((ContentHash(*hash.value()), size.value()))
-    }))
+        let hash = ContentHash(*hash.value());
+        if !trashed.contains(&hash) || view.references(hash)?.is_used_by_record {
+            blocks.push((hash, size.value()));
+        }
+    }
+    Ok(blocks)
+}
+
+/// Lists the blocks to which nothing but the trash refers.
+fn blocks_only_in_trash(view: &View) -> Result<Vec<ContentHash>, Error> {
+    let mut blocks = Vec::new();
+    for row in view.range(tables::TRASH_REFERENCES, ..)? {
+        let (hash, _entries) = row?;
+        let hash = ContentHash(*hash.value());
+        if !view.references(hash)?.are_durable() && !view.has(tables::SHARD_FILES, &hash.0)? {
+            blocks.push(hash);
+        }
+    }
+    Ok(blocks)
 }
 
 /// Lists the hash and the size of each block that a live version refers to, and this node lacks.

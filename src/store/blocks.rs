@@ -12,7 +12,6 @@
 pub(super) mod buffers;
 pub(super) mod checksums;
 mod copies;
-pub(super) mod covered;
 pub(super) mod damage;
 pub(super) mod encoder;
 pub(super) mod file_reader;

@@ -83,6 +83,15 @@ pub struct DiskUsage {
     pub bytes: u64,
     /// How many of these bytes are cache.
     pub cached_bytes: u64,
+    /// How many of these bytes only the trash needs.
+    pub trashed_bytes: u64,
+}
+
+impl DiskUsage {
+    /// Returns the bytes that give way to new files.
+    pub(crate) fn reclaimable(self) -> u64 {
+        self.cached_bytes + self.trashed_bytes
+    }
 }
 
 /// The state of a further disk.
@@ -249,8 +258,7 @@ impl Shared {
         let mut responsive = Vec::new();
         let mut slow = Vec::new();
         for (disk, usage, room) in self.writable_disks() {
-            // Cache can be evicted to make room.
-            let free = room + usage.cached_bytes;
+            let free = room + usage.reclaimable();
             if free < bytes || tried.contains(&disk.id) {
                 continue;
             }

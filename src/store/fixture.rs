@@ -7,7 +7,10 @@ use bytes::Bytes;
 use gossip_cdn_platform::threads::Thread;
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::item::ItemHasher;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::trash::{TrashEntry, TrashPath};
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
+use gossip_cdn_protocol::wire::{TrashAnswer, TrashRequest};
 use gossip_cdn_protocol::{
     BlobId, Content, ContentHash, NodeId, Payload, Persist, Record, Sha256Digest, Stamp,
     StoreError, Version,
@@ -123,6 +126,22 @@ impl Fixture {
             };
             self.store.persist(change).await.await.unwrap().unwrap();
         }
+    }
+
+    /// Makes a call about the trash as the founder.
+    pub(super) async fn ask(&self, request: TrashRequest) -> TrashAnswer {
+        self.store
+            .answer_about_trash(OwnerId::FOUNDER, request, None)
+            .await
+            .unwrap()
+    }
+
+    /// Lists the first page of the trash.
+    pub(super) async fn trash(&self) -> Vec<TrashEntry> {
+        let path = TrashPath::Everything;
+        self.ask(TrashRequest::List { path, from: None })
+            .await
+            .entries
     }
 
     /// The files below a folder of the store.

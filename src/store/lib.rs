@@ -40,6 +40,7 @@
 //! - `scrub`: the periodic check for bit rot
 //! - `suspects`: pieces that failed a read or a check: how they are kept, read, checked again and
 //!   repaired
+//! - `trash`: deleted and overwritten versions that can still be restored
 //! - `space`: the storage limit, and what happens when the disk is full
 //! - `remote`: the remote tier: offloading block files to an object store
 //! - `queries`: what the protocol core reads
@@ -68,6 +69,7 @@ mod shards;
 mod space;
 mod suspects;
 mod tables;
+mod trash;
 mod upload;
 mod view;
 mod writer;
@@ -109,6 +111,7 @@ use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
+use gossip_cdn_protocol::model::trash::TrashPeriod;
 use gossip_cdn_protocol::{
     BlobId, ContentHash, Member, NodeId, Payload, Persist, PublicKey, Record, StoreError,
 };
@@ -132,6 +135,7 @@ pub use shards::striping::{Stripe, Striping};
 pub use space::{Booking, HttpCache};
 pub use suspects::Suspect;
 use tokio::sync::watch;
+pub use trash::TrashUsage;
 pub use upload::{
     ExpectedPush, PushSource, Pushed, PushedBytes, Staged, Staging, Stored, Upload, pushed_length,
 };
@@ -177,6 +181,8 @@ pub struct Options {
     pub reserve: Reserve,
     /// The limit on the total size of all blocks, in bytes. If `None`, only the disk limits them.
     pub space: Option<u64>,
+    /// How long files stay in the trash, unless their bucket or their owner says otherwise.
+    pub trash: TrashPeriod,
     /// An Ed25519 seed from a secure random source, used if the folder is new or takes a new key.
     pub fresh_key: [u8; 32],
     /// Whether the node replaces its key. The old key signs the new one, so it keeps its id in its
@@ -191,13 +197,14 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns options with a small cache, no reserve and no limit.
+    /// Returns options with a small cache, no reserve, no limit and no trash.
     pub fn small(cluster: &str, fresh_key: [u8; 32]) -> Self {
         Self {
             cluster: cluster.into(),
             cache_bytes: 1 << 20,
             reserve: Reserve::Bytes(0),
             space: None,
+            trash: TrashPeriod::OFF,
             fresh_key,
             new_key: false,
             entry: None,
@@ -310,8 +317,8 @@ pub struct Usage {
     /// Pieces that stay on their disks, but do not count as here until they verify again.
     #[serde(default)]
     pub suspects: u64,
-    /// Objects that a catch-up has dropped, and that can still be salvaged.
-    pub dropped: u64,
+    /// What the trash holds.
+    pub trash: TrashUsage,
     /// Deleted objects that a recovery has brought back.
     pub returned: u64,
     /// For each guest, the bytes of the live versions whose GUIDs name it.
@@ -326,6 +333,12 @@ pub struct Usage {
 }
 
 impl Usage {
+    /// Returns the total size of the stored blocks, without those that only the trash needs.
+    pub fn bytes_outside_trash(&self) -> u64 {
+        self.block_bytes
+            .saturating_sub(self.trash.bytes + self.trash.remote_bytes)
+    }
+
     /// Returns whether there is anything to evict: cached copies, or spare files of offloaded
     /// blocks.
     fn has_evictable(&self) -> bool {
@@ -378,6 +391,7 @@ struct Shared {
     staged: upload::staged::StagedBlocks,
     expected_pushes: upload::pushed::ExpectedPushes,
     space: space::SpaceState,
+    trash: trash::TrashState,
     remote: OnceLock<Arc<remote::RemoteLink>>,
     /// Bytes that are in the journal and not yet in the tables.
     journal_backlog: AtomicU64,

@@ -52,6 +52,7 @@ use super::journal::{CAPACITY, Journal};
 use super::space::{SpaceState, reserve};
 use super::tables::rows::{self, Checked};
 use super::tables::{self, KeyBytes};
+use super::trash::TrashState;
 use super::view::memtable::Memtable;
 use super::view::revisions::Revisions;
 use super::view::{Memtables, View, read_rows};
@@ -122,6 +123,8 @@ fn try_open(
     let offered_space =
         catch_corruption(|| offered_space(&view()?, &identity)).map_err(to_open_error)?;
 
+    let trash =
+        catch_corruption(|| TrashState::load(&view()?, options.trash)).map_err(to_open_error)?;
     let damages = Damages::default();
     damages.count(|counts| *counts = damage);
     let (queue, requests) = Queue::new();
@@ -148,6 +151,7 @@ fn try_open(
         staged: Default::default(),
         expected_pushes: Default::default(),
         space: SpaceState::new(offered_space),
+        trash,
         remote: Default::default(),
         commits: 0.into(),
         generations: 0.into(),

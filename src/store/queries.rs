@@ -240,13 +240,20 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    /// Returns this node's copy of a block. A copy whose damage has been reported does not count.
+    /// Returns this node's copy of a block. A copy whose damage has been reported does not count,
+    /// and one that only the trash needs is not kept.
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         if self.shared.damages.is_noted(hash) {
-            Ok(None)
-        } else {
-            reading(|| self.shared.view()?.copy(hash))
+            return Ok(None);
         }
+        reading(|| {
+            let view = self.shared.view()?;
+            let Some(mut copy) = view.copy(hash)? else {
+                return Ok(None);
+            };
+            copy.is_kept &= !view.has(tables::TRASHED, &hash.0)?;
+            Ok(Some(copy))
+        })
     }
 
     /// Returns this node's shards of a block, except those whose damage has been reported.
@@ -321,7 +328,7 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn block_bytes(&self) -> Result<u64, StoreError> {
-        Ok(self.usage().block_bytes)
+        Ok(self.usage().bytes_outside_trash())
     }
 
     fn has_room(&self, records: usize) -> bool {

@@ -15,8 +15,11 @@
 //!    half.
 //! 7. With further disks, a large block needs room on one of them, and cache is evicted from each
 //!    disk separately.
+//! 8. The [trash](crate::trash) counts as free space too. It gives way after the cache, and the
+//!    cache gets only the room that the trash leaves.
 
 pub(crate) mod reserve;
+pub(crate) mod shortage;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,9 +33,10 @@ use gossip_cdn_protocol::store::Missing;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
+use self::shortage::Need;
 use crate::disks::{DiskId, DiskUsage};
 use crate::writer::queue::Request;
-use crate::{INLINE_MAX, Shared, Store};
+use crate::{INLINE_MAX, Shared, Store, reading};
 
 /// How many more bytes cached copies leave free on a disk than replicas do. A guess: what the
 /// tables grow by between two commits.
@@ -59,6 +63,11 @@ pub trait HttpCache: Send + Sync {
 #[derive(Default)]
 struct Booked {
     bytes: u64,
+    /// How many of those bytes are for restores from the trash.
+    restoring: u64,
+    /// How many of the restores' bytes will replace the same bytes in the trash. The storage limit
+    /// counts them only once, so that a node that was full can get all its files back.
+    duplicates: u64,
     /// The blocks that are being fetched. Their sizes are included in `bytes`.
     fetches: BTreeMap<ContentHash, Fetch>,
 }
@@ -77,6 +86,8 @@ struct Fetch {
 struct LocalBytes {
     /// Bytes that must stay.
     kept: u64,
+    /// Bytes that only the trash needs.
+    trashed: u64,
     /// Bytes that may be evicted: cached copies, spare files and the HTTP cache.
     evictable: u64,
 }
@@ -119,10 +130,10 @@ enum Purpose {
 
 impl Purpose {
     /// Returns the room that a block of `bytes` needs on a disk. Only a cached copy must leave the
-    /// disk's `cache_margin` free.
-    fn room_needed(self, bytes: u64, cache_margin: u64) -> u64 {
+    /// disk's `cache_margin` free, and only a replica may take the place of `trashed` bytes.
+    fn room_needed(self, bytes: u64, cache_margin: u64, trashed: u64) -> u64 {
         match self {
-            Self::Replica => bytes,
+            Self::Replica => bytes.saturating_sub(trashed),
             Self::Cache => bytes.saturating_add(cache_margin),
         }
     }
@@ -196,6 +207,10 @@ pub struct Booking {
     bytes: u64,
     /// The block of a transfer. All transfers of one block share one reservation.
     fetched: Option<ContentHash>,
+    /// Whether the upload restores a block from the trash, and so must push out no held entry.
+    is_restoring: bool,
+    /// Whether the trash has a whole copy of that block on a disk.
+    is_duplicate: bool,
 }
 
 impl Booking {
@@ -204,17 +219,47 @@ impl Booking {
             shared: Arc::clone(shared),
             bytes: 0,
             fetched: None,
+            is_restoring: false,
+            is_duplicate: false,
         }
     }
 
-    /// Reserves `bytes` more for an upload, and waits until enough cache has been evicted.
+    /// Begins the reservation for a piece of a known block. If that block is in a trash that has a
+    /// hold, the piece is taken to be for a restore.
+    pub(crate) fn for_block(shared: &Arc<Shared>, block: ContentHash) -> Self {
+        let has_hold = !shared.trash.holds.lock().is_empty();
+        let mut booking = Self::new(shared);
+        booking.is_restoring =
+            has_hold && reading(|| shared.view()?.is_in_trash(block)) == Ok(true);
+        booking.is_duplicate = booking.is_restoring
+            && reading(|| shared.view()?.is_trashed_on_disk(block)) == Ok(true);
+        booking
+    }
+
+    /// Reserves `bytes` more for an upload, and waits until enough cache and trash are gone. After
+    /// an error, these bytes are not reserved.
     pub(crate) async fn extend(&mut self, bytes: u64) -> io::Result<()> {
-        if self.shared.options.space.is_some() {
-            self.shared
-                .book(&mut self.shared.space.booked.lock(), bytes)?;
-            self.bytes += bytes;
+        let shared = &self.shared;
+        let mut more = Self::new(shared);
+        more.is_restoring = self.is_restoring;
+        more.is_duplicate = self.is_duplicate;
+        if shared.options.space.is_some() || self.is_restoring {
+            let mut booked = shared.space.booked.lock();
+            shared.book(&mut booked, bytes)?;
+            more.bytes = bytes;
+            if self.is_restoring {
+                booked.restoring += bytes;
+            }
+            if self.is_duplicate {
+                booked.duplicates += bytes;
+            }
         }
-        self.shared.make_room().await
+        shared.make_room().await?;
+        if self.is_restoring && !shared.shortages(Need::Restores).is_empty() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.bytes += std::mem::take(&mut more.bytes);
+        Ok(())
     }
 }
 
@@ -224,8 +269,19 @@ impl Drop for Booking {
         if self.bytes == 0 && self.fetched.is_none() {
             return;
         }
-        let Booked { bytes, fetches } = &mut *self.shared.space.booked.lock();
+        let Booked {
+            bytes,
+            restoring,
+            duplicates,
+            fetches,
+        } = &mut *self.shared.space.booked.lock();
         *bytes -= self.bytes;
+        if self.is_restoring {
+            *restoring -= self.bytes;
+        }
+        if self.is_duplicate {
+            *duplicates -= self.bytes;
+        }
         if let Some(hash) = self.fetched
             && let Some(fetch) = fetches.get_mut(&hash)
         {
@@ -265,6 +321,8 @@ impl Store {
                 shared: Arc::clone(&self.shared),
                 bytes: 0,
                 fetched: Some(hash),
+                is_restoring: false,
+                is_duplicate: false,
             }
         };
         self.shared.make_room().await?;
@@ -321,7 +379,14 @@ impl Store {
     /// room that the cache can use.
     pub fn may_cache(&self, size: u64) -> bool {
         let needed = size.saturating_mul(2);
-        if needed >= self.shared.space().room {
+        let trashed = self.shared.local_bytes().trashed;
+        // Fetches that are under way must not push out the trash together either.
+        let taken = if trashed > 0 {
+            trashed + self.shared.space.booked.lock().bytes
+        } else {
+            0
+        };
+        if needed.saturating_add(taken) >= self.shared.space().room {
             return false;
         }
         self.shared
@@ -354,7 +419,8 @@ impl Shared {
             evictable_blocks += remote.spare_bytes;
         }
         LocalBytes {
-            kept: local_blocks.saturating_sub(evictable_blocks),
+            kept: local_blocks.saturating_sub(evictable_blocks + usage.trash.bytes),
+            trashed: usage.trash.bytes,
             evictable: evictable_blocks + self.space.http_cache_bytes(),
         }
     }
@@ -367,6 +433,13 @@ impl Shared {
         evictable.saturating_sub(on_further_disks)
     }
 
+    /// Returns how many bytes of trashed pieces are in the data folder, and not on further disks.
+    fn trashed_in_folder(&self) -> u64 {
+        let usage = self.usage.lock();
+        let on_further_disks = usage.disks.values().map(|disk| disk.trashed_bytes).sum();
+        usage.trash.bytes.saturating_sub(on_further_disks)
+    }
+
     /// Returns whether `bytes` fit into the data folder, if its cache is evicted.
     fn has_room_in_folder(&self, bytes: u64) -> io::Result<bool> {
         self.room_for(bytes.saturating_sub(self.evictable_in_folder()))
@@ -376,14 +449,15 @@ impl Shared {
     fn has_room_on_a_disk(&self, bytes: u64, purpose: Purpose) -> io::Result<bool> {
         let goes_into_folder = !self.disks.has_further() || bytes <= INLINE_MAX as u64;
         if goes_into_folder {
-            return self.has_room_in_folder(purpose.room_needed(bytes, CACHE_MARGIN));
+            let needed = purpose.room_needed(bytes, CACHE_MARGIN, self.trashed_in_folder());
+            return self.has_room_in_folder(needed);
         }
         // The block's rows are in the data folder, even if its file is not.
         if !self.has_room_in_folder(0)? {
             return Ok(false);
         }
         Ok(self.writable_disks().into_iter().any(|(_, usage, room)| {
-            let needed = purpose.room_needed(bytes, cache_margin(usage, room));
+            let needed = purpose.room_needed(bytes, cache_margin(usage, room), usage.trashed_bytes);
             room + usage.cached_bytes >= needed
         }))
     }
@@ -402,7 +476,7 @@ impl Shared {
 
     /// Measures what the disks offer to blocks. `kept` is the size of the blocks that must stay.
     fn capacity(&self, kept: u64) -> Capacity {
-        let evictable = self.evictable_in_folder();
+        let evictable = self.evictable_in_folder() + self.trashed_in_folder();
         let folder = match self.file_system() {
             Ok(disk) => Capacity {
                 size: disk.size.saturating_sub(disk.unavailable_to_blocks()),
@@ -422,13 +496,22 @@ impl Shared {
         let mut free = 0;
         if folder.free > 0 {
             for (_, usage, room) in self.writable_disks() {
-                free += room + usage.cached_bytes;
+                free += room + usage.reclaimable();
             }
         }
         Capacity {
             size: u64::MAX,
             free,
         }
+    }
+
+    /// Returns how many bytes of blocks this node's own disks can hold.
+    pub(crate) fn local_space(&self) -> u64 {
+        let kept = self.local_bytes().kept;
+        let possible = kept + self.capacity(kept).free;
+        self.options
+            .space
+            .map_or(possible, |limit| limit.min(possible))
     }
 
     /// Returns the space that this node gives to blocks, and how much of it is left.
@@ -498,7 +581,7 @@ impl Shared {
         let node_budget = CacheBudget {
             used: local.evictable,
             allowed: match self.options.space {
-                Some(limit) => limit.saturating_sub(local.kept + booked),
+                Some(limit) => limit.saturating_sub(local.kept + local.trashed + booked),
                 None => u64::MAX,
             },
         };
@@ -541,8 +624,11 @@ impl Shared {
         self.excess_by_disk()
     }
 
-    /// Asks the writer to evict cache until there is no excess, or until an eviction frees nothing.
-    pub(crate) async fn make_room(&self) -> io::Result<()> {
+    /// Removes trash and cache until the reserved bytes fit, or until nothing more can be freed.
+    pub(crate) async fn make_room(self: &Arc<Self>) -> io::Result<()> {
+        Box::pin(self.make_room_in_trash())
+            .await
+            .map_err(io::Error::other)?;
         let mut before_eviction = None;
         while self.excess() > 0 {
             let local = self.local_bytes();

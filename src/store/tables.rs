@@ -6,7 +6,6 @@
 //! 3. Keys sort by their bytes. Numbers in keys are big-endian, so they sort numerically.
 
 pub(super) mod digest;
-pub(super) mod dropped;
 pub(super) mod encoding;
 pub(super) mod events;
 pub(super) mod indexes;
@@ -221,8 +220,8 @@ tables! {
     41 EVENTS: &[u8] => (), "events_v2";
     /// The tombstones that a floor may remove, by their log, their stamp and their GUID.
     42 COLLECTABLE: &[u8; 40] => (), "collectable_v1";
-    /// The objects that a catch-up has dropped, by record key, with the time: see [`dropped`].
-    43 DROPPED: &[u8; 24] => (u64, &[u8]), "dropped_v1";
+    /// The entries of the trash, by queue and number: see [`super::trash::rows`].
+    43 TRASH: &[u8; 14] => &[u8], "trash_v1";
     /// The summary of the records in a large database: see [`summary`].
     44 SUMMARY: u8 => &[u8], "summary_v1";
     /// The GUIDs of the stored links.
@@ -232,6 +231,15 @@ tables! {
     46 SUSPECTS: &[u8; 32] => &[u8], "suspects_v1";
     /// The objects that were deleted and have returned, by record key: see [`returned`].
     47 RETURNED: &[u8; 24] => (), "returned_v1";
+    /// The keys of the listed entries in [`TRASH`], by name and owner.
+    48 TRASH_NAMES: &[u8] => &[u8; 14], "trash_names_v1";
+    /// The running time at which each entry expires, followed by its key in [`TRASH`].
+    49 TRASH_EXPIRIES: &[u8; 22] => (), "trash_expiries_v1";
+    /// The blocks of the entries in [`TRASH`], each with the number of its entries.
+    50 TRASH_REFERENCES: &[u8; 32] => u64, "trash_references_v1";
+    /// The pieces that only the trash needs: the size, the disk unless the piece is in the remote
+    /// tier, and whether it is a shard.
+    51 TRASHED: &[u8; 32] => (u64, Option<u64>, bool), "trashed_v1";
 }
 
 /// Visits all rows in the order of their tables and keys, except those of the `omitted` tables.
@@ -302,6 +310,8 @@ pub(super) const TIME: &str = "time";
 pub(super) const FLOORS: &str = "floors";
 /// In [`META`]: the floors up to which the node was complete when it left its earlier logs, JSON.
 pub(super) const FORMER_FLOORS: &str = "former-floors";
+/// In [`META`]: the emptyings of the trash that the node has learned of, JSON.
+pub(super) const EMPTYINGS: &str = "emptyings";
 /// In [`META`]: the layout, JSON.
 pub(super) const LAYOUT: &str = "layout";
 /// In [`META`]: the counters of [`super::Usage`], JSON.

@@ -132,6 +132,11 @@ impl Store {
         self.upload_with(Staging::InFile)
     }
 
+    /// Begins the upload of a whole copy or a shard of a `block` whose hash is known.
+    pub fn upload_piece(&self, block: ContentHash, staging: Staging) -> Upload {
+        Upload::of_piece(&self.shared, block, staging)
+    }
+
     /// Begins an upload that may be pushed to other nodes.
     pub fn upload_with(&self, staging: Staging) -> Upload {
         Upload::new(&self.shared, staging)
@@ -179,6 +184,13 @@ impl Upload {
             staging,
             staged: Vec::new(),
             staged_until: None,
+        }
+    }
+
+    fn of_piece(shared: &Arc<Shared>, block: ContentHash, staging: Staging) -> Self {
+        Self {
+            booking: Booking::for_block(shared, block),
+            ..Self::new(shared, staging)
         }
     }
 

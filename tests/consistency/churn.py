@@ -95,6 +95,8 @@ def run(cluster, hosts, options):
     for body, query in [(None, {})] + [(VERSIONING, {"versioning": ""}), (EXPIRY, {"lifecycle": ""})] * has_versions:
         expect(client.s3("PUT", body=body, query=query, bucket=CHURNED).status == 200, f"the bucket refuses {body}")
     upload(first, range(options.live + DOOMED))
+    # Only tombstones may take space here.
+    first.output("data", "settings", "trash=off")
     records = first.status()["records"] - DOOMED
     wait_until("all copies are made", lambda: all(node.status()["blocks"] == options.live + DOOMED for node in cluster.nodes))
     before = [size(node) for node in cluster.nodes]

@@ -7,6 +7,7 @@ mod cli_downloads;
 mod cli_files;
 mod cli_inspection;
 mod cli_messages;
+mod cli_trash;
 mod cli_uploads;
 mod cli_usage;
 mod demo;

@@ -278,6 +278,6 @@ impl Progress {
 }
 
 /// Converts an error into one that ends the body of a response.
-fn read_error(error: Error) -> io::Error {
+pub(super) fn read_error(error: Error) -> io::Error {
     io::Error::other(format!("cannot read a block of the file: {error:?}"))
 }

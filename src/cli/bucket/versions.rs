@@ -27,6 +27,10 @@ pub(super) struct SetArgs {
     /// further versions
     #[arg(long, value_name = "DAYS")]
     keep_versions: Option<String>,
+    /// How long the files that are deleted or overwritten from now on stay in the trash, such as
+    /// 7d. "default" follows `gossip-cdn data settings`
+    #[arg(long, value_name = "TIME|off|default")]
+    trash: Option<String>,
     /// Refuse object locks that last longer than this, such as 90d. "none" removes the limit
     #[arg(long, value_name = "DAYS")]
     max_retention: Option<String>,
@@ -74,6 +78,7 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
     let to_text = |flag: Option<bool>| flag.map(|value| value.to_string());
     let settings = [
         ("keep_versions", arguments.keep_versions),
+        ("trash", arguments.trash),
         ("max_retention", arguments.max_retention),
         ("public_uploads", to_text(arguments.public_uploads)),
         ("ignore_acls", to_text(arguments.ignore_acls)),
@@ -83,12 +88,14 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
         read_or_change_settings(screen, arguments.connection, &arguments.bucket, &settings).await?;
 
     let text = format!(
-        "keep-versions={} max-retention={} public-uploads={} ignore-acls={} compression={}",
+        "keep-versions={} max-retention={} public-uploads={} ignore-acls={} compression={} \
+         trash={}",
         printable(&bucket.keep_versions),
         printable(&bucket.max_retention),
         bucket.public_uploads,
         bucket.ignore_acls,
-        bucket.compression
+        bucket.compression,
+        printable(&bucket.trash)
     );
     screen.show(&json!(bucket), &text)
 }

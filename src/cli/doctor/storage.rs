@@ -94,8 +94,8 @@ pub(super) fn check_dropped_objects(status: &StatusResponse) -> Option<Finding> 
     }
     let objects = counted(status.dropped, "object");
     let detail = format!(
-        "dropped {objects} that the network deleted while this node was away; `gossip-cdn data \
-         salvage --dropped` lists them for a day"
+        "dropped {objects} that the network deleted while this node was away; `gossip-cdn trash \
+         ls` lists them, with an unknown time of removal"
     );
     Some(Finding::fine("records", detail))
 }
@@ -218,7 +218,8 @@ pub(super) fn check_object_store(store: &ObjectStoreResponse) -> Finding {
 
 /// Reports the state of one of the node's disks besides its data folder.
 pub(super) fn check_additional_disk(path: &str, disk: &DiskResponse) -> Finding {
-    let usage = format!("{} used, {} free", bytes(disk.used), bytes(disk.free));
+    let mut usage = format!("{} used, {} free", bytes(disk.used), bytes(disk.free));
+    usage += &describe_trash(disk.trash);
     let why = disk.reason.as_deref().unwrap_or_default();
     match disk.state {
         DiskState::Offline => Finding::fault(
@@ -285,27 +286,38 @@ pub(super) fn check_additional_disk(path: &str, disk: &DiskResponse) -> Finding 
     }
 }
 
+/// Returns the end of a sentence about free space, which mentions the trash if there is any.
+fn describe_trash(size: u64) -> String {
+    if size == 0 {
+        return String::new();
+    }
+    format!("; {} of trash make way for uploads", bytes(size))
+}
+
 /// Checks the free space on the disk that has the data folder.
 pub(super) fn check_free_space(disk: Option<&Disk>) -> Finding {
     let Some(&Disk {
         free,
         reserve,
         headroom,
+        trash,
     }) = disk
     else {
         return Finding::unknown("disk", "the node does not report its free space");
     };
-    let detail = format!(
+    let mut detail = format!(
         "data folder: {} free, of which {} are kept for metadata and {} in reserve",
         bytes(free),
         bytes(headroom),
         bytes(reserve)
     );
+    detail += &describe_trash(trash);
     let remedy = format!("{FREE_DISK}; --reserve sets how much stays free");
 
     // Uploads may use neither the reserve nor the headroom.
     let refusal_threshold = reserve.saturating_add(headroom).saturating_add(LEAST_ROOM);
     let warning_threshold = reserve.saturating_mul(2).saturating_add(headroom);
+    let available = free.saturating_add(trash);
     if free <= reserve {
         Finding::fault(
             "disk",
@@ -314,9 +326,9 @@ pub(super) fn check_free_space(disk: Option<&Disk>) -> Finding {
             ),
             remedy,
         )
-    } else if free <= refusal_threshold {
+    } else if available <= refusal_threshold {
         Finding::fault("disk", format!("{detail}: uploads are refused"), remedy)
-    } else if free < warning_threshold {
+    } else if available < warning_threshold {
         Finding::warning("disk", detail, remedy)
     } else {
         Finding::fine("disk", detail)
@@ -367,6 +379,7 @@ mod tests {
                 free: free << 20,
                 reserve: 100 << 20,
                 headroom: 0,
+                trash: 0,
             }))
             .verdict
         };

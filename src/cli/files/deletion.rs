@@ -18,6 +18,7 @@ use super::{AT_ONCE, Amount};
 use crate::client::Client;
 use crate::error::CommandError;
 use crate::screen::{Screen, printable};
+use crate::trash::undo::Undo;
 
 /// What the user's flags allow a command to delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,8 +54,8 @@ pub(crate) struct Deletion {
 
 /// The state of a listed file after the attempt to delete it.
 enum FileState {
-    /// The file no longer exists.
-    Gone,
+    /// The file no longer exists. It comes with an undo if this command has put it in the trash.
+    Gone(Option<Undo>),
     /// The file was kept, because its content has changed since it was listed.
     Changed,
 }
@@ -120,7 +121,7 @@ impl Deletion {
     }
 
     /// Deletes the files in batches, calls `report` for each deleted file, and returns their
-    /// number.
+    /// number. Prints the command that brings them back, also after an error.
     ///
     /// An error stops the deletion after the current batch. A file that has changed since it was
     /// listed is kept, and causes an error only after all other files are deleted.
@@ -133,6 +134,7 @@ impl Deletion {
         let mut deleted = Amount::default();
         let mut changed_files = 0_u64;
         let mut first_error = None;
+        let mut trashed_at = Vec::new();
         for batch in self.files.chunks(AT_ONCE) {
             let requests = batch
                 .iter()
@@ -140,7 +142,8 @@ impl Deletion {
             for (file, result) in batch.iter().zip(join_all(requests).await) {
                 let path = self.path(file);
                 match result {
-                    Ok(FileState::Gone) => {
+                    Ok(FileState::Gone(undo)) => {
+                        trashed_at.extend(undo.map(|undo| undo.since));
                         deleted.add(file.size);
                         if let Err(error) = report(&path) {
                             first_error.get_or_insert(error);
@@ -164,6 +167,10 @@ impl Deletion {
 
         if deleted.files > 0 {
             screen.note(&self.summary(deleted));
+        }
+        if let Some(since) = trashed_at.into_iter().min() {
+            let path = format!("{}/{}", self.folder.bucket, self.folder.prefix());
+            Undo { path, since }.print(screen, client).await;
         }
         if let Some(error) = first_error {
             return Err(error);
@@ -199,9 +206,9 @@ impl Deletion {
         file: &ObjectResponse,
     ) -> Result<FileState, CommandError> {
         if self.is_dry_run {
-            return Ok(FileState::Gone);
+            return Ok(FileState::Gone(None));
         }
-        let route = path_of(&self.folder.bucket, &file.key);
+        let route = path_of(&self.folder.bucket, &file.key) + "?undo";
         let result = if self.is_strong {
             let send_delete = || {
                 client
@@ -222,11 +229,12 @@ impl Deletion {
         };
 
         match result {
-            Ok(_) | Err(CommandError::NotFound(_)) => Ok(FileState::Gone),
+            Ok(response) => Ok(FileState::Gone(Undo::of(&response))),
+            Err(CommandError::NotFound(_)) => Ok(FileState::Gone(None)),
             // A conflict does not say whether the file was deleted, changed or neither.
             Err(conflict @ CommandError::Conflict(_)) => {
                 match self.current_etag(client, file).await? {
-                    None => Ok(FileState::Gone),
+                    None => Ok(FileState::Gone(None)),
                     Some(etag) if etag != file.etag => Ok(FileState::Changed),
                     Some(_) => Err(conflict),
                 }

@@ -14,6 +14,7 @@ use crate::address::BlobName;
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, printable};
+use crate::trash::undo::Undo;
 use crate::{Connection, Outcome};
 
 /// Arguments of `rm`.
@@ -76,15 +77,13 @@ async fn delete_blob(
         ));
     }
 
-    let method = if dry_run {
-        Method::HEAD
+    let route = format!("/blobs/{}", blob.id);
+    let result = if dry_run {
+        client.perform(Method::HEAD, &route).await.map(drop)
     } else {
-        Method::DELETE
+        delete_with_undo(screen, client, &route).await
     };
-    client
-        .perform(method, &format!("/blobs/{}", blob.id))
-        .await
-        .map_err(|error| error.about(&blob.id.to_string()))?;
+    result.map_err(|error| error.about(&blob.id.to_string()))?;
     report(screen, &blob.id, dry_run)
 }
 
@@ -117,7 +116,9 @@ async fn delete_file(
     let result = if dry_run {
         path.file(client).await.map(drop)
     } else {
-        delete_key(client, path).await
+        delete_with_undo(screen, client, &path_of(&path.bucket, &path.key))
+            .await
+            .map_err(|error| error.about(&printable(&path.to_string())))
     };
     match result {
         Ok(()) => report(screen, path, dry_run),
@@ -126,11 +127,18 @@ async fn delete_file(
     }
 }
 
-async fn delete_key(client: &Client, path: &KeyRef) -> Result<(), CommandError> {
-    client
-        .perform(Method::DELETE, &path_of(&path.bucket, &path.key))
-        .await
-        .map_err(|error| error.about(&printable(&path.to_string())))?;
+/// Deletes the file at `route`, and prints the command that brings it back, if there is one.
+async fn delete_with_undo(
+    screen: &Screen,
+    client: &Client,
+    route: &str,
+) -> Result<(), CommandError> {
+    let response = client
+        .perform(Method::DELETE, &format!("{route}?undo"))
+        .await?;
+    if let Some(undo) = Undo::of(&response) {
+        undo.print(screen, client).await;
+    }
     Ok(())
 }
 

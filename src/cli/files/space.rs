@@ -52,6 +52,8 @@ struct Report {
     total: Space,
     /// The copies that this node has only as cache.
     cached_bytes: Option<u64>,
+    /// The bytes that only this node's trash needs.
+    trash_bytes: Option<u64>,
 }
 
 impl Report {
@@ -100,8 +102,8 @@ impl Report {
         }
     }
 
-    /// Counts all buckets, the blobs outside them, and the node's cache. Skips what the client may
-    /// not list, with a note.
+    /// Counts all buckets, the blobs outside them, and the node's trash and cache. Skips what the
+    /// client may not list, with a note.
     async fn add_all(&mut self, screen: &Screen, client: &Client) -> Result<(), CommandError> {
         for bucket in all_buckets(client).await? {
             let root = KeyRef {
@@ -123,8 +125,11 @@ impl Report {
             skip_if_denied(screen, "what is outside buckets", error)?;
         }
         match client.json::<PlacementResponse>("/-/placement").await {
-            Ok(placement) => self.cached_bytes = Some(placement.cached_bytes),
-            Err(error) => skip_if_denied(screen, "the cache", error)?,
+            Ok(placement) => {
+                self.cached_bytes = Some(placement.cached_bytes);
+                self.trash_bytes = Some(placement.trash_bytes);
+            }
+            Err(error) => skip_if_denied(screen, "the trash and the cache", error)?,
         }
         Ok(())
     }
@@ -152,6 +157,14 @@ impl Report {
         }
 
         let mut text = table(&rows);
+        if let Some(trash) = self.trash_bytes
+            && trash > 0
+        {
+            text += &format!(
+                "This node also keeps {} in its trash, while it has room.\n",
+                bytes(trash)
+            );
+        }
         if let Some(cached) = self.cached_bytes
             && cached > 0
         {

@@ -11,7 +11,7 @@ use gossip_cdn_runtime::driver::{self, Driver, Handle, Inbox};
 use gossip_cdn_runtime::peers::lan::Lan;
 use gossip_cdn_runtime::peers::{Peers, Transfers, own_key};
 use gossip_cdn_service::admin::disks::release_inherited_files;
-use gossip_cdn_service::jobs::expire_covered_blocks;
+use gossip_cdn_service::jobs::free_idle_buffers;
 use gossip_cdn_service::readiness::joining::JoinState;
 use gossip_cdn_store::{Identity, Scrub, Scrubber, Store, Trimmer, Writer};
 use tokio::sync::{oneshot, watch};
@@ -116,10 +116,10 @@ fn spawn_store_jobs(
     let trimmer = Trimmer::new(store.clone());
     jobs.spawn("trim", move || trimmer.run());
 
-    jobs.spawn("dropped-objects", {
+    jobs.spawn("trash", {
         let store = store.clone();
         let driver = driver.clone();
-        move || store.watch_dropped(move || driver.reached_time())
+        move || store.watch_trash(move || driver.reached_time())
     });
     jobs.spawn("block-files", {
         let store = store.clone();
@@ -130,9 +130,9 @@ fn spawn_store_jobs(
         let driver = driver.clone();
         move || release_inherited_files(store, driver)
     });
-    jobs.spawn("overwritten-blocks", {
+    jobs.spawn("idle-buffers", {
         let store = store.clone();
-        move || expire_covered_blocks(store)
+        move || free_idle_buffers(store)
     });
     Ok(scrub)
 }

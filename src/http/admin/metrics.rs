@@ -23,6 +23,7 @@ use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::exposition::{self, Samples, register_gauges};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
 use gossip_cdn_server::write_queue::QueueStatus;
+use gossip_cdn_service::admin::disks::trash_in_data_folder;
 use gossip_cdn_service::admin::{self, NodeSnapshot, StoreSnapshot};
 use gossip_cdn_service::blobs::Counts;
 use gossip_cdn_service::network::is_answering;
@@ -193,6 +194,11 @@ fn register_data_disk(registry: &mut Registry, store: &StoreSnapshot) {
             cached,
         ),
         (
+            "disk_trash_bytes",
+            "Bytes of the trash in the data folder, which make way for uploads",
+            trash_in_data_folder(&store.usage),
+        ),
+        (
             "disk_reserve_bytes",
             "Space that the node keeps free, even of metadata",
             disk.reserve,
@@ -210,11 +216,13 @@ fn register_data_disk(registry: &mut Registry, store: &StoreSnapshot) {
 fn register_further_disks(registry: &mut Registry, DisksResponse(disks): &DisksResponse) {
     let mut used_bytes = BTreeMap::new();
     let mut free_bytes = BTreeMap::new();
+    let mut trash_bytes = BTreeMap::new();
     let mut states = BTreeMap::new();
     let mut unusable = 0;
     for (path, disk) in disks {
         used_bytes.insert(vec![("path", path.clone())], disk.used);
         free_bytes.insert(vec![("path", path.clone())], disk.free);
+        trash_bytes.insert(vec![("path", path.clone())], disk.trash);
         for state in DiskState::ALL {
             let labels = vec![("path", path.clone()), ("state", state.name().to_owned())];
             states.insert(labels, u64::from(disk.state == state));
@@ -229,13 +237,18 @@ fn register_further_disks(registry: &mut Registry, DisksResponse(disks): &DisksR
 
     registry.register(
         "block_disk_used_bytes",
-        "Bytes of blocks on each further disk, including cache",
+        "Bytes of blocks on each further disk, including cache and trash",
         Samples::Gauges(used_bytes),
     );
     registry.register(
         "block_disk_free_bytes",
         "Bytes that each further disk can still take",
         Samples::Gauges(free_bytes),
+    );
+    registry.register(
+        "block_disk_trash_bytes",
+        "Bytes of the trash on each further disk, which make way for uploads",
+        Samples::Gauges(trash_bytes),
     );
     let help = "Further disks that are read-only, offline or unmarked";
     register_gauges(registry, &[("block_disks_unusable", help, unusable)]);
@@ -440,13 +453,23 @@ fn register_store(registry: &mut Registry, store: &StoreSnapshot) {
         ),
         (
             "blocks",
-            "Blocks (sections of files) stored on this node",
-            usage.blocks,
+            "Blocks (sections of files) stored on this node, without its trash",
+            usage.blocks.saturating_sub(usage.trash.pieces),
         ),
         (
             "block_bytes",
-            "Total size of the blocks stored on this node, in bytes",
-            usage.block_bytes,
+            "Total size of the blocks stored on this node, without its trash, in bytes",
+            usage.bytes_outside_trash(),
+        ),
+        (
+            "trash_bytes",
+            "Bytes that only the trash of this node needs, with its metadata",
+            usage.trash.size() + usage.trash.remote_bytes,
+        ),
+        (
+            "trash_entries",
+            "Deleted and overwritten versions in the trash of this node",
+            usage.trash.entries,
         ),
         (
             "cache_bytes",
@@ -456,7 +479,7 @@ fn register_store(registry: &mut Registry, store: &StoreSnapshot) {
         (
             "shards",
             "Shards of erasure-coded blocks among the blocks of this node",
-            usage.shards,
+            usage.shards.saturating_sub(usage.trash.shards),
         ),
         (
             "space_bytes",

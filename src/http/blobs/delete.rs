@@ -4,7 +4,10 @@
 use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
+use gossip_cdn_schema::headers::UNDO;
+use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::{Error, Service};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::auth::may::{May, MayDelete};
 use crate::auth::principal;
@@ -20,6 +23,11 @@ use crate::errors::{HttpError, file_name_mismatch};
             "visible" = Option<String>,
             Query,
             description = "Wait up to one second for every live node to learn of the deletion",
+        ),
+        (
+            "undo" = Option<String>,
+            Query,
+            description = "If the file goes to the trash, say in the Undo header how to restore it",
         ),
     ),
     responses(
@@ -116,25 +124,23 @@ async fn remove(
     }
 
     // An object of this node's owner is deleted through its bucket, and anything else as a blob.
-    let bucket = match record.place() {
-        Some((bucket, _key)) if !service.is_foreign_object(blob) => Some(bucket),
-        Some(_) | None => None,
-    };
-    remove_from(request, service, bucket, blob).await
+    let place = record.place().filter(|_| !service.is_foreign_object(blob));
+    remove_from(request, service, place, blob).await
 }
 
-/// Deletes `blob` under the request's preconditions, and builds the response. `bucket` is the
-/// blob's bucket, if it is an object of this node's owner.
+/// Deletes `blob` under the request's preconditions, and builds the response. `place` is the
+/// blob's bucket and key, if it is an object of this node's owner.
 pub(crate) async fn remove_from(
     request: &HttpRequest,
     service: &Service,
-    bucket: Option<&str>,
+    place: Option<(&str, &str)>,
     blob: BlobId,
 ) -> Result<HttpResponse, Error> {
     let author = principal(request);
     let options = upload::write_options(request.headers(), None)?;
-    let written = match bucket {
-        Some(bucket) => {
+    let began = service.now();
+    let written = match place {
+        Some((bucket, _key)) => {
             service
                 .buckets
                 .delete(&author, bucket, blob, &options)
@@ -143,14 +149,24 @@ pub(crate) async fn remove_from(
         None => service.blobs.delete(&author, blob, &options).await?,
     };
 
-    let waits_for_visibility = request
-        .query_string()
-        .split('&')
-        .any(|pair| pair.split('=').next() == Some("visible"));
-    if waits_for_visibility {
+    let mut response = HttpResponse::NoContent();
+    response.insert_header(("Version", written.version.to_string()));
+    if has_parameter(request, "undo")
+        && written.replaced
+        && let Some(path) = service.path_in_trash(blob, place)?
+    {
+        let path = utf8_percent_encode(&path.to_string(), NON_ALPHANUMERIC).to_string();
+        let since = rfc3339(service.time_of_removal(blob, written.version, began)?);
+        response.insert_header((UNDO, format!("path={path}&since={since}")));
+    }
+    if has_parameter(request, "visible") {
         service.blobs.make_visible(blob).await;
     }
-    Ok(HttpResponse::NoContent()
-        .insert_header(("Version", written.version.to_string()))
-        .finish())
+    Ok(response.finish())
+}
+
+/// Returns whether the request's query has the parameter `name`, with or without a value.
+fn has_parameter(request: &HttpRequest, name: &str) -> bool {
+    let mut pairs = request.query_string().split('&');
+    pairs.any(|pair| pair.split('=').next() == Some(name))
 }

@@ -185,7 +185,14 @@ pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) ->
 /// Deletes an object.
 #[utoipa::path(
     tag = "buckets",
-    params(KeyParams),
+    params(
+        KeyParams,
+        (
+            "undo" = Option<String>,
+            Query,
+            description = "If the file goes to the trash, say in the Undo header how to restore it",
+        ),
+    ),
     responses(
         (status = 204, description = "Deleted; the Version header identifies the deletion marker"),
         (
@@ -232,7 +239,8 @@ pub(crate) async fn delete_object(
         service.blobs.record(path.id()).await?;
     }
 
-    match remove_from(&request, &service, Some(&path.bucket), path.id()).await {
+    let place = (path.bucket.as_str(), path.key.as_str());
+    match remove_from(&request, &service, Some(place), path.id()).await {
         Ok(response) => Ok(response),
         Err(Error::UnknownBlob) => Err(Error::UnknownKey.into()),
         Err(error) => Err(error.into()),

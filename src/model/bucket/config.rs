@@ -11,10 +11,11 @@ use super::lifecycle::Lifecycle;
 use super::policy::{Policy, matches_any};
 use super::site::{FileSource, SiteSettings};
 use crate::is_default;
-use crate::object::Tags;
 use crate::object::archive::Versioning;
 use crate::object::import::ImportState;
 use crate::object::lock::LockSettings;
+use crate::object::{Acl, Object, Tags};
+use crate::trash::TrashPeriod;
 
 /// The settings of a bucket. By default it is private and strong, and has no rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -78,6 +79,10 @@ pub struct BucketConfig {
     /// Whether new objects are stored as they are, even if compression would save space.
     #[serde(skip_serializing_if = "is_default")]
     pub is_uncompressed: bool,
+    /// How long deleted and overwritten objects stay in the trash; `None` if the settings of the
+    /// owner decide.
+    #[serde(skip_serializing_if = "is_default")]
+    pub trash: Option<TrashPeriod>,
     /// Which events go to which webhooks.
     #[serde(skip_serializing_if = "is_default")]
     pub events: Vec<EventRule>,
@@ -104,6 +109,26 @@ impl BucketConfig {
     /// Returns whether everybody may read the object with exactly that key.
     pub fn is_public_key(&self, key: &str) -> bool {
         self.is_public(key) || matches_any(&self.policy_in_force().read, key)
+    }
+
+    /// Returns whether everybody may read that version of an object.
+    pub fn is_public_version(&self, object: &Object) -> bool {
+        if object.is_archived && !self.has_public_versions(&object.key) {
+            return false;
+        }
+        self.is_public_if_current(object)
+    }
+
+    /// Returns whether a version would be public as the current version of its key. Its own ACL
+    /// takes precedence over these settings, unless they ignore public ACLs.
+    pub fn is_public_if_current(&self, object: &Object) -> bool {
+        match object.acl {
+            Some(Acl::PublicRead) => {
+                !self.access_block().ignore_acls || self.is_public_key(&object.key)
+            }
+            Some(Acl::Private) => false,
+            None => self.is_public_key(&object.key),
+        }
     }
 
     /// Returns whether everybody may read the earlier versions of the object `key`.
@@ -255,6 +280,9 @@ impl BucketConfig {
             transition_minimum: self.transition_minimum,
             wants_encryption: self.wants_encryption || other.wants_encryption,
             is_uncompressed: self.is_uncompressed,
+            trash: std::cmp::max_by_key(self.trash, other.trash, |period| {
+                period.unwrap_or_default()
+            }),
             events: self.events,
             import: self.import,
             tags: self.tags,

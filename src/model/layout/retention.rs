@@ -151,9 +151,14 @@ pub fn arrives_as_cache(before: Option<LocalCopy>, is_pinned: bool) -> bool {
 
 /// Returns the blocks whose cached copies become kept when a record changes from `old` to `new`.
 pub fn newly_kept<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = ContentHash> {
-    versions_only_in(new, old)
+    added_versions(old, new)
         .flat_map(|version| version.content.blocks())
         .map(|block| block.hash)
+}
+
+/// Returns the versions with a payload that a record gains when it changes from `old` to `new`.
+pub fn added_versions<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = &'a Version> {
+    versions_only_in(new, old)
 }
 
 /// Returns the versions with a payload that a record loses when it changes from `old` to `new`.

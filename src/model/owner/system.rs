@@ -17,6 +17,7 @@ use crate::owner::dns::DomainSettings;
 use crate::owner::hosts::ApiHosts;
 use crate::record::Record;
 use crate::time::WallTime;
+use crate::trash::{Emptyings, TrashPeriod};
 
 /// The content of a system record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -29,6 +30,8 @@ pub enum SystemRecord {
     /// A stored link. The record is deleted when the link is revoked, or some time after it has
     /// expired.
     Link(StoredLink),
+    /// What was removed from the trash. Each owner has at most one such record.
+    Emptyings(Emptyings),
 }
 
 /// The settings of an owner that belong to no bucket.
@@ -38,6 +41,10 @@ pub struct OwnerSettings {
     /// The webhooks, by their names.
     #[serde(skip_serializing_if = "is_default")]
     pub webhooks: BTreeMap<String, Webhook>,
+    /// How long files stay in the trash, unless their bucket says otherwise; `None` for the usual
+    /// period.
+    #[serde(skip_serializing_if = "is_default")]
+    pub trash: Option<TrashPeriod>,
     /// The fingerprints of the setup files that were applied, the latest last.
     #[serde(skip_serializing_if = "is_default")]
     pub applied: Vec<u64>,
@@ -105,6 +112,7 @@ impl SystemRecord {
             Self::Settings(_) => OwnerSettings::blob(owner),
             Self::Events(batch) => batch.blob(owner),
             Self::Link(link) => link.id().blob(owner),
+            Self::Emptyings(_) => Emptyings::blob(owner),
         }
     }
 
@@ -114,6 +122,7 @@ impl SystemRecord {
             Self::Settings(settings) => settings.webhooks.keys().all(|name| is_webhook_name(name)),
             Self::Events(batch) => is_webhook_name(&batch.webhook) && !batch.events.is_empty(),
             Self::Link(link) => link.path.starts_with('/'),
+            Self::Emptyings(emptyings) => emptyings.0.len() <= Emptyings::MAX,
         }
     }
 }
@@ -134,6 +143,7 @@ impl OwnerSettings {
                 continue;
             };
             merged.webhooks.extend(settings.webhooks.clone());
+            merged.trash = settings.trash.or(merged.trash);
             merged.hosts.merge(&settings.hosts);
             merged.domains.extend(settings.domains.clone());
             merged.withheld.extend(&settings.withheld);

@@ -64,6 +64,7 @@ struct Revision {
 struct Caller {
     is_trusted: bool,
     shares_secrets: bool,
+    owner: Option<OwnerId>,
     /// See [`Node::account_of`].
     account: Option<NodeId>,
     /// Where to reach the member, if it belongs to this node's owner.
@@ -171,6 +172,11 @@ impl AccessSnapshot {
         caller.own_target.clone()
     }
 
+    /// Returns the owner of the member with that key.
+    pub fn owner_of(&self, key: NodeId) -> Option<OwnerId> {
+        self.caller(key).ok()?.owner
+    }
+
     /// The account of the member with that key: see [`Node::account_of`].
     pub fn account_of(&self, key: NodeId) -> Option<NodeId> {
         self.caller(key).ok()?.account
@@ -274,6 +280,7 @@ impl<S: Store> Node<S> {
         Ok(Caller {
             is_trusted: self.membership.trusts(id),
             shares_secrets: self.membership.shares_secrets(id),
+            owner: self.membership.owner_of(id),
             account: self.account_of(key),
             own_target,
         })

@@ -8,14 +8,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Answer, Envelope, Request};
+use super::{Answer, Envelope, Request, TrashAnswer};
 use crate::model::blocks::upload::{Heir, Upload, UploadPart};
 use crate::model::bucket::BucketSettings;
 use crate::model::object::Object;
 use crate::model::object::archive::{ArchiveLink, DeleteMarker};
 use crate::model::owner::system::SystemRecord;
 use crate::model::record::json::to_bytes;
-use crate::model::version::Version;
 
 /// A value that other crates write as JSON, without compiling serde's code for it.
 pub trait Encode {
@@ -55,7 +54,7 @@ macro_rules! impl_encode_and_decode {
 impl_encode!(Envelope<Request>, Envelope<Answer>);
 
 impl_encode_and_decode!(
-    Option<Version>,
+    TrashAnswer,
     Arc<BucketSettings>,
     Arc<DeleteMarker>,
     Arc<Object>,

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::layout::code::Shard;
 use gossip_cdn_protocol::placement::recipe::{Recipe, RecipeStep, ShardSource};
 use gossip_cdn_protocol::wire::{HashesRequest, MAX_STRIPES};
 use gossip_cdn_protocol::{ContentHash, NodeId};
-use gossip_cdn_store::{ReceiveError, Stored, Stripe, Striping};
+use gossip_cdn_store::{ReceiveError, Staging, Stored, Stripe, Striping};
 
 use super::shard_reader::{ShardReader, TIMEOUT, runs};
 
@@ -129,7 +129,9 @@ async fn download(
         block: reader.block,
         code: shard.code(),
     };
-    let mut upload = reader.store.upload();
+    let mut upload = reader
+        .store
+        .upload_piece(reader.block.hash, Staging::InFile);
     let requests = runs(0..striping.count(), MAX_STRIPES)
         .map(|stripes| read_span(reader, source, shard, stripes));
     let mut spans = pin!(stream::iter(requests).buffered(IN_FLIGHT));

@@ -7,7 +7,7 @@ use gossip_cdn_protocol::model::object::edit::Annotation;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::object::{Acl, Object};
 use gossip_cdn_schema::headers::OWN_ACL;
-use gossip_cdn_service::auth::{Denial, is_public};
+use gossip_cdn_service::auth::Denial;
 use gossip_cdn_service::buckets::BucketConfig;
 use s3s::{S3Response, dto};
 
@@ -214,7 +214,7 @@ pub(crate) async fn get_object_acl(
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let config = call.bucket(&input.bucket).await?.config;
     let mut response = S3Response::new(dto::GetObjectAclOutput {
-        grants: Some(call.grants(is_public(&config, &object))),
+        grants: Some(call.grants(config.is_public_version(&object))),
         owner: Some(call.owner()),
         request_charged: None,
     });

@@ -27,6 +27,9 @@ pub struct DiskResponse {
     pub used: u64,
     /// The part of these bytes that is cache, and makes way when the room is needed.
     pub cached: u64,
+    /// The part of these bytes that only the trash needs. It makes way too.
+    #[serde(default)]
+    pub trash: u64,
     /// The bytes that it can still take.
     pub free: u64,
     /// Whether it has the files of an earlier node. Those that this node does not know are not

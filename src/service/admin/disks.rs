@@ -53,6 +53,12 @@ impl Service {
     }
 }
 
+/// Returns how many bytes of the trash are in the data folder, and not on further disks.
+pub fn trash_in_data_folder(usage: &store::Usage) -> u64 {
+    let on_further_disks = usage.disks.values().map(|disk| disk.trashed_bytes).sum();
+    usage.trash.bytes.saturating_sub(on_further_disks)
+}
+
 /// Converts a disk that the operator has named to the store's type.
 pub fn setting(disk: &DiskArgument) -> DiskSetting {
     DiskSetting {
@@ -87,6 +93,7 @@ fn describe_disk(report: DiskReport) -> (String, DiskResponse) {
         files: report.usage.files,
         used: report.usage.bytes,
         cached: report.usage.cached_bytes,
+        trash: report.usage.trashed_bytes,
         free: report.room,
         limit: report.limit,
         inherited: report.is_inherited,

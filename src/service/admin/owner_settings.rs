@@ -2,6 +2,7 @@
 
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, SystemRecord};
+use gossip_cdn_protocol::{BlobId, Record};
 
 use crate::auth::Principal;
 use crate::blobs::WriteOptions;
@@ -25,20 +26,37 @@ impl Service {
         change: impl Fn(&mut OwnerSettings) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let blob = OwnerSettings::blob(self.buckets.owner);
+        self.change_system_record(blob, |record| {
+            let mut settings = OwnerSettings::of(record);
+            let result = change(&mut settings)?;
+            let is_changed = settings != OwnerSettings::of(record);
+            Ok((
+                is_changed.then_some(SystemRecord::Settings(settings)),
+                result,
+            ))
+        })
+        .await
+    }
+
+    /// Changes the system record `blob` by compare-and-swap. `change` returns the new content, if
+    /// there is any, and the result.
+    pub(crate) async fn change_system_record<T>(
+        &self,
+        blob: BlobId,
+        change: impl Fn(&Record) -> Result<(Option<SystemRecord>, T), Error>,
+    ) -> Result<T, Error> {
         for _ in 0..TRIES {
             self.barriers.pass().await?;
             let record = self.store.blob(blob)?.unwrap_or_default();
-            let mut settings = OwnerSettings::of(&record);
-            let result = change(&mut settings)?;
-            if settings == OwnerSettings::of(&record) {
+            let (new_record, result) = change(&record)?;
+            let Some(new_record) = new_record else {
                 return Ok(result);
-            }
+            };
 
             let options = WriteOptions {
                 condition: Condition(vec![Precondition::Clock(record.join())]),
                 ..WriteOptions::default()
             };
-            let new_record = SystemRecord::Settings(settings);
             let write = options.write(Some(blob), Change::System(new_record.into()));
             match self.blobs.write(&Principal::Admin, write, None).await {
                 Ok(_) => return Ok(result),

@@ -85,10 +85,10 @@ impl Service {
             records: status.root.count,
             blobs: usage.live_blobs,
             tombstones: usage.tombstones,
-            dropped: usage.dropped,
+            dropped: usage.trash.dropped,
             returned: usage.returned,
             conflicts: usage.conflicts,
-            blocks: usage.blocks,
+            blocks: usage.blocks.saturating_sub(usage.trash.pieces),
             block_bytes: status.block_bytes,
             root: status.root.to_string(),
             wanted: status.wanted,
@@ -119,6 +119,7 @@ impl Service {
                 free: disk.free,
                 reserve: disk.reserve,
                 headroom: disk.headroom,
+                trash: super::disks::trash_in_data_folder(&self.store.usage()),
             }),
         })
     }

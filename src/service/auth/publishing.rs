@@ -7,31 +7,10 @@
 //!    an earlier one.
 
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::{Acl, Object};
 
 use super::{Denial, Principal, Resource};
-use crate::buckets::{Bucket, BucketConfig, check_public_name};
+use crate::buckets::{Bucket, check_public_name};
 use crate::{Error, Service};
-
-/// Returns whether everybody may read a version of an object, in a bucket with those settings.
-pub fn is_public(config: &BucketConfig, object: &Object) -> bool {
-    if object.is_archived && !config.has_public_versions(&object.key) {
-        return false;
-    }
-    is_public_if_current(config, object)
-}
-
-/// Returns whether a version would be public as the current version of its key. Its own ACL takes
-/// precedence over the bucket's settings, unless the bucket ignores public ACLs.
-fn is_public_if_current(config: &BucketConfig, object: &Object) -> bool {
-    match object.acl {
-        Some(Acl::PublicRead) => {
-            !config.access_block().ignore_acls || config.is_public_key(&object.key)
-        }
-        Some(Acl::Private) => false,
-        None => config.is_public_key(&object.key),
-    }
-}
 
 impl Service {
     /// Checks that the principal may give the object of that key a public ACL.
@@ -90,7 +69,7 @@ impl Service {
             };
             if let Some(object) = version.object()
                 && object.is_archived
-                && is_public_if_current(&bucket.config, object)
+                && bucket.config.is_public_if_current(object)
             {
                 return Err(refusal);
             }

@@ -19,7 +19,7 @@ use gossip_cdn_protocol::{ContentHash, Member};
 use redb::{Durability, Error, ReadableDatabase as _, WriteTransaction};
 use tokio::sync::mpsc;
 
-use super::{missing_blocks, predecessor, stored_blocks};
+use super::{blocks_only_in_trash, missing_blocks, predecessor, stored_blocks};
 use crate::blocks::damage::{Evidence, Noted};
 use crate::blocks::presence;
 use crate::blocks::tree;
@@ -361,8 +361,7 @@ fn load_dump(
 
     let view: View = Memtables::default().view(|| Ok(db.begin_read()?))?;
     let mut blocks = Vec::new();
-    for row in stored_blocks(&view)? {
-        let (hash, size) = row?;
+    for (hash, size) in stored_blocks(&view)? {
         blocks.push(ListedBlock {
             hash,
             size,
@@ -379,7 +378,23 @@ fn load_dump(
             });
         }
     }
+    forget_trash(&db, &view)?;
     Ok(blocks)
+}
+
+/// Makes the blocks that only the old node's trash needed into garbage, so that the opening of the
+/// store removes their rows.
+fn forget_trash(db: &redb::Database, view: &View) -> Result<(), Error> {
+    opening::change(db, Durability::Immediate, |transaction| {
+        let mut unreferenced = transaction.open_table(tables::UNREFERENCED.definition)?;
+        for block in blocks_only_in_trash(view)? {
+            if view.copy(block)?.is_some() || !view.listed_shards(block)?.is_empty() {
+                unreferenced.insert(&block.0, ())?;
+            }
+        }
+        let mut references = transaction.open_table(tables::TRASH_REFERENCES.definition)?;
+        Ok(references.retain(|_, _| false)?)
+    })
 }
 
 /// Inserts all rows of a dump into their tables.

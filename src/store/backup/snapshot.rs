@@ -18,9 +18,13 @@ use super::{missing_blocks, predecessor, stored_blocks};
 use crate::view::{SharedView, View};
 use crate::{BlockGuard, INLINE_MAX, Identity, Pause, Store, Usage, reading, tables};
 
-/// The tables that a dump leaves out: the small blocks, the locations of files, the suspects, and
-/// the state of the remote tier.
-const OMITTED_TABLES: [u8; 9] = [
+/// The tables that a dump leaves out: the small blocks, the locations of files, the suspects, the
+/// entries of the trash, and the state of the remote tier.
+const OMITTED_TABLES: [u8; 13] = [
+    tables::TRASH.number,
+    tables::TRASH_NAMES.number,
+    tables::TRASH_EXPIRIES.number,
+    tables::TRASHED.number,
     tables::SUSPECTS.number,
     tables::LOCATIONS.number,
     tables::INLINE.number,
@@ -95,8 +99,7 @@ impl Store {
             let view = self.shared.view()?;
 
             let mut blocks = Vec::new();
-            for block in stored_blocks(&view)? {
-                let (hash, size) = block?;
+            for (hash, size) in stored_blocks(&view)? {
                 // The view itself keeps the small blocks.
                 let needs_guard = size > INLINE_MAX as u64 && !is_saved(hash);
                 let _guard = needs_guard.then(|| BlockGuard::new(&self.shared, hash));
@@ -147,7 +150,7 @@ fn is_needed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool, 
 
 impl Snapshot {
     /// The format of the dump. Raise it when a table that the dump includes changes its layout.
-    pub const FORMAT: u32 = 18;
+    pub const FORMAT: u32 = 19;
 
     /// Returns the node whose store it shows.
     pub fn node(&self) -> NodeId {
@@ -235,6 +238,7 @@ impl Snapshot {
         let usage = Usage {
             remote: None,
             suspects: 0,
+            trash: Default::default(),
             disks: Default::default(),
             ..self.usage.clone()
         };

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::item::StateHash;
-use gossip_cdn_protocol::model::layout::retention::{LocalCopy, Names};
+use gossip_cdn_protocol::model::layout::retention::{LocalCopy, Names, References};
 use redb::Error;
 
 use crate::INLINE_MAX;
@@ -62,6 +62,18 @@ impl View {
         };
         let (size, _record) = row.value();
         Ok(Some(size))
+    }
+
+    /// Returns whether records, pins or a deferral refer to a block.
+    pub(crate) fn references(&self, hash: ContentHash) -> Result<References, Error> {
+        let (first, last) = tables::reference_bounds(hash);
+        let mut referrers = self.range(tables::REFERENCES, &first..=&last)?;
+        Ok(References {
+            is_used_by_record: referrers.next().transpose()?.is_some(),
+            is_pinned: self.is_pinned(hash)?,
+            is_deferred: self.has(tables::DEFERRED, &hash.0)?,
+            is_in_use: false,
+        })
     }
 
     /// Returns whether an undecided write has pinned a block.

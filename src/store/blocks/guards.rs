@@ -27,9 +27,7 @@ use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
-use super::covered::Covered;
 use crate::{Booking, Shared, Store};
 
 /// Most blocks that wait for their records. Further ones are queued at once. As many as the
@@ -55,8 +53,6 @@ struct GuardState {
     waiting: BTreeMap<ContentHash, Bytes>,
     /// Total length of the waiting bytes.
     waiting_bytes: usize,
-    /// Unreferenced blocks that stay for readers at other nodes.
-    covered: Covered,
     /// How many [`Pause`]s there are.
     pauses: usize,
 }
@@ -134,6 +130,11 @@ impl Guards {
         true
     }
 
+    /// Returns whether a guard or a pause keeps the block from being deleted now.
+    pub(crate) fn protects(&self, hash: ContentHash) -> bool {
+        self.state.lock().protects(hash)
+    }
+
     pub(crate) fn is_guarded(&self, hash: ContentHash) -> bool {
         self.state.lock().counts.contains_key(&hash)
     }
@@ -159,49 +160,17 @@ impl Guards {
         let mut state = self.state.lock();
         state.skipped.remove(&hash);
         state.released.remove(&hash);
-        state.covered.remove(hash);
     }
 
-    /// Notes that a version with this block was overwritten, so that the block may stay for readers
-    /// at other nodes.
-    pub(crate) fn on_covered(&self, hash: ContentHash) {
-        let mut state = self.state.lock();
-        if let Some(displaced) = state.covered.on_covered(hash, Instant::now()) {
-            state.released.insert(displaced);
-        }
-    }
-
-    /// Notes a peer's request. Returns whether it is for a covered block.
-    pub(crate) fn on_peer_request(&self, hash: ContentHash) -> bool {
-        self.state.lock().covered.on_request(hash, Instant::now())
-    }
-
-    /// Returns whether an unreferenced block is to stay as cache. A guarded block is not, because a
-    /// record may be about to refer to it.
-    pub(crate) fn stays_as_cache(&self, hash: ContentHash) -> bool {
-        let state = self.state.lock();
-        state.covered.contains(hash) && !state.counts.contains_key(&hash)
-    }
-
-    /// Returns whether readers at this node or at others may still need an unreferenced block. If
-    /// so, the writer checks the block again later.
+    /// Returns whether readers may still need an unreferenced block. If so, the writer checks
+    /// the block again later.
     pub(crate) fn is_still_read(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
         if state.protects(hash) {
             state.skipped.insert(hash);
             return true;
         }
-        state.covered.contains(hash)
-    }
-
-    /// Hands the blocks of overwritten versions to garbage collection, once their time of staying
-    /// for readers at other nodes has run out. Returns whether the writer has any released block to
-    /// check.
-    pub(crate) fn expire_covered(&self, now: Instant) -> bool {
-        let mut state = self.state.lock();
-        let expired = state.covered.take_expired(now);
-        state.released.extend(expired);
-        !state.released.is_empty()
+        false
     }
 
     /// Marks these blocks as no longer being deleted, whether the deletion succeeded or not, and

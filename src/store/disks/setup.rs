@@ -338,15 +338,16 @@ impl Shared {
         Ok(true)
     }
 
-    /// Fails unless the other disks have room for the files of `disk`, if they evict their cache.
+    /// Fails unless the other disks have room for the files of `disk`, if cache and trash give way.
     fn require_room_elsewhere(&self, disk: &Disk) -> Result<(), DiskError> {
         let mut room_elsewhere = 0;
         for (other, usage, room) in self.writable_disks() {
             if other.id != disk.id {
-                room_elsewhere += room + usage.cached_bytes;
+                room_elsewhere += room + usage.reclaimable();
             }
         }
-        if room_elsewhere < self.usage_of(disk).bytes {
+        let usage = self.usage_of(disk);
+        if room_elsewhere + usage.trashed_bytes < usage.bytes {
             return Err(DiskError::new(
                 &disk.path,
                 "no other disk has room for its files; add a disk first, which may be the data \

@@ -441,15 +441,7 @@ async fn a_suspect_of_an_overwritten_version_still_waits_for_its_successor() {
     let holder = holder.restarted();
     flip(&holder.file(), 9);
     holder.suspect().check().await.unwrap();
-    assert!(
-        holder.is_repaired()
-            && holder
-                .fixture
-                .store
-                .surviving_version(blob(1))
-                .unwrap()
-                .is_some()
-    );
+    assert!(holder.is_repaired() && holder.fixture.trash().await.len() == 1);
 }
 
 #[tokio::test]

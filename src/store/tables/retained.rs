@@ -1,19 +1,14 @@
-//! Finds the versions of a blob whose bytes are on this node, so that one of them can replace a
-//! lost file.
+//! Describes the overwritten (*covered*) versions whose bytes a record retains.
 //!
 //! A record has only live versions. So while the bytes of a covered version are retained
-//! ([`crate::writer::commit`]), that version is kept in a table of its own.
+//! ([`crate::writer::commit`]), its outline is kept in a table of its own.
 //!
 //! 1. A row is removed in the commit that stops retaining its block for its record.
 //! 2. A row that is missing or corrupt only means that its version is not found.
-//! 3. Of a version with several blocks, only the row of the first has all fields.
 
-use gossip_cdn_protocol::{BlobId, Content, ContentHash, StoreError, Version};
-use redb::Error;
+use gossip_cdn_protocol::{Content, ContentHash, Version};
 
 use crate::tables::{self, KeyBytes, encoding};
-use crate::view::View;
-use crate::{Store, reading};
 
 /// Returns the key of the row that has the covered version for which `record` retains the block
 /// `hash`.
@@ -29,8 +24,8 @@ pub(crate) fn row_of(version: &Version) -> Vec<u8> {
 }
 
 /// Returns a copy of a version without its lists of blocks, parts, headers and tags. Each retained
-/// block of an overwritten version has a row with that version. All but the first store only this
-/// outline, because whole versions could take gigabytes.
+/// block of an overwritten version has a row with this outline, because whole versions could take
+/// gigabytes.
 pub(crate) fn outline_of(version: &Version) -> Version {
     let mut outline = version.clone();
     if let Content::Payload(payload) = &mut outline.content {
@@ -54,47 +49,6 @@ pub(crate) fn version_of(row: &[u8]) -> Option<Version> {
     encoding::RowReader(encoded).version().ok()
 }
 
-/// Returns whether a version has a payload, and all its blocks are here.
-fn is_stored_whole(view: &View, version: &Version) -> Result<bool, Error> {
-    if version.content.payload().is_none() {
-        return Ok(false);
-    }
-    for block in version.content.blocks() {
-        if !view.has(tables::BLOCKS, &block.hash.0)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-impl Store {
-    /// Returns the newest version of a blob, live or overwritten, whose blocks are all here.
-    pub fn surviving_version(&self, blob: BlobId) -> Result<Option<Version>, StoreError> {
-        reading(|| {
-            let view = self.shared.view()?;
-            let key = self.key(blob);
-            let mut versions = view.record(key)?.unwrap_or_default().versions().to_vec();
-
-            let first = key_of(&tables::key_bytes(key), ContentHash([0; 32]));
-            let last = key_of(&tables::key_bytes(key), ContentHash([u8::MAX; 32]));
-            for row in view.range(tables::RETAINED_VERSIONS, &first..=&last)? {
-                let (_, value) = row?;
-                if let Some(covered) = version_of(value.value()) {
-                    versions.push(covered);
-                }
-            }
-
-            versions.sort_by_key(Version::id);
-            for version in versions.into_iter().rev() {
-                if is_stored_whole(&view, &version)? {
-                    return Ok(Some(version));
-                }
-            }
-            Ok(None)
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::{Content, Record};
@@ -115,14 +69,14 @@ mod tests {
         let third = write(&second, 2, 7, content(b"3", None));
         fixture.persist(&[(blob(1), &third)]).await;
         let fixture = fixture.after_a_crash();
-        assert_eq!(
-            fixture.store.surviving_version(blob(1)),
-            Ok(first.winner().cloned())
-        );
+        fixture.store.tidy_trash(1 << 30, None).await.unwrap();
+        assert_eq!(fixture.trash().await[0].version, first.versions()[0]);
+        assert!(fixture.bytes(ContentHash::of(b"1")).is_some());
         fixture
             .persist(&[(blob(1), &write(&third, 2, 8, Content::Tombstone))])
             .await;
-        assert_eq!(fixture.store.surviving_version(blob(1)), Ok(None));
+        assert_eq!(fixture.trash().await, []);
+        assert!(fixture.bytes(ContentHash::of(b"1")).is_none());
     }
 
     #[test]

@@ -31,6 +31,7 @@ use super::digest::Digest;
 use super::{encoding, summary};
 use crate::blocks::guards::Guards;
 use crate::tables::{self, KeyBytes, ReferenceBytes, RetainedBytes};
+use crate::trash::TrashState;
 use crate::view::{Memtables, View};
 use crate::writer::commit::Batch;
 use crate::{Usage, catch_corruption, opening};
@@ -267,13 +268,14 @@ pub(crate) fn rebuild_derived_rows(
         suspects: stored.suspects,
         remote: stored.remote,
         disks: stored.disks,
-        dropped: stored.dropped,
+        trash: stored.trash,
         returned: stored.returned,
         ..Usage::default()
     };
 
     // Treat the records as new, one page of them in each commit.
     let guards = Guards::default();
+    let trash = TrashState::default();
     // The first page begins at the least possible key.
     let mut next_start = Some([0; 24]);
     while let Some(start) = next_start {
@@ -282,7 +284,7 @@ pub(crate) fn rebuild_derived_rows(
         let page = records_from(&view, &start)?;
 
         let rows = memtables.change(0, begin_read)?;
-        let mut batch = Batch::new(rows, &guards, hasher, usage, BTreeSet::new());
+        let mut batch = Batch::new(rows, &guards, hasher, &trash, usage, BTreeSet::new());
         for (key, record) in &page {
             batch.update_derived_rows(key, None, record)?;
         }

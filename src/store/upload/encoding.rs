@@ -83,7 +83,7 @@ async fn compute(
     let shard_size = striping.shard_size().ok_or(io::ErrorKind::InvalidInput)?;
     let mut uploads = Vec::new();
     for _ in striping.code.shards() {
-        let mut upload = Upload::new(&staged.shared, Staging::InMemory);
+        let mut upload = Upload::of_piece(&staged.shared, staged.block.hash, Staging::InMemory);
         upload.book(shard_size).await?;
         uploads.push(upload);
     }

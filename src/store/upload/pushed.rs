@@ -16,7 +16,7 @@ use gossip_cdn_protocol::wire::PushedPiece;
 use gossip_cdn_protocol::{ContentHash, NodeId};
 use parking_lot::Mutex;
 
-use super::{Stored, Upload};
+use super::{Staging, Stored, Upload};
 use crate::blocks::guards::BlockGuard;
 use crate::blocks::writer::run_to_end;
 use crate::{INLINE_MAX, ReceiveError, Shared, Store, Striping};
@@ -94,7 +94,7 @@ impl Store {
         let length = pushed_length(pushed).ok_or(ReceiveError::WrongBytes)?;
         let hash_count = pushed.piece.shard().map_or(0, |shard| shard.code().width());
         let mut head = Vec::new();
-        let mut upload = self.upload();
+        let mut upload = self.upload_piece(pushed.hash, Staging::InFile);
         let body_length = length - (hash_count * HASH) as u64;
         // A piece that cannot fit would first take all the room that is left.
         let needs_file = body_length > INLINE_MAX as u64;

@@ -18,8 +18,7 @@
 //! 5. A corrupt or unreadable copy stays as a suspect, with all its references ([`suspects`]). If a
 //!    live version refers to the block, the block becomes missing and is fetched again.
 //! 6. The usage counters match the tables after every commit.
-//! 7. As an exception to 4, an overwritten block may stay as cache for a short time
-//!    ([`crate::blocks::covered`]).
+//! 7. As an exception to 4, a block stays while it is in the [`trash`].
 //!
 //! Garbage collection is how a node reclaims disk space. A large block is a file, which is
 //! unlinked after the commit. A small block is a row in the database, whose pages are reused for
@@ -36,13 +35,16 @@ mod references;
 mod returned;
 mod shards;
 mod suspects;
+mod trash;
+mod trash_rows;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::layout::retention;
 use gossip_cdn_protocol::model::layout::{Layout, SuspectCause};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{ContentHash, Persist, Record};
 use redb::Error;
 use serde::Serialize;
@@ -54,6 +56,7 @@ use crate::log::LogUpdate;
 use crate::objects::bucket_usage::UsageChanges;
 use crate::objects::schedule::{self, ScheduleChange};
 use crate::tables::{self, KeyBytes, encoding, indexes, inline};
+use crate::trash::TrashState;
 use crate::view::Changes;
 use crate::view::revisions::ChangedStripes;
 use crate::{INLINE_MAX, Identity, Usage};
@@ -63,9 +66,11 @@ pub(crate) struct Batch<'guards> {
     rows: Changes,
     guards: &'guards Guards,
     hasher: &'guards ItemHasher,
+    trash: &'guards TrashState,
     /// The counters as they were before this commit.
     stored_usage: Usage,
     buckets: UsageChanges,
+    settings: trash::ReadSettings,
     /// The changes to the log, if there are any.
     log: Option<LogUpdate>,
     /// Blocks that may have lost their last reference. [`Self::finish`] deletes those that have.
@@ -104,6 +109,8 @@ pub(crate) struct Outcome {
     pub(crate) inline_added: u64,
     /// Bytes of the small blocks and of the records that were removed.
     pub(crate) removed: u64,
+    /// The weight of the new uploads that may push entries out of the trash, by their owners.
+    pub(crate) uploaded: BTreeMap<Option<OwnerId>, u64>,
 }
 
 impl<'guards> Batch<'guards> {
@@ -112,6 +119,7 @@ impl<'guards> Batch<'guards> {
         rows: Changes,
         guards: &'guards Guards,
         hasher: &'guards ItemHasher,
+        trash: &'guards TrashState,
         usage: Usage,
         released: BTreeSet<ContentHash>,
     ) -> Self {
@@ -119,7 +127,9 @@ impl<'guards> Batch<'guards> {
             rows,
             guards,
             hasher,
+            trash,
             stored_usage: usage.clone(),
+            settings: trash::ReadSettings::default(),
             buckets: UsageChanges::default(),
             log: None,
             candidates: released,
@@ -171,11 +181,13 @@ impl<'guards> Batch<'guards> {
     /// Applies everything that the protocol core has asked to persist in one change.
     pub(crate) fn persist(&mut self, persist: &Persist) -> Result<(), Error> {
         self.track_returned(persist)?;
+        let mut removed = Vec::new();
         for change in &persist.records {
-            if let Some(now) = persist.dropped_at {
-                self.keep_dropped(change, now)?;
-            }
-            self.write_record(change.key, &change.record, change.state.0)?;
+            let old = self.write_record(change.key, &change.record, change.state.0)?;
+            removed.extend(self.removed_by(change.key.blob, &old, &change.record)?);
+        }
+        for version in removed {
+            self.put_in_trash(version)?;
         }
         self.apply_floors(persist)?;
         for change in &persist.pins {
@@ -217,8 +229,8 @@ impl<'guards> Batch<'guards> {
     }
 
     /// Replaces the record at `key` with `new`, whose state hash is `state`. A record without
-    /// versions is removed.
-    fn write_record(&mut self, key: RecordKey, new: &Record, state: u64) -> Result<(), Error> {
+    /// versions is removed. Returns the old record.
+    fn write_record(&mut self, key: RecordKey, new: &Record, state: u64) -> Result<Record, Error> {
         let old = self.rows.record(key)?;
         let key = tables::key_bytes(key);
         if new.winner().is_some() {
@@ -234,7 +246,8 @@ impl<'guards> Batch<'guards> {
         for hash in retention::newly_kept(old.as_ref().unwrap_or(&empty), new) {
             self.unmark_cache(hash)?;
         }
-        self.update_derived_rows(&key, old.as_ref(), new)
+        self.update_derived_rows(&key, old.as_ref(), new)?;
+        Ok(old.unwrap_or(empty))
     }
 
     /// Updates the indexes, the counters, the schedule and the references to blocks, after the
@@ -295,6 +308,7 @@ impl<'guards> Batch<'guards> {
         let was_here = self.is_here(hash)?;
         if was_here {
             self.unmark_cache(hash)?;
+            self.unmark_trashed(hash)?;
         }
 
         if let Some(bytes) = inline {
@@ -373,6 +387,7 @@ impl<'guards> Batch<'guards> {
     /// Removes the rows that list a block as here, and queues the deletion of its object in the
     /// remote tier. Its bytes on the disk stay.
     fn unlist_block(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        self.unmark_trashed(hash)?;
         if size > INLINE_MAX as u64 {
             self.remove_location(hash, size)?;
         }
@@ -405,10 +420,8 @@ impl<'guards> Batch<'guards> {
         if self.references(hash)?.are_durable() {
             return Ok(());
         }
-        // The block of an overwritten version may stay as cache, for readers at other nodes.
-        // Otherwise `condemn` marks it as being deleted, unless another thread is using it.
-        let must_stay = self.keep_covered(hash)? || !self.guards.condemn(hash);
-        if must_stay {
+        // `condemn` marks the block as being deleted, unless another thread is using it.
+        if !self.guards.condemn(hash) {
             self.rows.insert(tables::UNREFERENCED, &hash.0, ());
             return Ok(());
         }
@@ -426,6 +439,7 @@ impl<'guards> Batch<'guards> {
     /// Ends the commit: deletes the blocks that have become garbage, and writes the counters.
     /// Returns the outcome, and the rows for the journal.
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
+        self.spare_trashed()?;
         // Shards come first, because their files become candidates too.
         self.unlist_garbage_shards()?;
         for hash in std::mem::take(&mut self.candidates) {
@@ -546,6 +560,7 @@ mod tests {
             .put_verified(ContentHash::of(b"elsewhere"), b"elsewhere".to_vec().into())
             .await
             .unwrap();
+        fixture.store.tidy_trash(0, None).await.unwrap();
         assert!(fixture.bytes(ContentHash::of(b"old")).is_none());
     }
 
@@ -576,6 +591,7 @@ mod tests {
             .await
             .unwrap();
         fixture.drain().await;
+        fixture.store.tidy_trash(0, None).await.unwrap();
         assert!(fixture.bytes(ContentHash::of(b"same")).is_none());
     }
 
@@ -670,6 +686,8 @@ mod tests {
             archived = linked(write(&archived, 1, 7, Content::Tombstone), link);
             fixture.persist(&[(null, &archived)]).await;
             fixture.drain().await;
+            fixture.store.tidy_trash(0, None).await.unwrap();
+
             assert_eq!(fixture.bytes(ContentHash::of(b"old")).is_some(), is_kept);
         }
     }
@@ -1034,69 +1052,70 @@ mod tests {
     }
 
     proptest! {
-            #![proptest_config(crate::fixture::cases(4000))]
-            #[test]
-            fn indexes_references_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
-                let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-                let put = |change: &dyn Fn(&redb::WriteTransaction)| {
-                    let transaction = database.begin_write().unwrap();
-                    change(&transaction);
-                    transaction.commit().unwrap();
-                };
-                put(&|transaction| tables::make(transaction).unwrap());
-                let recent = Memtables::default();
-                let guards = Guards::default();
-                let mut heard = Heard::default();
-                let mut usage = Usage::default();
-                let mut before = BTreeSet::new();
-                for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
-                    let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
-                    let hasher = ItemHasher::new("test");
-    let mut batch = Batch::new(rows, &guards, &hasher, usage, BTreeSet::new());
-                    // Like the writer, remove damaged copies before anything else in a commit.
-                    for step in commit {
-                        let Step::Damage(bytes) = *step else { continue };
-                        let hash = ContentHash::of(&[bytes]);
-                        if here(&batch.rows).contains(&hash) {
-                            inline::remove(&mut batch.rows, hash).unwrap();
-                            batch.on_damage_report(hash, &crate::blocks::damage::Evidence::Inline, false).unwrap();
-                            before.remove(&hash);
-                            // Versions with these bytes, and versions that they cover, need not
-                            // stay readable.
-                            let lost = heard.versions.iter().filter(|(_, version)| hash_of(version) == Some(hash));
-                            let free = |at: u128, version: &Version| {
-                                lost.clone().any(|(other, lost)| *other == at && (lost == version || lost.dominates(version)))
-                            };
-                            heard.readable.retain(|(at, version)| !free(*at, version));
-                        }
+        #![proptest_config(crate::fixture::cases(4000))]
+        #[test]
+        fn indexes_references_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
+            let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
+            let put = |change: &dyn Fn(&redb::WriteTransaction)| {
+                let transaction = database.begin_write().unwrap();
+                change(&transaction);
+                transaction.commit().unwrap();
+            };
+            put(&|transaction| tables::make(transaction).unwrap());
+            let recent = Memtables::default();
+            let guards = Guards::default();
+            let mut heard = Heard::default();
+            let mut usage = Usage::default();
+            let mut before = BTreeSet::new();
+            for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
+                let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
+                let hasher = ItemHasher::new("test");
+                let trash = TrashState::default();
+                let mut batch = Batch::new(rows, &guards, &hasher, &trash, usage, BTreeSet::new());
+                // Like the writer, remove damaged copies before anything else in a commit.
+                for step in commit {
+                    let Step::Damage(bytes) = *step else { continue };
+                    let hash = ContentHash::of(&[bytes]);
+                    if here(&batch.rows).contains(&hash) {
+                        inline::remove(&mut batch.rows, hash).unwrap();
+                        batch.on_damage_report(hash, &crate::blocks::damage::Evidence::Inline, false).unwrap();
+                        before.remove(&hash);
+                        // Versions with these bytes, and versions that they cover, need not
+                        // stay readable.
+                        let lost = heard.versions.iter().filter(|(_, version)| hash_of(version) == Some(hash));
+                        let free = |at: u128, version: &Version| {
+                            lost.clone().any(|(other, lost)| *other == at && (lost == version || lost.dominates(version)))
+                        };
+                        heard.readable.retain(|(at, version)| !free(*at, version));
                     }
-                    for step in commit {
-                        match *step {
-                            Step::Hear { at, writer, bytes, apart } => hear(&mut heard, &mut batch, at, writer, bytes, apart),
-                            Step::Arrive(bytes) => batch.add_block(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
-                            Step::Damage(_) | Step::Commit => (),
-                        }
-                        heard.note_readable(&here(&batch.rows));
-                        before.extend(here(&batch.rows));
-                    }
-                    let (outcome, _) = batch.finish().unwrap();
-                    usage = outcome.usage;
-                    guards.end_deletions(&outcome.deleted);
-                    recent.publish(number + 1);
-                    // Now and then the tables take the rows in memory.
-                    if number % 3 == 2 {
-                        let rows = recent.freeze(number + 1);
-                        put(&|transaction| rows.put_into(transaction).unwrap());
-                        if number % 2 == 0 {
-                            recent.drop_frozen();
-                        }
-                    }
-                    let rows = recent.view(|| Ok(database.begin_read()?)).unwrap();
-                    check(&rows, &heard, &usage);
-                    let after = here(&rows);
-                    before.difference(&after).for_each(|gone| check_gone(*gone, &heard, &after));
-                    before = after;
                 }
+                for step in commit {
+                    match *step {
+                        Step::Hear { at, writer, bytes, apart } => hear(&mut heard, &mut batch, at, writer, bytes, apart),
+                        Step::Arrive(bytes) => batch.add_block(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
+                        Step::Damage(_) | Step::Commit => (),
+                    }
+                    heard.note_readable(&here(&batch.rows));
+                    before.extend(here(&batch.rows));
+                }
+                let (outcome, _) = batch.finish().unwrap();
+                usage = outcome.usage;
+                guards.end_deletions(&outcome.deleted);
+                recent.publish(number + 1);
+                // Now and then the tables take the rows in memory.
+                if number % 3 == 2 {
+                    let rows = recent.freeze(number + 1);
+                    put(&|transaction| rows.put_into(transaction).unwrap());
+                    if number % 2 == 0 {
+                        recent.drop_frozen();
+                    }
+                }
+                let rows = recent.view(|| Ok(database.begin_read()?)).unwrap();
+                check(&rows, &heard, &usage);
+                let after = here(&rows);
+                before.difference(&after).for_each(|gone| check_gone(*gone, &heard, &after));
+                before = after;
             }
         }
+    }
 }

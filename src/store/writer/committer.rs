@@ -92,6 +92,7 @@ impl Committer {
             rows,
             &shared.guards,
             &shared.hasher,
+            &shared.trash,
             usage,
             released,
         ))
@@ -213,6 +214,10 @@ impl Committer {
         for hash in &outcome.resolved {
             shared.arrivals.forget(*hash);
         }
+        shared
+            .trash
+            .credits
+            .earn(&outcome.uploaded, &outcome.usage.trash);
         self.note_chores(outcome);
         self.count_damage(outcome);
         log_damage(outcome);
@@ -252,11 +257,7 @@ impl Committer {
                 Request::Strays(disk, hashes, _) => {
                     changes.delete_strays(*disk, hashes, &self.shared)?
                 }
-                Request::ForgetDropped(keys, _) => {
-                    for key in keys {
-                        changes.forget_dropped(key)?;
-                    }
-                }
+                Request::RemoveEntries(keys, _) => changes.remove_entries(keys)?,
                 Request::ForgetReturned(keys, _) => {
                     for key in keys {
                         changes.forget_returned(key)?;

@@ -18,6 +18,7 @@ use crate::objects::schedule::ScheduleChange;
 use crate::remote::RemoteChange;
 use crate::shards::ShardRow;
 use crate::tables::KeyBytes;
+use crate::trash::rows::EntryKey;
 use crate::{Booking, Shared, Store, log};
 
 /// The capacity of the queue: two full batches, one that is being committed and one that waits.
@@ -103,8 +104,8 @@ pub(crate) enum Request {
     /// Deletes those files on a disk that the database does not list there, and that nothing waits
     /// for.
     Strays(DiskId, Vec<ContentHash>, Reply),
-    /// Deletes the dropped objects of these records for good.
-    ForgetDropped(Vec<KeyBytes>, Reply),
+    /// Removes these entries from the trash.
+    RemoveEntries(Vec<EntryKey>, Reply),
     /// Takes the objects of these records off the list of returned objects.
     ForgetReturned(Vec<KeyBytes>, Reply),
     /// Opens the store again.
@@ -146,7 +147,7 @@ impl Request {
             | Self::Schedule(..)
             | Self::RemoteTier(..)
             | Self::Strays(..)
-            | Self::ForgetDropped(..)
+            | Self::RemoveEntries(..)
             | Self::ForgetReturned(..)
             | Self::Reopen(_)
             | Self::Checkpoint(_)
@@ -165,7 +166,7 @@ impl Request {
             | Self::Schedule(_, reply)
             | Self::RemoteTier(_, reply)
             | Self::Strays(.., reply)
-            | Self::ForgetDropped(_, reply)
+            | Self::RemoveEntries(_, reply)
             | Self::ForgetReturned(_, reply)
             | Self::Reopen(reply)
             | Self::Checkpoint(reply)

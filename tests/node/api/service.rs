@@ -15,7 +15,7 @@ fn status_lists_the_background_jobs() {
         "transfers",
         "scrub",
         "block-files",
-        "overwritten-blocks",
+        "trash",
         "expiry",
         "abandoned-uploads",
         "links",

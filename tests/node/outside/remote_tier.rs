@@ -89,6 +89,10 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
 
     store.restart();
     await_sent(&node);
+    // Only the object store has the bytes for this restore.
+    node.delete(&first);
+    run(&node, &["trash", "restore", "--blobs"]);
+    await_sent(&node);
     assert!(node.get(&first).body == large);
     assert!(
         node.get_with(&first, &[("Range", "bytes=8388600-8388699")])
@@ -106,9 +110,10 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
         node.get_with(&first, &[("Range", "bytes=0-99")]).body == large[..100]
     });
     node.delete(&first);
+    run(&node, &["trash", "empty", "--blobs", "--yes"]);
     store.restart();
     eventually("the object is deleted", || {
-        store.status()["block_bytes"].as_u64().unwrap() < 1_000_000
+        store.placement("kept_bytes").as_u64().unwrap() < 1_000_000
     });
 }
 
@@ -229,7 +234,7 @@ fn shards_are_kept_in_the_object_store_and_read_from_it() {
         await_pieces(&nodes, 3 * count, 0);
     }
     eventually("the object store has the shards alone", || {
-        (10_500_000..10_900_000).contains(&store.status()["block_bytes"].as_u64().unwrap())
+        (10_500_000..10_900_000).contains(&store.placement("kept_bytes").as_u64().unwrap())
     });
     nodes[0].server.kill();
     assert!(

@@ -87,3 +87,21 @@ fn files_that_are_added_or_replaced_after_the_question_are_not_deleted() {
         );
     }
 }
+
+#[test]
+fn the_trash_asks_before_it_erases_a_file_or_makes_one_public() {
+    let node = Node::alone();
+    node.put("/box/a", b"private");
+    node.delete("/box/a");
+    let (child, question) = start(&node, "trash empty box");
+    assert!(question.contains("the trash of box for good"), "{question}");
+    answer(child, "").expect(2);
+
+    run(at(&node), &["bucket", "public", "box"]).expect(0);
+    for (reply, code, status) in [("", 4, 410), ("y", 0, 200)] {
+        let (child, question) = start(&node, "trash restore box");
+        assert!(question.contains("box/a would become public"), "{question}");
+        answer(child, reply).expect(code);
+        assert_eq!(node.get("/box/a").status, status);
+    }
+}

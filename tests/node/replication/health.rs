@@ -7,7 +7,7 @@ use gossip_cdn_cluster::{Network, Node, alive, eventually, noise};
 use serde_json::{Value, json};
 
 use crate::api::expected::GUID;
-use crate::commands::cli::{at, run};
+use crate::commands::cli::{Ended, at, run};
 use crate::virtual_time;
 
 const SPACE: u64 = 64 << 20;
@@ -240,8 +240,13 @@ fn write_at_one_node_and_lose_it(network: &mut Network, link: &str) -> String {
     network.nodes.remove(1).id().to_owned()
 }
 
+/// Runs `trash restore --lost` with further arguments.
+fn restore_lost(node: &Node, more: &[&str]) -> Ended {
+    run(at(node), &[&["trash", "restore", "--lost"], more].concat())
+}
+
 #[test]
-fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
+fn a_restore_replaces_lost_files_with_the_older_versions_that_any_node_has() {
     let _world = virtual_time();
     // The third node has no space, so it only passes records on.
     let mut network = Network::placed(2, &[SPACE, SPACE, 0]);
@@ -273,7 +278,7 @@ fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
             .contains("keeps only two copies")
     });
     assert!(
-        run(at(&network.nodes[0]), &["salvage", GUID, "--yes"])
+        restore_lost(&network.nodes[0], &[GUID])
             .expect(4)
             .said
             .contains("not known to be lost")
@@ -288,7 +293,7 @@ fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
         files(newcomer)["unavailable"] == 3 && newcomer.get("/readyz?strong").status == 200
     });
     assert_eq!(
-        run(at(newcomer), &["salvage", "--yes"]).expect(4).text(),
+        restore_lost(newcomer, &[]).expect(4).text(),
         "",
         "the node that is down may come back"
     );
@@ -303,20 +308,21 @@ fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
         run(at(newcomer), &["doctor"])
             .expect(1)
             .text()
-            .contains("gossip-cdn data salvage")
+            .contains("gossip-cdn trash restore --lost")
     );
-    assert_eq!(run(at(newcomer), &["salvage"]).expect(2).lines().len(), 2);
+    let dry_run = restore_lost(newcomer, &["--dry-run", "--public"]);
+    assert_eq!(dry_run.expect(3).lines().len(), 2);
     assert_eq!(files(newcomer)["lost"], 3);
 
-    run(at(holder), &["salvage", GUID, "--yes"]).expect(0);
-    assert!(holder.get(&link).body == old(1) && !is_public(holder));
+    let refused = restore_lost(holder, &[GUID]).expect(4);
+    assert!(refused.said.contains("would become public") && !is_public(holder));
+    restore_lost(holder, &[GUID, "--public"]).expect(0);
+    assert!(holder.get(&link).body == old(1));
     network.converge();
-    let rest = run(at(newcomer), &["salvage", "--yes"]).expect(3);
+    let rest = restore_lost(newcomer, &[]).expect(3);
     assert!(
         rest.text().contains("app/key")
-            && rest
-                .said
-                .contains("app/first: No node has an older version"),
+            && rest.said.contains("app/first: no complete older version"),
         "{}",
         rest.said
     );

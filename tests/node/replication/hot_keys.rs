@@ -209,8 +209,7 @@ fn overwritten_bytes_make_way_for_uploads() {
         });
         assert!(network.nodes[0].status()["block_bytes"].as_u64().unwrap() <= MIB);
     }
-    assert!(
-        network.nodes[0].status()["block_bytes"].as_u64().unwrap() > 400_000,
-        "some have stayed"
-    );
+    eventually("the trash is within its share", || {
+        network.nodes[0].placement("trash_bytes").as_u64().unwrap() <= MIB / 10
+    });
 }

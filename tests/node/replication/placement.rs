@@ -67,7 +67,7 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
     );
     assert_eq!(
         run(&network.nodes[1], &["settings", "away=1s"]).trim(),
-        "copies=2\ncode=off\naway=1s"
+        "copies=2\ncode=off\naway=1s\ntrash=7d"
     );
     await_copies(&network, 2);
 

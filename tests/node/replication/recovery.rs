@@ -333,7 +333,7 @@ fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
 
 /// The recovery makes the returning node compare its records, as a log that has moved on would.
 #[test]
-fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_salvage_it() {
+fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_restore_it() {
     let _world = virtual_time();
     let flags = ["--keep-tombstones", "0"];
     let founder = Node::locked_with(&flags);
@@ -348,6 +348,8 @@ fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_salv
         write(&nodes[2], path, &[path.as_bytes(), &bytes].concat());
         await_copy(&nodes[0], path);
     }
+    // With the trash off, only the node that drops the object keeps it.
+    run(at(&nodes[2]), &["data", "settings", "trash=off"]).expect(0);
     nodes[0].server.kill();
     eventually("it is deleted", || {
         nodes[2].as_admin("DELETE", "/app/deleted").status != 503
@@ -372,9 +374,11 @@ fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_salv
         node.read("/app/live").status,
         node.read("/app/deleted").status
     ) == (200, 404)));
-    assert!(operate(&nodes[0], &["data", "salvage", "--dropped"], 2).contains("app/deleted"));
+    assert!(operate(&nodes[0], &["trash", "ls"], 0).contains("app/deleted"));
     assert_eq!(nodes[1].read("/app/deleted").status, 404);
-    operate(&nodes[0], &["data", "salvage", "--dropped", "--yes"], 0);
+    operate(&nodes[0], &["trash", "restore", "app/deleted"], 0);
+    assert_eq!(operate(&nodes[0], &["trash", "ls"], 0), "");
+    operate(&nodes[0], &["trash", "empty", "--all", "--yes"], 0);
     assert!(
         nodes[1].read("/app/deleted").body.ends_with(&bytes) && nodes[0].status()["dropped"] == 0
     );

@@ -152,6 +152,7 @@ fn bucket() -> BucketSettings {
     };
     let config = BucketConfig {
         is_uncompressed: false,
+        trash: None,
         public: ["img/".to_owned()].into(),
         is_listable: true,
         allows_public_uploads: true,

@@ -1,21 +1,16 @@
-//! What a commit does for the garbage collection of tombstones: it keeps the floors, and the
-//! objects that a catch-up drops ([`crate::tables::dropped`]).
+//! What a commit does for the garbage collection of tombstones: it keeps the floors.
 
-use gossip_cdn_protocol::io::RecordChange;
+use gossip_cdn_protocol::Persist;
 use gossip_cdn_protocol::log::disk::LogChange;
 use gossip_cdn_protocol::model::layout::retention;
-use gossip_cdn_protocol::{ContentHash, Persist, WallTime};
 use redb::Error;
 
 use super::Batch;
 use super::references::archive_token;
-use crate::tables::{self, KeyBytes, retained};
+use crate::tables::{self, retained};
 
 /// The approximate size of a tombstone with its index rows, in bytes.
 pub(super) const TOMBSTONE_BYTES: u64 = 400;
-/// The token that stands for the expiry of a dropped object in [`tables::RETAINED`], in the place
-/// of an awaited block's hash.
-const EXPIRY: ContentHash = ContentHash([0; 32]);
 
 impl Batch<'_> {
     /// Stores the floors in `persist`: the timestamps up to which garbage collection removes
@@ -66,41 +61,79 @@ impl Batch<'_> {
         }
         Ok(())
     }
+}
 
-    /// Saves the object that `change` removes, and retains its blocks until it expires. Does
-    /// nothing if the record loses no object.
-    ///
-    /// A catch-up *drops* an object that other nodes lack, because it was presumably deleted while
-    /// this node was away. It is saved in case that is wrong.
-    pub(super) fn keep_dropped(
-        &mut self,
-        change: &RecordChange,
-        now: WallTime,
-    ) -> Result<(), Error> {
-        let key = tables::key_bytes(change.key);
-        let old = self.rows.record(change.key)?.unwrap_or_default();
-        let mut removed = retention::removed_versions(&old, &change.record);
-        let Some(version) = removed.find(|version| version.object().is_some()) else {
-            return Ok(());
-        };
-        if !self.rows.has(tables::DROPPED, &key)? {
-            self.outcome.usage.dropped += 1;
-        }
-        self.rows.insert(
-            tables::DROPPED,
-            &key,
-            (now.0, retained::row_of(version).as_slice()),
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_protocol::log::disk::LogChange;
+    use gossip_cdn_protocol::model::object::Object;
+    use gossip_cdn_protocol::model::object::archive::ArchiveLink;
+    use gossip_cdn_protocol::model::owner::OwnerId;
+    use gossip_cdn_protocol::model::record::floors::Floors;
+    use gossip_cdn_protocol::model::version::PayloadKind;
+    use gossip_cdn_protocol::{BlobId, Content, ContentHash, Record, Stamp, Version};
+
+    use super::*;
+    use crate::fixture::{Fixture, content, node, write};
+
+    async fn with_object() -> (Fixture, BlobId, Record) {
+        let fixture = Fixture::new();
+        let blob = BlobId::of_key(OwnerId::FOUNDER, "bucket", "key");
+        let mut payload = content(b"bytes", None).payload().unwrap().clone();
+        payload.kind = PayloadKind::Object(
+            Object {
+                bucket: "bucket".into(),
+                key: "key".into(),
+                ..Object::default()
+            }
+            .into(),
         );
-        self.retain(&key, version, EXPIRY)
+        let record = write(&Record::default(), 1, 5, Content::Payload(payload));
+        let _stored = fixture.upload(b"bytes").await;
+        fixture.persist(&[(blob, &record)]).await;
+        (fixture, blob, record)
     }
 
-    /// Deletes for good an object that a catch-up has dropped and saved for a while, and releases
-    /// its blocks.
-    pub(crate) fn forget_dropped(&mut self, key: &KeyBytes) -> Result<(), Error> {
-        if self.rows.has(tables::DROPPED, key)? {
-            self.outcome.usage.dropped = self.outcome.usage.dropped.saturating_sub(1);
+    async fn has_bytes_after(fixture: &Fixture, persist: Persist) -> bool {
+        fixture.store.persist(persist).await.await.unwrap().unwrap();
+        fixture.drain().await;
+        fixture.bytes(ContentHash::of(b"bytes")).is_some()
+    }
+
+    #[tokio::test]
+    async fn a_version_below_the_floor_waits_for_its_archived_record_only_until_a_catch_up_ends() {
+        let (fixture, blob, record) = with_object().await;
+        let tombstone = write(&record, 1, 6, Content::Tombstone)
+            .winner()
+            .unwrap()
+            .clone();
+        fixture
+            .persist(&[(
+                blob,
+                &vec![Version {
+                    archive: Some(ArchiveLink::Since(Stamp(1))),
+                    ..tombstone
+                }]
+                .into(),
+            )])
+            .await;
+        for (floor, is_kept) in [(4, true), (5, false)] {
+            let floors = Some(Floors {
+                stamps: [(node(1), Stamp(floor))].into(),
+                ..Floors::default()
+            });
+            assert_eq!(
+                has_bytes_after(
+                    &fixture,
+                    Persist {
+                        floors,
+                        log: vec![LogChange::CaughtUp(1)],
+                        ..Persist::default()
+                    }
+                )
+                .await,
+                is_kept
+            );
         }
-        self.rows.remove(tables::DROPPED, key);
-        self.release(key, EXPIRY)
     }
 }

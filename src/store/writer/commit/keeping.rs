@@ -28,6 +28,7 @@ impl Batch<'_> {
             KeepingChange::Defer => {
                 if self.has_piece(hash)? {
                     self.rows.insert(tables::DEFERRED, &hash.0, ());
+                    self.take_out_of_trash(hash)?;
                 }
             }
             KeepingChange::Collect => {
@@ -83,16 +84,6 @@ impl Batch<'_> {
             self.remove_cache(hash, copy.size)?;
         }
         Ok(())
-    }
-
-    /// Turns the unreferenced block of an overwritten version into cache, if readers at other nodes
-    /// may still need it. Returns whether the block stays.
-    pub(super) fn keep_covered(&mut self, hash: ContentHash) -> Result<bool, Error> {
-        let stays = self.guards.stays_as_cache(hash) && !self.is_only_offloaded(hash)?;
-        if stays {
-            self.mark_cache(hash)?;
-        }
-        Ok(stays)
     }
 
     /// Adds a block that was fetched only for readers. It becomes evictable cache, unless an

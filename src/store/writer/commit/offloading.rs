@@ -87,7 +87,7 @@ impl Batch<'_> {
                 continue;
             };
             let is_kept_file = copy.is_kept && copy.size > INLINE_MAX as u64;
-            if !is_kept_file {
+            if !is_kept_file || self.rows.has(tables::TRASHED, &hash.0)? {
                 continue;
             }
             let has_object = self.rows.has(tables::UNSENT, &hash.0)?

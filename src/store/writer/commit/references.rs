@@ -77,6 +77,7 @@ impl Batch<'_> {
                 self.rows.remove(tables::UNREFERENCED, &hash.0);
             }
             self.guards.on_referenced(hash);
+            self.take_out_of_trash(hash)?;
         }
         if !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)? {
             self.rows.insert(tables::MISSING, &hash.0, (size, key));
@@ -119,11 +120,6 @@ impl Batch<'_> {
 
         self.rows.remove(tables::REFERENCES, &reference);
         self.candidates.insert(hash);
-        // After an overwrite, but not after a delete, the block may stay a little longer for
-        // readers at other nodes.
-        if self.has_piece(hash)? && self.has_payload(key)? {
-            self.guards.on_covered(hash);
-        }
         Ok(())
     }
 
@@ -160,12 +156,6 @@ impl Batch<'_> {
         }
     }
 
-    /// Returns whether any live version of the record at `key` has a payload.
-    fn has_payload(&self, key: &KeyBytes) -> Result<bool, Error> {
-        let record = self.record_at(key)?;
-        Ok(record.payloads().next().is_some())
-    }
-
     /// Returns the records that refer to a block.
     fn referrers(&self, hash: ContentHash) -> Result<Vec<Referrer>, Error> {
         let (first, last) = tables::reference_bounds(hash);
@@ -193,17 +183,12 @@ impl Batch<'_> {
         Ok(self.rows.is_pinned(hash)? || self.block_of_shard(hash)?.is_some())
     }
 
-    /// Returns everything that protects a block from garbage collection.
+    /// Returns everything that protects a block from garbage collection, apart from the trash.
     pub(super) fn references(&self, hash: ContentHash) -> Result<References, Error> {
-        let (first, last) = tables::reference_bounds(hash);
-        let mut referrers = self.rows.range(tables::REFERENCES, &first..=&last)?;
-        let has_referrer = referrers.next().transpose()?.is_some();
-        Ok(References {
-            is_used_by_record: has_referrer,
-            is_pinned: self.is_pinned(hash)?,
-            is_deferred: self.rows.has(tables::DEFERRED, &hash.0)?,
-            is_in_use: self.guards.is_guarded(hash),
-        })
+        let mut references = self.rows.references(hash)?;
+        references.is_pinned |= self.block_of_shard(hash)?.is_some();
+        references.is_in_use = self.guards.is_guarded(hash);
+        Ok(references)
     }
 
     /// Returns what must arrive before the blocks of the overwritten version `covered` may be
@@ -232,14 +217,14 @@ impl Batch<'_> {
     /// Makes the record at `key` retain the stored blocks of the overwritten version `covered`,
     /// which protects them from garbage collection until `awaited` has arrived. `awaited` is the
     /// hash of a block of the new version, or a token that stands for another event.
-    pub(super) fn retain(
+    fn retain(
         &mut self,
         key: &KeyBytes,
         covered: &Version,
         awaited: ContentHash,
     ) -> Result<(), Error> {
         let outline = retained::outline_of(covered);
-        let first_block = covered.content.blocks().next();
+
         for block in BTreeSet::from_iter(covered.content.blocks()) {
             // Older blocks that waited for this block now wait for `awaited` too. This holds even
             // if another live version names this block, because that version may later be covered
@@ -247,13 +232,7 @@ impl Batch<'_> {
             let mut to_retain = self.blocks_waiting_for(key, block.hash)?;
             if self.has_piece(block.hash)? {
                 to_retain.push(block.hash);
-                // To save space, only the first block stores the whole version.
-                let version = if Some(block) == first_block {
-                    covered
-                } else {
-                    &outline
-                };
-                self.store_retained_version(key, block.hash, version)?;
+                self.store_retained_version(key, block.hash, &outline)?;
             }
             for hash in to_retain {
                 let row = tables::retained_bytes(key, awaited, hash);
@@ -377,8 +356,12 @@ impl Batch<'_> {
             &tables::retained_bytes(key, awaited, hash),
         );
         if !self.is_retained(key, hash)? {
+            let covered = self.retained_version(key, hash)?;
             self.rows
                 .remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
+            if let Some(covered) = covered {
+                self.on_successor_arrived(tables::key_of(key).blob, &covered)?;
+            }
         }
         self.remove_reference_if_unused(key, hash)
     }

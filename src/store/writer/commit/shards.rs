@@ -53,6 +53,7 @@ impl Batch<'_> {
             return Ok(());
         };
         let file = ContentHash(*row.value());
+        self.unmark_trashed(file)?;
         self.rows.remove(tables::SHARDS, &key);
         self.rows.remove(tables::SHARD_FILES, &file.0);
         let count = if self.is_here(file)? {
@@ -116,7 +117,7 @@ impl Batch<'_> {
     }
 
     /// Returns whether this node lists any shard, present or lost.
-    fn lists_shards(&self) -> bool {
+    pub(super) fn lists_shards(&self) -> bool {
         self.outcome.usage.shards + self.outcome.usage.lost_shards > 0
     }
 

@@ -251,10 +251,10 @@ fn an_overwrite_is_lost() {
     nodes[0].restart();
     forget(&nodes[0], &ids);
     for node in &nodes {
-        operator.hears(node, "lost", "gossip-cdn data salvage");
+        operator.hears(node, "lost", "gossip-cdn trash restore --lost");
     }
 
-    output(&nodes[1], "data salvage --yes");
+    output(&nodes[1], "trash restore --lost");
     let answer = s3(&nodes[0], "GET", "/key", b"");
     assert!(answer.body == old && tag.contains(answer.header("etag").trim_matches('"')));
     operator.sees_cured(&nodes);

@@ -16,6 +16,7 @@ mod loss;
 mod peers;
 mod s3;
 mod steady_client;
+mod trash;
 
 use gossip_cdn_world::{Program, World};
 

@@ -1,0 +1,127 @@
+//! Merges the entries that the owner's live nodes have in their trash.
+//!
+//! 1. An entry is listed if any node has it.
+//! 2. It counts as having been public only if most of the answering nodes have it, and all of those
+//!    say so. A node that was away may have missed that the file was made private.
+//! 3. Entries may be gone if all nodes that list any have pushed some out. A node that lists none
+//!    may be new, and so proves nothing.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::trash::{EntryName, TrashEntry, TrashPath};
+use gossip_cdn_protocol::wire::{TrashAnswer, TrashRequest};
+
+use super::nodes::Audience;
+use crate::{Error, Service};
+
+/// The entries of a path, in the order of their names.
+pub(super) struct MergedEntries<'a> {
+    service: &'a Service,
+    path: &'a TrashPath,
+    /// An entry that an earlier page has returned. It is read again for what it says about the
+    /// earlier versions of its file.
+    skipped: Option<EntryName>,
+    /// The name with which the next call to the nodes begins.
+    from: Option<EntryName>,
+    has_more: bool,
+    fetched: VecDeque<TrashEntry>,
+    previous: Option<TrashEntry>,
+    /// How many entries were returned.
+    pub(super) examined: usize,
+    /// The base URLs of the nodes that have not answered a call.
+    pub(super) missing: BTreeSet<String>,
+    /// Entries up to this time may have left all nodes early.
+    pub(super) pushed_out: Option<WallTime>,
+}
+
+impl<'a> MergedEntries<'a> {
+    /// Begins after the entry `after`, or with the first one.
+    pub(super) fn new(service: &'a Service, path: &'a TrashPath, after: Option<EntryName>) -> Self {
+        Self {
+            service,
+            path,
+            skipped: after.clone(),
+            from: after,
+            has_more: true,
+            fetched: VecDeque::new(),
+            previous: None,
+            examined: 0,
+            missing: BTreeSet::new(),
+            pushed_out: None,
+        }
+    }
+
+    /// Returns the next entry, or `None` after the last.
+    pub(super) async fn next(&mut self) -> Result<Option<TrashEntry>, Error> {
+        loop {
+            while self.fetched.is_empty() && self.has_more {
+                self.fetch().await?;
+            }
+            let Some(mut entry) = self.fetched.pop_front() else {
+                return Ok(None);
+            };
+            let name = entry.name();
+            if let Some(later) = &self.previous
+                && later.name().is_same_file(&name)
+            {
+                entry.precede(later);
+            }
+            self.previous = Some(entry.clone());
+            if self.skipped != Some(name) {
+                self.examined += 1;
+                return Ok(Some(entry));
+            }
+        }
+    }
+
+    /// Asks each node for its next page.
+    async fn fetch(&mut self) -> Result<(), Error> {
+        let request = TrashRequest::List {
+            path: self.path.clone(),
+            from: self.from.clone(),
+        };
+        let answers = self.service.ask_nodes(Audience::Own, request).await?;
+        self.missing.extend(answers.missing);
+        let witnesses = answers
+            .received
+            .iter()
+            .filter(|page| !page.entries.is_empty());
+        let pushed_out = witnesses.map(|page| page.pushed_out).min().flatten();
+        self.pushed_out = self.pushed_out.max(pushed_out);
+        let (entries, next) = merge(answers.received);
+        if next.is_some() && next <= self.from {
+            return Err(Error::internal(
+                "a node's list of its trash does not advance",
+            ));
+        }
+        self.fetched = entries;
+        self.has_more = next.is_some();
+        self.from = next;
+        Ok(())
+    }
+}
+
+/// Merges one page of each node, up to where the shortest of them ends. Returns the entries, and
+/// the name with which the next pages begin.
+fn merge(pages: Vec<TrashAnswer>) -> (VecDeque<TrashEntry>, Option<EntryName>) {
+    let nodes = pages.len();
+    let next = pages.iter().filter_map(|page| page.next.clone()).min();
+    let mut by_name: BTreeMap<EntryName, (TrashEntry, usize)> = BTreeMap::new();
+    for entry in pages.into_iter().flat_map(|page| page.entries) {
+        let name = entry.name();
+        if let Some((merged, count)) = by_name.get_mut(&name) {
+            merged.merge(entry);
+            *count += 1;
+        } else if next.as_ref().is_none_or(|next| name < *next) {
+            by_name.insert(name, (entry, 1));
+        }
+    }
+
+    let mut entries = VecDeque::new();
+    for (mut entry, count) in by_name.into_values() {
+        entry.was_public &= 2 * count > nodes;
+        entries.push_back(entry);
+    }
+    (entries, next)
+}

@@ -1,0 +1,250 @@
+//! Restores files from the trash, some of them in each request.
+//!
+//! 1. A hold spares the entries from before the first request until after the last.
+//! 2. The entries stay afterwards. They share their blocks with the restored files, so they take no
+//!    room, and a restore that is run again chooses the same versions.
+//! 3. A file that cannot be restored is reported, and does not stop the others. Only a lack of
+//!    room ends the restore.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::trash::{TrashEntry, TrashHold, TrashId, TrashPath, write_time};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_schema::trash::{RestoredFile, TrashRestoreRequest, TrashRestoreResponse};
+use gossip_cdn_server::write_queue::Uploader;
+
+use super::entries::MergedEntries;
+use super::{MAX_EXAMINED, TrashCursor, invalid, payload_of};
+use crate::auth::{Principal, Resource};
+use crate::health::Safety;
+use crate::{Error, Service};
+
+/// Most files that one request restores.
+const MAX_FILES: usize = 200;
+/// A request takes no further file once it has this many bytes.
+const MAX_BYTES: u64 = 256 << 20;
+/// How many small files are written at once, so that they share commits.
+const SMALL_AT_ONCE: usize = 8;
+/// The largest of those small files, in bytes.
+const SMALL_SIZE: u64 = 128 << 10;
+
+/// One request of a restore.
+pub(super) struct TrashRestore<'a> {
+    pub(super) service: &'a Service,
+    pub(super) author: &'a Principal,
+    pub(super) uploader: Uploader,
+    pub(super) request: &'a TrashRestoreRequest,
+    pub(super) path: TrashPath,
+    /// The bucket and the folder of `to`. The folder is empty or ends in a slash.
+    pub(super) destination: Option<(String, String)>,
+    id: Option<TrashId>,
+    cursor: TrashCursor,
+}
+
+impl Service {
+    /// Restores the next files of `request`. After an error some of them may have been written, and
+    /// the request can be repeated.
+    pub async fn restore_from_trash(
+        &self,
+        author: &Principal,
+        uploader: Uploader,
+        request: &TrashRestoreRequest,
+    ) -> Result<TrashRestoreResponse, Error> {
+        self.authorize(author, Right::Admin, Resource::Node)?;
+        // The newest version changes with each replacement, so a second run would undo the first.
+        if request.replace && request.since.is_none() && request.id.is_none() {
+            return Err(invalid(
+                "To replace files, choose their versions with `since` or `id`.",
+            ));
+        }
+        let path = request.path.parse()?;
+        let restore = TrashRestore {
+            service: self,
+            author,
+            uploader,
+            request,
+            destination: destination_of(request, &path)?,
+            path,
+            id: request.id.as_deref().map(str::parse).transpose()?,
+            cursor: TrashCursor::parse(
+                request.after.as_deref(),
+                request.since.as_deref(),
+                self.now(),
+            )?,
+        };
+        let step = Box::pin(restore.step());
+        if request.dry_run {
+            return step.await;
+        }
+
+        let hold = TrashHold::Restore {
+            path: restore.path.clone(),
+            since: restore.cursor.since.unwrap_or_default(),
+        };
+        let response = self.with_hold(restore.cursor.hold, hold, step).await?;
+        if response.next.is_none() {
+            self.release_hold(restore.cursor.hold).await?;
+        }
+        Ok(response)
+    }
+}
+
+impl TrashRestore<'_> {
+    /// Chooses the versions of the next files, and writes them.
+    async fn step(&self) -> Result<TrashRestoreResponse, Error> {
+        let service = self.service;
+        service.barriers.pass().await?;
+        let mut entries = MergedEntries::new(service, &self.path, self.cursor.after.clone());
+        let (chosen, next) = self.choose(&mut entries).await?;
+        let readable = service.readable_blocks(chosen.iter()).await?;
+
+        let mut files = Vec::new();
+        for run in chosen.chunk_by(|one, other| is_small(one) && is_small(other)) {
+            let writes = stream::iter(run)
+                .map(|entry| Box::pin(self.rewrite(entry, readable.has_all_of(entry))));
+            let written: Vec<RestoredFile> = writes.buffered(SMALL_AT_ONCE).try_collect().await?;
+            files.extend(written);
+        }
+        let missing = entries.missing.into_iter().collect();
+        let pushed_out = entries
+            .pushed_out
+            .filter(|time| self.moment().is_some_and(|since| *time >= since));
+        Ok(TrashRestoreResponse {
+            files,
+            pushed_out: pushed_out.map(rfc3339),
+            next,
+            missing,
+        })
+    }
+
+    /// Returns the time whose state the request asks for, unless it picks its versions otherwise.
+    fn moment(&self) -> Option<WallTime> {
+        self.cursor
+            .since
+            .filter(|_| self.id.is_none() && !self.request.lost)
+    }
+
+    /// Chooses a version for each of the next files. Also returns the `next` of the response.
+    async fn choose(
+        &self,
+        entries: &mut MergedEntries<'_>,
+    ) -> Result<(Vec<TrashEntry>, Option<String>), Error> {
+        let mut chosen = Vec::new();
+        let mut bytes = 0;
+        let mut best: Option<TrashEntry> = None;
+        let mut previous = None;
+        while let Some(entry) = entries.next().await? {
+            let name = entry.name();
+            if let Some(last) = previous.replace(name.clone())
+                && !last.is_same_file(&name)
+            {
+                if let Some(best) = best.take() {
+                    bytes += payload_of(&best)?.size;
+                    chosen.push(best);
+                }
+                if chosen.len() >= MAX_FILES
+                    || bytes >= MAX_BYTES
+                    || entries.examined >= MAX_EXAMINED
+                {
+                    return Ok((chosen, Some(self.cursor.next(last)?)));
+                }
+            }
+            if self.looks_beyond(best.as_ref()) && self.is_wanted(&entry).await? {
+                best = Some(entry);
+            }
+        }
+        chosen.extend(best);
+        Ok((chosen, None))
+    }
+
+    /// Returns whether an older version would be better than the `best` one so far. With `since`,
+    /// the right version is the one that was current then, or else the first one after that.
+    fn looks_beyond(&self, best: Option<&TrashEntry>) -> bool {
+        let Some(best) = best else {
+            return true;
+        };
+        let uploaded = best.version.written().wall();
+        self.moment().is_some_and(|since| uploaded >= since)
+    }
+
+    /// Returns whether an entry meets the conditions of the request.
+    async fn is_wanted(&self, entry: &TrashEntry) -> Result<bool, Error> {
+        let has_id = self.id.is_none_or(|id| id == TrashId::of(&entry.version));
+        if !has_id || !self.cursor.reaches(entry) || self.is_needless(entry)? {
+            return Ok(false);
+        }
+        if !self.request.lost {
+            return Ok(true);
+        }
+        if !self.is_lost(entry).await? {
+            return Ok(false);
+        }
+        let readable = self.service.readable_blocks([entry].into_iter()).await?;
+        Ok(readable.has_all_of(entry))
+    }
+
+    /// Returns whether an entry has nothing to put right: it marks a folder that becomes a whole
+    /// bucket, or it is an earlier version of a file that has not changed since the wanted moment.
+    fn is_needless(&self, entry: &TrashEntry) -> Result<bool, Error> {
+        if let Some((_, folder)) = &self.destination {
+            let is_root = folder.is_empty() && self.path.relative(&entry.name().key).is_empty();
+            return Ok(is_root && payload_of(entry)?.size == 0);
+        }
+        let Some(since) = self
+            .moment()
+            .filter(|_| entry.version.content.is_archived())
+        else {
+            return Ok(false);
+        };
+        let blob = self.service.guid_for(entry, payload_of(entry)?);
+        let record = self.service.store.blob(blob)?.unwrap_or_default();
+        Ok(record
+            .winner()
+            .is_some_and(|current| write_time(current) < since))
+    }
+
+    /// Returns whether every member confirms that the current content of the entry's file is gone.
+    pub(super) async fn is_lost(&self, entry: &TrashEntry) -> Result<bool, Error> {
+        let service = self.service;
+        let Some(found) = service.find_live(service.guid_for(entry, payload_of(entry)?))? else {
+            return Ok(false);
+        };
+        found.release();
+        let checking = service
+            .health
+            .checker
+            .safety(found.blob, found.version, found.payload);
+        Ok(Box::pin(checking).await? == Some(Safety::Lost))
+    }
+}
+
+fn is_small(entry: &TrashEntry) -> bool {
+    payload_of(entry).is_ok_and(|payload| payload.size <= SMALL_SIZE)
+}
+
+/// Parses the `to` of a request for the files in `source`.
+fn destination_of(
+    request: &TrashRestoreRequest,
+    source: &TrashPath,
+) -> Result<Option<(String, String)>, Error> {
+    let Some(to) = &request.to else {
+        return Ok(None);
+    };
+    if request.lost {
+        return Err(invalid(
+            "Lost files are restored in their own place, so leave out `to`.",
+        ));
+    }
+    let (TrashPath::Objects { .. }, TrashPath::Objects { bucket, mut path }) =
+        (source, to.parse()?)
+    else {
+        return Err(invalid(
+            "Only the files of one bucket can be restored to another place, which is in a bucket.",
+        ));
+    };
+    if !path.is_empty() && !path.ends_with('/') {
+        path.push('/');
+    }
+    Ok(Some((bucket, path)))
+}

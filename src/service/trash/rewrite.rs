@@ -1,0 +1,320 @@
+//! Writes a version from the trash again, with its bytes, its metadata and its entity tag.
+//!
+//! 1. No file is overwritten unless the request says so, and none that has changed meanwhile.
+//! 2. No file becomes public unless the request says so, or it was public in the same place when it
+//!    was removed and in all its later versions.
+//! 3. The author needs the same rights as for a download and an upload.
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
+use gossip_cdn_protocol::model::condition::{Condition, Precondition};
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::{Acl, Object, ObjectError};
+use gossip_cdn_protocol::model::trash::{TrashEntry, TrashId, TrashPath};
+use gossip_cdn_protocol::model::version::PayloadKind;
+use gossip_cdn_protocol::{BlobId, Payload, Record};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_schema::trash::{RestoreOutcome, RestoredFile};
+
+use super::restore::TrashRestore;
+use super::{incomplete, payload_of};
+use crate::blobs::{Arrived, WriteOptions};
+use crate::buckets::{BucketConfig, RequiredBucket};
+use crate::{Error, ErrorKind};
+
+/// How often to look whether this node has heard of a removal that other nodes know.
+const REMOVAL_CHECKS: usize = 50;
+/// The pause between two such checks.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(100);
+
+impl TrashRestore<'_> {
+    /// Restores one entry, and reports what has happened. Fails only if there is no room.
+    pub(super) async fn rewrite(
+        &self,
+        entry: &TrashEntry,
+        is_complete: bool,
+    ) -> Result<RestoredFile, Error> {
+        let mut payload = payload_of(entry)?.clone();
+        let path = TrashPath::of(&entry.name()).to_string();
+        let mut file = RestoredFile {
+            to: path.clone(),
+            path,
+            id: TrashId::of(&entry.version).to_string(),
+            size: payload.size,
+            outcome: RestoreOutcome::Failed,
+            error: None,
+            warnings: Vec::new(),
+        };
+        if let Some((bucket, folder)) = &self.destination
+            && let Some(object) = payload.object_mut()
+        {
+            object.bucket.clone_from(bucket);
+            object.key = format!("{folder}{}", self.path.relative(&object.key));
+            file.to = format!("{bucket}/{}", object.key);
+        }
+
+        match self
+            .try_rewrite(entry, payload, is_complete, &mut file)
+            .await
+        {
+            Ok(outcome) => file.outcome = outcome,
+            Err(Error::Precondition(_)) if !self.request.replace => {
+                file.outcome = RestoreOutcome::Exists
+            }
+            Err(error) if matches!(error.describe(), (ErrorKind::Full, ..)) => return Err(error),
+            Err(error) => file.error = Some(error.message()),
+        }
+        if file.outcome != RestoreOutcome::Restored {
+            file.warnings.clear();
+        }
+        Ok(file)
+    }
+
+    /// Checks that `payload` may be written to its place, and writes it. Adds warnings to `file`.
+    async fn try_rewrite(
+        &self,
+        entry: &TrashEntry,
+        mut payload: Payload,
+        is_complete: bool,
+        file: &mut RestoredFile,
+    ) -> Result<RestoreOutcome, Error> {
+        let service = self.service;
+        let blob = service.guid_for(entry, &payload);
+        let source = service.resource_of(entry.blob, payload_of(entry)?);
+        service.authorize_private(self.author, Right::Read, source)?;
+        service.authorize_private(self.author, Right::Put, service.resource_of(blob, &payload))?;
+        let config = self.adapt(&mut payload, &mut file.warnings)?;
+
+        let record = self.record_after_removal(blob, entry).await?;
+        let current = record.winner().and_then(|winner| winner.content.payload());
+        let precondition = match current {
+            None => Precondition::Absent,
+            // The file may have been uploaded again since it was found to be lost.
+            Some(_) if self.request.lost && self.is_lost(entry).await? => {
+                Precondition::Clock(record.join())
+            }
+            Some(current) if is_same_file(current, &payload) => {
+                return Ok(RestoreOutcome::Unchanged);
+            }
+            Some(current) if self.request.replace => {
+                self.check_replacement(entry, blob, current, &config)?;
+                Precondition::Clock(record.join())
+            }
+            Some(_) => return Ok(RestoreOutcome::Exists),
+        };
+
+        let is_public = |payload: &Payload| match payload.object() {
+            Some(object) => config.is_public_version(object),
+            None => payload.is_public_blob(),
+        };
+        // An expiry withdraws a link on purpose.
+        let has_expired = matches!(&payload_of(entry)?.kind, PayloadKind::Blob(blob)
+            if blob.expires.is_some_and(|expiry| expiry <= service.now()));
+        let was_public_here = entry.was_public
+            && !has_expired
+            && file.to == file.path
+            && current.is_none_or(is_public);
+        if is_public(&payload) && !was_public_here && !self.request.public {
+            return Ok(RestoreOutcome::WouldBePublic);
+        }
+        if !is_complete {
+            return Err(incomplete());
+        }
+        if !self.request.dry_run {
+            Box::pin(self.upload(entry, blob, payload, precondition)).await?;
+        }
+        Ok(RestoreOutcome::Restored)
+    }
+
+    /// Fails if `entry` must not take the place of the `current` content of `blob`.
+    fn check_replacement(
+        &self,
+        entry: &TrashEntry,
+        blob: BlobId,
+        current: &Payload,
+        config: &BucketConfig,
+    ) -> Result<(), Error> {
+        // Its time says when it was destroyed, and not until when it was current.
+        if entry.version.content.is_archived() && self.request.id.is_none() {
+            let why = "The trash has only an earlier version from the bucket's history. Choose it \
+                       by its id, or use `gossip-cdn bucket restore`.";
+            return Err(Error::Conflict("earlier-version", why.to_owned()));
+        }
+        let place = current
+            .object()
+            .map(|object| (object.bucket.as_str(), object.key.as_str()));
+        if config.versioning.is_none() && self.service.path_in_trash(blob, place)?.is_none() {
+            let why = "The trash is off here, so the current content would be gone for good. Turn \
+                       the trash on, delete the file first, or restore to another place.";
+            return Err(Error::Conflict("trash-off", why.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Makes `payload` fit for a new version in its place, and returns the settings there.
+    fn adapt(
+        &self,
+        payload: &mut Payload,
+        warnings: &mut Vec<String>,
+    ) -> Result<BucketConfig, Error> {
+        let now = self.service.now();
+        if let PayloadKind::Blob(blob) = &mut payload.kind {
+            blob.expires.take_if(|expiry| *expiry <= now);
+            if let Some(expiry) = blob.expires {
+                warnings.push(format!("The file expires at {}.", rfc3339(expiry)));
+            }
+        }
+        let size = payload.size;
+        let Some(object) = payload.object_mut() else {
+            return Ok(BucketConfig::default());
+        };
+        if object.key.is_empty() {
+            return Err(Error::Object(ObjectError::Key));
+        }
+        object.forget_version();
+        // With the id of its multipart upload, the write would count as a retry of the completion.
+        object.upload = None;
+        object.retention.take_if(|retention| retention.until <= now);
+        object.validate().map_err(Error::Object)?;
+
+        let bucket = self.service.buckets.bucket(&object.bucket)?;
+        if bucket.is_none() {
+            let name = &object.bucket;
+            warnings.push(format!(
+                "The bucket {name} is created with the default settings."
+            ));
+        }
+        let config = bucket.map(|bucket| bucket.config).unwrap_or_default();
+        if config.has_releases() && object.is_of_release() {
+            let why = "This key belongs to the releases of a site. Restore it to another place.";
+            return Err(Error::BucketState(why.to_owned()));
+        }
+        drop_what_is_not_allowed(&config, object, warnings);
+        if let Some((expiry, rule)) =
+            config
+                .lifecycle
+                .expiry(&object.key, size, &object.tags, Standing::Current(now))
+        {
+            let when = if expiry <= now {
+                "at once".to_owned()
+            } else {
+                format!("at {}", rfc3339(expiry))
+            };
+            warnings.push(format!(
+                "The lifecycle rule {:?} deletes the file again {when}.",
+                rule.id
+            ));
+        }
+        Ok(config)
+    }
+
+    /// Reads the record `blob`. Waits a moment if it still has the version of `entry`, because
+    /// gossip has yet to bring the removal.
+    async fn record_after_removal(
+        &self,
+        blob: BlobId,
+        entry: &TrashEntry,
+    ) -> Result<Record, Error> {
+        for _ in 0..REMOVAL_CHECKS {
+            let record = self.service.store.blob(blob)?.unwrap_or_default();
+            let is_outdated = entry.removed.is_some() && record.versions().contains(&entry.version);
+            if !is_outdated {
+                return Ok(record);
+            }
+            tokio::time::sleep(REMOVAL_PAUSE).await;
+        }
+        let why = "This node has not yet heard that the file was removed. Try again.";
+        Err(Error::Busy(1, why.to_owned()))
+    }
+
+    /// Uploads the blocks of `entry`, and writes `payload` as the new version of `blob`.
+    async fn upload(
+        &self,
+        entry: &TrashEntry,
+        blob: BlobId,
+        payload: Payload,
+        precondition: Precondition,
+    ) -> Result<(), Error> {
+        let service = self.service;
+        // The checks hold only for this bucket, and not for a later one of the same name.
+        let mut required = None;
+        if let Some(object) = payload.object() {
+            service
+                .buckets
+                .make_if_unknown(self.author, &object.bucket)
+                .await?;
+            let bucket = service
+                .buckets
+                .bucket(&object.bucket)?
+                .ok_or(Error::UnknownBucket)?;
+            service.authorize_new_version(self.author, &bucket, object)?;
+            let incarnation = service.buckets.incarnation(&bucket).await?;
+            required = Some(RequiredBucket::Incarnation(incarnation, None));
+        }
+
+        let options = WriteOptions {
+            condition: Condition(vec![precondition]),
+            awaits_visibility: true,
+            ..WriteOptions::default()
+        };
+        let ticket = service
+            .blobs
+            .admit(self.uploader.clone(), payload.size)
+            .await?;
+        let target = service.blobs.target(Some(blob), None, &options)?;
+        let source = service.file_in(entry)?;
+        let mut kept = Box::pin(service.reader.upload_removed(&ticket, &source, target)).await?;
+        kept.sha256 = payload.sha256;
+        let arrived = Arrived {
+            kept,
+            media_type: payload.media_type,
+            kind: payload.kind,
+            author: self.author.clone(),
+        };
+        if let Some(required) = required {
+            service.buckets.put(arrived, options, required).await?;
+        } else {
+            service
+                .blobs
+                .publish(Some(blob), vec![arrived], options)
+                .await?;
+            service.blobs.make_visible(blob).await;
+        }
+        Ok(())
+    }
+}
+
+/// Removes the locks and the ACL that a bucket with these settings cannot have.
+fn drop_what_is_not_allowed(
+    config: &BucketConfig,
+    object: &mut Object,
+    warnings: &mut Vec<String>,
+) {
+    if config.lock.is_none() {
+        object.legal_hold = None;
+        if object.retention.take().is_some() {
+            warnings.push("The file loses its retention, because the bucket has no locks.".into());
+        }
+    }
+    if config.access_block().block_acls && object.acl == Some(Acl::PublicRead) {
+        object.acl = None;
+        warnings.push("The file loses its public ACL, because the bucket blocks those.".into());
+    }
+}
+
+/// Returns whether two payloads have the same bytes and metadata, apart from what belongs to one
+/// particular upload, its expiry and its locks.
+pub(super) fn is_same_file(one: &Payload, other: &Payload) -> bool {
+    let essence = |payload: &Payload| {
+        let mut payload = payload.as_new_version();
+        if let Some(object) = payload.object_mut() {
+            object.upload = None;
+        }
+        if let PayloadKind::Blob(blob) = &mut payload.kind {
+            blob.expires = None;
+        }
+        payload
+    };
+    one.hash == other.hash && essence(one) == essence(other)
+}

@@ -1,0 +1,69 @@
+//! Tells a client that deletes a file how to get it back.
+//!
+//! The answer follows from the settings, because this node may add its own entry only after the
+//! delete is acknowledged. In case of doubt, nothing is promised.
+
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::owner::system::OwnerSettings;
+use gossip_cdn_protocol::model::trash::{TrashPath, TrashPeriod, is_clients_file, write_time};
+use gossip_cdn_protocol::{BlobId, VersionId, WallTime};
+
+use crate::{Error, Service};
+
+impl Service {
+    /// Returns the path that the file `blob` has in this owner's trash once it is deleted. `place`
+    /// is its bucket and its key, if it is an object. Returns `None` if the file does not go there.
+    pub fn path_in_trash(
+        &self,
+        blob: BlobId,
+        place: Option<(&str, &str)>,
+    ) -> Result<Option<TrashPath>, Error> {
+        if blob.is_hidden()
+            || blob
+                .owner()
+                .is_some_and(|owner| owner != self.buckets.owner)
+        {
+            return Ok(None);
+        }
+        let owner = blob.owner().unwrap_or(OwnerId::FOUNDER);
+        let record = self.store.blob(OwnerSettings::blob(owner))?;
+        let settings = OwnerSettings::of(&record.unwrap_or_default());
+        let period = settings.trash.unwrap_or_default();
+        let Some((bucket, key)) = place else {
+            let has_trash = period != TrashPeriod::OFF && !blob.is_of_key();
+            return Ok(has_trash.then_some(TrashPath::Blob(blob)));
+        };
+
+        let found = self.buckets.bucket(bucket)?;
+        let config = found.map(|bucket| bucket.config).unwrap_or_default();
+        let is_off = config.trash.unwrap_or(period) == TrashPeriod::OFF;
+        if is_off
+            || !is_clients_file(&settings, &config, bucket, key)
+            || config.versioning.is_some()
+        {
+            return Ok(None);
+        }
+        Ok(Some(TrashPath::Objects {
+            bucket: bucket.to_owned(),
+            path: key.to_owned(),
+        }))
+    }
+
+    /// Returns the time of removal that the trash has for the file `blob`, which `tombstone` has
+    /// deleted. If this node does not have that tombstone, returns a time from just before it;
+    /// `began` is when the delete arrived.
+    pub fn time_of_removal(
+        &self,
+        blob: BlobId,
+        tombstone: VersionId,
+        began: WallTime,
+    ) -> Result<WallTime, Error> {
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        for version in record.versions() {
+            if version.stamp == tombstone.stamp && version.writer == tombstone.writer {
+                return Ok(write_time(version));
+            }
+        }
+        Ok(began.min(tombstone.stamp.wall()))
+    }
+}

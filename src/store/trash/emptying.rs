@@ -1,0 +1,191 @@
+//! Removes the entries that their owner has given up with `trash empty`.
+//!
+//! 1. Once this node has learned of an emptying, it neither lists nor adds an entry that the
+//!    emptying covers. A sweep then removes the existing ones, also after a restart.
+//! 2. The entries that a running backup may need are removed when it has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::trash::{Emptying, Emptyings, TrashEntry};
+use gossip_cdn_protocol::{StoreError, WallTime};
+use parking_lot::{Mutex, RwLock};
+use redb::Error;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex as AsyncMutex;
+
+use super::rows::EntryKey;
+use super::{AT_ONCE, TrashQueue};
+use crate::view::View;
+use crate::{Shared, Store, tables};
+
+/// The emptyings that this node has learned of.
+#[derive(Default)]
+pub(crate) struct KnownEmptyings {
+    list: RwLock<Vec<KnownEmptying>>,
+    /// Locked while the list is changed and stored.
+    learning: AsyncMutex<()>,
+    /// For each queue that is being swept, the number of the first entry that is left.
+    unswept: Mutex<BTreeMap<TrashQueue, u64>>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct KnownEmptying {
+    /// Whose entries it ends. `None` stands for common blobs.
+    owners: Vec<Option<OwnerId>>,
+    emptying: Emptying,
+    /// The network's time at which this node learned of it, once that time is known.
+    learned: Option<WallTime>,
+    /// The number of the next entry at that moment. The earlier ones end whatever their dates say,
+    /// because those may come from a wrong clock.
+    serial: u64,
+}
+
+impl KnownEmptyings {
+    /// Reads the list of a store that has just been opened. A crash may have cut a sweep short, so
+    /// that is repeated.
+    pub(super) fn load(view: &View) -> Result<Self, Error> {
+        let known = Self::default();
+        *known.list.write() = view.meta(tables::EMPTYINGS)?.unwrap_or_default();
+        known.begin_sweep();
+        Ok(known)
+    }
+
+    /// Returns whether the owner has given up this entry, which has the number `serial`.
+    pub(crate) fn cover(&self, entry: &TrashEntry, serial: u64) -> bool {
+        self.list.read().iter().any(|known| {
+            let learned = known.learned.unwrap_or_default();
+            let is_earlier = serial < known.serial || known.emptying.may_follow(entry, learned);
+            is_earlier
+                && known.owners.contains(&entry.blob.owner())
+                && known.emptying.path.contains(&entry.name())
+        })
+    }
+
+    /// Notes that all queues that an emptying concerns must be swept from their beginning.
+    fn begin_sweep(&self) {
+        for known in self.list.read().iter() {
+            for &owner in &known.owners {
+                let queues = [true, false].map(|is_listed| (TrashQueue { is_listed, owner }, 0));
+                self.unswept.lock().extend(queues);
+            }
+        }
+    }
+}
+
+impl Store {
+    /// Reads the emptyings of all owners from their records. `now` is the network's time, if that
+    /// is known.
+    pub(super) async fn learn_emptyings(&self, now: Option<WallTime>) -> Result<(), StoreError> {
+        let known = &self.shared.trash.emptyings;
+        let _learning = known.learning.lock().await;
+        let before = known.list.read().clone();
+
+        let usage = self.usage();
+        let mut all_owners = BTreeSet::from([OwnerId::FOUNDER, self.identity().owner()]);
+        all_owners.extend(usage.published.keys());
+        all_owners.extend(
+            usage
+                .trash
+                .queues
+                .iter()
+                .filter_map(|(queue, _)| queue.owner),
+        );
+
+        let mut list = Vec::new();
+        for owner in all_owners {
+            let record = self.blob(Emptyings::blob(owner))?.unwrap_or_default();
+            for emptying in Emptyings::of(&record).0 {
+                let owners = self.shared.trash_of(owner);
+                let earlier = before
+                    .iter()
+                    .find(|old| old.emptying == emptying && old.owners == owners);
+                let learned = earlier.and_then(|old| old.learned).or(now);
+                let serial = earlier.map_or(usage.trash.serial, |old| old.serial);
+                list.push(KnownEmptying {
+                    owners,
+                    emptying,
+                    learned,
+                    serial,
+                });
+            }
+        }
+        if list == before {
+            return Ok(());
+        }
+
+        known.list.write().clone_from(&list);
+        known.begin_sweep();
+        self.put_meta(tables::EMPTYINGS, &list).await
+    }
+
+    /// Removes the entries that the known emptyings cover, as far as no backup needs them.
+    pub(super) async fn sweep_emptied(&self) -> Result<(), StoreError> {
+        let unswept = &self.shared.trash.emptyings.unswept;
+        let queues = std::mem::take(&mut *unswept.lock());
+        let mut result = Ok(());
+        for (queue, first) in queues {
+            let held = self.shared.trash.holds.lock().backup_since(queue.owner);
+            let rest = match self
+                .sweep_queue(queue, first, held.unwrap_or(u64::MAX))
+                .await
+            {
+                Ok(()) => held,
+                Err(error) => {
+                    result = Err(error);
+                    Some(first)
+                }
+            };
+            if let Some(rest) = rest {
+                unswept.lock().entry(queue).or_insert(rest);
+            }
+        }
+        result
+    }
+
+    /// Removes the emptied entries of `queue` whose numbers are from `first` to before `end`.
+    async fn sweep_queue(
+        &self,
+        queue: TrashQueue,
+        mut first: u64,
+        end: u64,
+    ) -> Result<(), StoreError> {
+        // A commit that began before the emptying was known may still add an entry.
+        self.await_commit().await?;
+        while first < end {
+            let search = self
+                .shared
+                .run_reading(move |shared| shared.emptied_entries(queue, first, end));
+            let keys;
+            (keys, first) = search.await?;
+            if !keys.is_empty() {
+                self.shared.remove_entries(keys).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Finds a batch of the entries that [`Store::sweep_queue`] removes. Also returns the number at
+    /// which the search continues.
+    fn emptied_entries(
+        &self,
+        queue: TrashQueue,
+        first: u64,
+        end: u64,
+    ) -> Result<(Vec<EntryKey>, u64), Error> {
+        let view = self.view()?;
+        let mut keys = Vec::new();
+        for row in view.entries(queue, first)? {
+            let row = row?;
+            if row.serial >= end || keys.len() == AT_ONCE {
+                return Ok((keys, row.serial));
+            }
+            if self.trash.emptyings.cover(&row.entry, row.serial) {
+                keys.push(row.key());
+            }
+        }
+        Ok((keys, end))
+    }
+}

@@ -1,0 +1,162 @@
+//! Removes entries from the trash when the node needs their room.
+//!
+//! 1. Only entries that free bytes where those are short are removed: hidden ones first, and then
+//!    the oldest.
+//! 2. Held entries go last, and never for the sake of a restore.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use gossip_cdn_protocol::StoreError;
+use redb::Error;
+
+use super::rows::{EntryKey, EntryRow};
+use super::{AT_ONCE, TrashQueue};
+use crate::disks::DiskId;
+use crate::space::shortage::{Need, Place};
+use crate::view::View;
+use crate::{INLINE_MAX, Shared, tables};
+
+/// After how many seconds a search begins with the oldest entries again.
+const RESTART_INTERVAL: u64 = 60;
+
+/// Where each kind of search continues. A node has no piece of most entries in a large network, and
+/// must not read all of those for each write.
+pub(super) type Hands = BTreeMap<(Need, Place), Hand>;
+
+/// How far a search has come.
+#[derive(Default)]
+pub(super) struct Hand {
+    /// The number of the next entry in each queue.
+    next: BTreeMap<TrashQueue, u64>,
+    /// The running time at which the search began, in seconds.
+    began: u64,
+}
+
+impl Shared {
+    /// Removes entries until the reserved bytes fit and each disk has its margin, or until no entry
+    /// would help.
+    pub(crate) async fn make_room_in_trash(self: &Arc<Self>) -> Result<(), StoreError> {
+        if self.shortages(Need::Margin).is_empty() {
+            return Ok(());
+        }
+        let mut hands = self.trash.hands.lock().await;
+        for need in [Need::Margin, Need::Writes] {
+            for place in self.shortages(need).into_keys() {
+                self.free(need, place, hands.entry((need, place)).or_default())
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes entries while `place` is short of what `need` asks for.
+    async fn free(
+        self: &Arc<Self>,
+        need: Need,
+        place: Place,
+        hand: &mut Hand,
+    ) -> Result<(), StoreError> {
+        // An entry that was passed may have become useful, for example because its hold has ended.
+        let clock = self.trash.clock();
+        let mut has_restarted = clock >= hand.began + RESTART_INTERVAL;
+        if has_restarted {
+            hand.next.clear();
+            hand.began = clock;
+        }
+
+        while let Some(&bytes) = self.shortages(need).get(&place) {
+            let mut next = hand.next.clone();
+            let search = self.run_reading(move |shared| {
+                let keys = shared.entries_in_the_way(need, place, bytes, &mut next)?;
+                Ok((keys, next))
+            });
+            let keys;
+            (keys, hand.next) = search.await?;
+            if !keys.is_empty() {
+                self.remove_entries(keys).await?;
+            } else if has_restarted || self.shortages(Need::Restores).is_empty() {
+                break;
+            } else {
+                // A write is about to fail, so every entry gets another look.
+                has_restarted = true;
+                hand.next.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses entries that free about so many `bytes` at `place`. `next` has the number of the
+    /// first entry to consider in each queue, and is advanced.
+    fn entries_in_the_way(
+        &self,
+        need: Need,
+        place: Place,
+        mut bytes: u64,
+        next: &mut BTreeMap<TrashQueue, u64>,
+    ) -> Result<Vec<EntryKey>, Error> {
+        let view = self.view()?;
+        let queues = self.usage.lock().trash.queues.clone();
+        // The first entry of each queue with the rest of it, in the order in which entries go.
+        let mut heads = BTreeMap::new();
+        for (queue, _) in queues {
+            let mut rest = view.entries(queue, next.get(&queue).copied().unwrap_or(0))?;
+            if let Some(row) = rest.next().transpose()? {
+                heads.insert((row.is_listed, row.serial), (row, rest));
+            }
+        }
+
+        let mut keys = Vec::new();
+        while bytes > 0
+            && keys.len() < AT_ONCE
+            && let Some((_, (row, mut rest))) = heads.pop_first()
+        {
+            next.insert(row.queue(), row.serial + 1);
+            let is_held = need != Need::Writes && self.trash.holds.lock().cover(&row);
+            if !is_held && !view.awaits_successor(&self.hasher, &row.entry)? {
+                let freed = self.freed_by(&view, &row, place)?;
+                if freed > 0 {
+                    bytes = bytes.saturating_sub(freed);
+                    keys.push(row.key());
+                }
+            }
+            if let Some(row) = rest.next().transpose()? {
+                heads.insert((row.is_listed, row.serial), (row, rest));
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Returns how many bytes at `place` the removal of an entry frees, once the other entries with
+    /// the same blocks are gone too.
+    pub(super) fn freed_by(&self, view: &View, row: &EntryRow, place: Place) -> Result<u64, Error> {
+        let mut freed = if place == Place::Folder {
+            row.metadata
+        } else {
+            0
+        };
+        for block in row.blocks() {
+            if self.guards.protects(block) {
+                continue;
+            }
+            for piece in view.possible_pieces(block)?.into_values() {
+                let Some(trashed) = view.get(tables::TRASHED, &piece.0)? else {
+                    continue;
+                };
+                let (size, disk, _is_shard) = trashed.value();
+                let Some(disk) = disk.map(DiskId) else {
+                    continue;
+                };
+                let is_there = match place {
+                    Place::Anywhere => true,
+                    Place::Folder => disk == DiskId::FOLDER,
+                    Place::Files(short_disk) => disk == short_disk && size > INLINE_MAX as u64,
+                };
+                if is_there {
+                    freed += size;
+                }
+            }
+        }
+        Ok(freed)
+    }
+}

@@ -1,0 +1,176 @@
+//! Keeps the trash within its share of the node's space, as uploads go on.
+//!
+//! 1. While the trash exceeds its share, each byte that an owner uploads earns a *credit* for
+//!    removing two bytes of that owner's oldest entries. So churn does not fill the disk, and
+//!    deletes alone push nothing out.
+//! 2. Hidden entries need no credit, and go first.
+//! 3. An owner whose entries take less than an equal part of the share loses none, however much
+//!    the others have deleted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use gossip_cdn_protocol::StoreError;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use parking_lot::Mutex;
+use redb::Error;
+use tokio::sync::Notify;
+
+use super::rows::{EntryKey, EntryRow};
+use super::{AT_ONCE, TrashQueue, TrashUsage};
+use crate::Shared;
+use crate::space::shortage::Place;
+use crate::view::View;
+
+/// The share is the node's space divided by this.
+const SHARE_DIVISOR: u64 = 10;
+/// The credit for each uploaded byte.
+const CREDIT_FACTOR: u64 = 2;
+
+/// How much of each owner's entries may be removed. A restart forgets it.
+pub(crate) struct Credits {
+    /// The share in bytes, as last measured.
+    share: AtomicU64,
+    weights: Mutex<BTreeMap<Option<OwnerId>, u64>>,
+    /// Wakes the background job.
+    pub(super) earned: Notify,
+}
+
+impl Default for Credits {
+    fn default() -> Self {
+        Self {
+            share: u64::MAX.into(),
+            weights: Mutex::default(),
+            earned: Notify::new(),
+        }
+    }
+}
+
+impl Credits {
+    /// Returns by how many bytes the trash exceeds its share.
+    fn excess(&self, usage: &TrashUsage) -> u64 {
+        usage
+            .size()
+            .saturating_sub(self.share.load(Ordering::Relaxed))
+    }
+
+    /// Returns how many bytes `queue` should give up.
+    fn excess_of(&self, usage: &TrashUsage, queue: TrashQueue) -> u64 {
+        if !queue.is_listed {
+            return self.excess(usage);
+        }
+        // Pieces can be shared, so a queue's bytes are estimated from its weight.
+        let mut own_weight = 0;
+        let mut total_weight = 0;
+        let mut owners = 0;
+        for &(other, weight) in &usage.queues {
+            total_weight += u128::from(weight);
+            owners += u64::from(other.is_listed);
+            if other == queue {
+                own_weight = u128::from(weight);
+            }
+        }
+        let own_bytes = u128::from(usage.size()) * own_weight / total_weight.max(1);
+        let own_bytes = u64::try_from(own_bytes).unwrap_or(u64::MAX);
+        let equal_part = self.share.load(Ordering::Relaxed) / owners.max(1);
+        self.excess(usage).min(own_bytes.saturating_sub(equal_part))
+    }
+
+    /// Adds the credits for the weights that a commit's uploads have, by their owners. `usage` is
+    /// that after the commit.
+    pub(crate) fn earn(&self, uploaded: &BTreeMap<Option<OwnerId>, u64>, usage: &TrashUsage) {
+        let mut credits = self.weights.lock();
+        for (&owner, weight) in uploaded {
+            let credit = credits.entry(owner).or_default();
+            *credit = credit.saturating_add(weight.saturating_mul(CREDIT_FACTOR));
+        }
+        // No credit is saved up for a later mass deletion.
+        let is_listed = true;
+        credits.retain(|&owner, _| self.excess_of(usage, TrashQueue { is_listed, owner }) > 0);
+        if !credits.is_empty() && !uploaded.is_empty() {
+            self.earned.notify_one();
+        }
+    }
+
+    /// Takes `weight` from the credit of `owner`. Returns false if that credit is too small.
+    fn spend(&self, owner: Option<OwnerId>, weight: u64) -> bool {
+        match self.weights.lock().get_mut(&owner) {
+            Some(credit) if *credit >= weight => {
+                *credit -= weight;
+                true
+            }
+            Some(_) | None => false,
+        }
+    }
+}
+
+impl Shared {
+    /// Derives the share from the node's present space.
+    pub(super) fn measure_share(&self) {
+        let share = self.local_space() / SHARE_DIVISOR;
+        self.trash.credits.share.store(share, Ordering::Relaxed);
+    }
+
+    /// Removes the oldest entries while the trash exceeds its share, as far as the credits allow.
+    pub(super) async fn keep_within_share(self: &Arc<Self>) -> Result<(), StoreError> {
+        let mut queues = self.usage.lock().trash.queues.clone();
+        queues.sort_unstable();
+        for (queue, _) in queues {
+            while !self.trash.holds.lock().has_any(queue.owner) {
+                let excess = self
+                    .trash
+                    .credits
+                    .excess_of(&self.usage.lock().trash, queue);
+                if excess == 0 {
+                    break;
+                }
+                let search = self.run_reading(move |shared| shared.surplus_entries(queue, excess));
+                let keys = search.await?;
+                let is_last_batch = keys.len() < AT_ONCE;
+                if !keys.is_empty() {
+                    self.remove_entries(keys).await?;
+                }
+                if is_last_batch {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses the oldest entries of `queue` that together free `excess` bytes, and spends the
+    /// credit for them.
+    fn surplus_entries(&self, queue: TrashQueue, mut excess: u64) -> Result<Vec<EntryKey>, Error> {
+        let view = self.view()?;
+        let mut keys = Vec::new();
+        for row in view.entries(queue, 0)? {
+            let row = row?;
+            if excess == 0 || keys.len() == AT_ONCE {
+                break;
+            }
+            if self.is_still_needed(&view, &row)? {
+                continue;
+            }
+            if queue.is_listed && !self.trash.credits.spend(queue.owner, cost_of(&view, &row)?) {
+                break;
+            }
+            let freed = row.metadata + self.freed_by(&view, &row, Place::Anywhere)?;
+            excess = excess.saturating_sub(freed);
+            keys.push(row.key());
+        }
+        Ok(keys)
+    }
+}
+
+/// Returns the credit that the removal of an entry takes. The blocks of a file that was moved or
+/// restored stay, and so cost nothing.
+fn cost_of(view: &View, row: &EntryRow) -> Result<u64, Error> {
+    let mut cost = row.metadata;
+    for block in row.entry.version.content.blocks() {
+        if !view.is_in_a_file(block.hash, None)? {
+            cost += block.size;
+        }
+    }
+    Ok(cost)
+}

@@ -1,0 +1,265 @@
+//! Decides which versions enter the [trash](crate::trash), and for how long.
+//!
+//! 1. An upload of a client gets an entry when neither its own record nor the archive has it any
+//!    more. Parts, access logs and releases get none.
+//! 2. Whatever the settings say, a version gets an entry if a catch-up has dropped it, or while its
+//!    bytes wait for those of its successor.
+//! 3. Any other version gets a hidden entry if a backup is running, or if it was overwritten while
+//!    peers were reading from this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use gossip_cdn_protocol::model::bucket::{BucketConfig, BucketSettings};
+use gossip_cdn_protocol::model::layout::retention;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::owner::system::OwnerSettings;
+use gossip_cdn_protocol::model::trash::{
+    TrashEntry, TrashId, TrashPeriod, is_clients_file, write_time,
+};
+use gossip_cdn_protocol::{BlobId, Payload, Record, Version};
+use redb::Error;
+
+use super::Batch;
+use crate::trash::GRACE;
+use crate::trash::rows::metadata_of;
+
+/// For how many seconds a dropped object stays at least.
+const DROPPED_FOR: u64 = 86_400;
+
+/// The settings that a commit has read, by the GUIDs of their records.
+#[derive(Default)]
+pub(super) struct ReadSettings {
+    buckets: BTreeMap<BlobId, Rc<BucketConfig>>,
+    owners: BTreeMap<BlobId, Rc<OwnerSettings>>,
+}
+
+/// A version that has left its record.
+pub(super) struct Removed {
+    entry: TrashEntry,
+    /// See [`Batch::period_of`].
+    period: Option<TrashPeriod>,
+    is_overwritten: bool,
+}
+
+impl Batch<'_> {
+    /// Notes that the record `blob` has changed from `old` to `new`. Returns the versions that it
+    /// has lost, for [`Self::put_in_trash`].
+    pub(super) fn removed_by(
+        &mut self,
+        blob: BlobId,
+        old: &Record,
+        new: &Record,
+    ) -> Result<Vec<Removed>, Error> {
+        self.settings.buckets.remove(&blob);
+        self.settings.owners.remove(&blob);
+        for version in retention::added_versions(old, new) {
+            self.on_version_added(blob, old, version)?;
+        }
+
+        let mut removed = Vec::new();
+        for version in retention::removed_versions(old, new) {
+            if TrashId::of(version).is_in(new) {
+                continue;
+            }
+            let successors = new
+                .versions()
+                .iter()
+                .filter(|other| other.dominates(version));
+            let entry = TrashEntry {
+                blob,
+                version: version.clone(),
+                removed: successors.map(write_time).min(),
+                was_public: self.is_public(blob, old)?,
+            };
+            removed.push(Removed {
+                entry,
+                period: self.period_of(blob, version)?,
+                is_overwritten: new.payloads().next().is_some(),
+            });
+        }
+        Ok(removed)
+    }
+
+    /// Counts a new upload towards its owner's credit. Any other version may be in the trash only
+    /// because its two records have arrived one after the other, so its entry ends.
+    fn on_version_added(
+        &mut self,
+        blob: BlobId,
+        old: &Record,
+        version: &Version,
+    ) -> Result<(), Error> {
+        if self.outcome.usage.trash.is_empty() {
+            return Ok(());
+        }
+        if version.written() != version.stamp {
+            if let Some(row) = self.rows.entry_of(blob, version)? {
+                self.remove_entry(&row)?;
+            }
+        } else if self.period_of(blob, version)? > Some(TrashPeriod::OFF)
+            && !self.trash.holds.lock().has_any(blob.owner())
+        {
+            let weight = metadata_of(version) + self.new_bytes(blob, old, version)?;
+            let uploaded = self.outcome.uploaded.entry(blob.owner()).or_default();
+            *uploaded = uploaded.saturating_add(weight);
+        }
+        Ok(())
+    }
+
+    /// Returns how many bytes the network has to store for a `version` that follows the record
+    /// `old`. A copy, a move and a restore bring none.
+    fn new_bytes(&self, blob: BlobId, old: &Record, version: &Version) -> Result<u64, Error> {
+        let mut seen = BTreeSet::from_iter(old.blocks());
+        let mut bytes = 0;
+        for block in version.content.blocks() {
+            if seen.insert(block)
+                && !self.rows.is_in_trash(block.hash)?
+                && !self.rows.is_in_a_file(block.hash, Some(blob))?
+            {
+                bytes += block.size;
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Adds an entry for a version, if it is to have one. Call this when all records of the same
+    /// change are written, because one of them may archive the version.
+    pub(super) fn put_in_trash(&mut self, removed: Removed) -> Result<(), Error> {
+        let Removed {
+            mut entry,
+            period,
+            is_overwritten,
+        } = removed;
+        for blob in self.other_records_of(&entry)? {
+            let record = self.record_of(blob)?;
+            if TrashId::of(&entry.version).is_in(&record) {
+                return Ok(());
+            }
+            // A node that was away may hear of the destruction before the move into the archive.
+            if !entry.version.content.is_archived() {
+                entry.removed = entry.removed.max(record.winner().map(write_time));
+            }
+        }
+
+        let clock = self.trash.clock();
+        let is_wanted = !self
+            .trash
+            .emptyings
+            .cover(&entry, self.outcome.usage.trash.serial);
+        let is_for_readers = is_overwritten && is_wanted && self.trash.readers.lock().exist();
+        let is_for_backup = self
+            .trash
+            .holds
+            .lock()
+            .backup_since(entry.blob.owner())
+            .is_some();
+        // An entry that expires at 0 ends as soon as nothing needs it.
+        let earliest = if is_for_readers { clock + GRACE } else { 0 };
+        let listed_until = match period.filter(|_| is_wanted) {
+            Some(period) if entry.removed.is_none() => {
+                Some(clock + period.seconds().max(DROPPED_FOR))
+            }
+            Some(TrashPeriod::OFF) => self
+                .rows
+                .awaits_successor(self.hasher, &entry)?
+                .then_some(earliest),
+            Some(period) => Some(clock + period.seconds()),
+            None => None,
+        };
+        let is_listed = listed_until.is_some();
+        if is_listed || is_for_readers || is_for_backup {
+            self.add_entry(entry, is_listed, listed_until.unwrap_or(earliest))?;
+        }
+        Ok(())
+    }
+
+    /// Notes that the record `blob` has stopped retaining a block of the overwritten `version`.
+    /// Ends the version's entry, if it existed only for that.
+    pub(super) fn on_successor_arrived(
+        &mut self,
+        blob: BlobId,
+        version: &Version,
+    ) -> Result<(), Error> {
+        if let Some(row) = self.rows.entry_of(blob, version)?
+            && row.expires == 0
+            && !self.trash.holds.lock().has_any(blob.owner())
+            && !self.rows.awaits_successor(self.hasher, &row.entry)?
+        {
+            self.remove_entry(&row)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the further records in which a bucket with versioning may have the entry's upload.
+    fn other_records_of(&mut self, entry: &TrashEntry) -> Result<Vec<BlobId>, Error> {
+        let (Some(owner), Some(object)) = (entry.blob.owner(), entry.version.object()) else {
+            return Ok(Vec::new());
+        };
+        if self
+            .bucket_config(owner, &object.bucket)?
+            .versioning
+            .is_none()
+        {
+            return Ok(Vec::new());
+        }
+        let mut records = vec![
+            BlobId::of_key(owner, &object.bucket, &object.key),
+            BlobId::of_archived(owner, &object.bucket, &object.key, object.version_id()),
+        ];
+        records.extend(retention::archived_as_loser(entry.blob, &entry.version));
+        records.retain(|blob| *blob != entry.blob);
+        Ok(records)
+    }
+
+    /// Returns the period that the settings give a version, or `None` if it is no client's file.
+    fn period_of(&mut self, blob: BlobId, version: &Version) -> Result<Option<TrashPeriod>, Error> {
+        if blob.is_hidden() {
+            return Ok(None);
+        }
+        let owner = blob.owner().unwrap_or(OwnerId::FOUNDER);
+        let settings = self.owner_settings(owner)?;
+        let period = settings.trash.unwrap_or(self.trash.default_period);
+        let Some(object) = version.object() else {
+            return Ok(Some(period));
+        };
+
+        let config = self.bucket_config(owner, &object.bucket)?;
+        let has_trash = is_clients_file(&settings, &config, &object.bucket, &object.key);
+        Ok(has_trash.then_some(config.trash.unwrap_or(period)))
+    }
+
+    /// Returns whether everybody may read all versions in the `record` of `blob`.
+    fn is_public(&mut self, blob: BlobId, record: &Record) -> Result<bool, Error> {
+        let (Some(owner), Some((bucket, _))) = (blob.owner(), record.place()) else {
+            return Ok(record.payloads().all(Payload::is_public_blob));
+        };
+        let config = self.bucket_config(owner, bucket)?;
+        let mut objects = record.payloads().filter_map(Payload::object);
+        Ok(objects.all(|object| config.is_public_version(object)))
+    }
+
+    /// Returns the settings of a bucket, or the defaults if it has none.
+    fn bucket_config(&mut self, owner: OwnerId, bucket: &str) -> Result<Rc<BucketConfig>, Error> {
+        let blob = BlobId::of_key(owner, bucket, "");
+        if !self.settings.buckets.contains_key(&blob) {
+            let settings = BucketSettings::of(&self.record_of(blob)?);
+            let config = settings.map(|settings| settings.config).unwrap_or_default();
+            self.settings.buckets.insert(blob, Rc::new(config));
+        }
+        Ok(Rc::clone(&self.settings.buckets[&blob]))
+    }
+
+    /// Returns the settings of an owner.
+    fn owner_settings(&mut self, owner: OwnerId) -> Result<Rc<OwnerSettings>, Error> {
+        let blob = OwnerSettings::blob(owner);
+        if !self.settings.owners.contains_key(&blob) {
+            let settings = OwnerSettings::of(&self.record_of(blob)?);
+            self.settings.owners.insert(blob, Rc::new(settings));
+        }
+        Ok(Rc::clone(&self.settings.owners[&blob]))
+    }
+
+    fn record_of(&self, blob: BlobId) -> Result<Record, Error> {
+        Ok(self.rows.record(self.hasher.key(blob))?.unwrap_or_default())
+    }
+}
