@@ -60,11 +60,12 @@ export function announce(text) {
   if (place) place.textContent = text;
 }
 
-/** A message at the foot of the page that goes away by itself. */
-export function toast(text) {
+/** A message at the foot of the page that goes away by itself. Returns its element. */
+export function toast(text, milliseconds = 8000) {
   const note = h('div', { className: 'toast' }, text);
   document.getElementById('toasts').append(note);
-  setTimeout(() => note.remove(), 8000);
+  setTimeout(() => note.remove(), milliseconds);
+  return note;
 }
 
 /** Opens a modal dialog, which removes itself when it is closed. */
@@ -81,7 +82,7 @@ export const closeButton = (text = general.close) => h('button', { type: 'button
 /** A dialog that only tells something. */
 export const informed = (title, ...content) => dialog(title, ...content, h('div', { className: 'row end' }, closeButton()));
 
-/** Asks before something that cannot be undone. Resolves to whether it may be done. */
+/** Asks before something that may do harm. Resolves to whether it may be done. */
 export const confirmed = (title, text, yes, no) => new Promise((resolve) => {
   const buttons = [h('button', { value: 'no', className: 'quiet', autofocus: true }, no), h('button', { value: 'yes', className: 'danger' }, yes)];
   const question = dialog(title, h('p', null, text), h('form', { method: 'dialog', className: 'row end' }, buttons));

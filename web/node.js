@@ -37,6 +37,7 @@ const VIEWS = new Map(Object.entries({
   blob: { title: files.title, tab: 'files', draw: (place, id) => (isId(id) ? fileView(place, id) : homeView(place)) },
   'at-risk': { title: risk.title, tab: 'files', right: 'read', draw: riskView },
   space: { title: titles.space, tab: 'files', draw: onDemand('manage/space', 'spaceView') },
+  trash: { title: titles.trash, tab: 'files', right: 'admin', draw: onDemand('manage/trash', 'trashView') },
   links: { title: titles.links, icon: icon('link'), draw: onDemand('manage/links', 'linksView') },
   sites: { title: titles.sites, icon: icon('site'), right: 'read', draw: onDemand('manage/sites', 'sitesView') },
   keys: { title: titles.keys, icon: icon('key'), right: 'admin', draw: onDemand('manage/keys', 'keysView') },

@@ -56,7 +56,7 @@ export const share = {
 };
 
 export const files = {
-  title: 'Files', loose: 'Files outside buckets', contents: 'Contents',
+  title: 'Files', loose: 'Files outside buckets', looseTrash: 'Trash of these files', contents: 'Contents',
   upload: 'Upload files', uploadFolder: 'Upload folder', newFolder: 'New folder',
   release: (folder) => (folder ? `Release to upload into ${folder}` : 'Release to upload'),
   notHere: 'Nothing was uploaded. Open a folder that you may upload to, and drop the files there.',
@@ -75,7 +75,7 @@ export const files = {
   select: (name) => `Select ${name}`, selectAll: 'Select all that are shown', selectNone: 'Select none', copyLinks: 'Copy links',
   chosen: (number) => `${count(number)} selected`, working: (number) => `${plural(number, 'file', 'files')} done…`,
   removeAll: (number, folders) => `Delete ${[number && plural(number, 'file', 'files'), folders && plural(folders, 'folder', 'folders')].filter(Boolean).join(' and ')}?`,
-  removeFolders: 'A folder is deleted with everything in it, on every node. You cannot undo this, unless the bucket keeps versions.',
+  removeFolders: 'A folder is deleted with everything in it.', removed: (what) => `Deleted ${what}.`, undo: 'Undo',
   rename: 'Rename', renameTitle: (name) => `Rename ${name}`, newName: 'New name',
   move: 'Move', moveTitle: (number) => `Move ${plural(number, 'item', 'items')}`, moveTo: (bucket) => `Folder in ${bucket} (empty for its top)`,
   linksEnd: 'Links to the old name stop working. Everybody who may read the new place can read what you move there.',
@@ -127,7 +127,7 @@ export const risk = {
 };
 
 /** Of the views that are loaded on demand, with their other texts. */
-export const titles = { overview: 'Overview', sites: 'Sites', keys: 'Keys', links: 'Links', space: 'Space' };
+export const titles = { overview: 'Overview', sites: 'Sites', keys: 'Keys', links: 'Links', space: 'Space', trash: 'Trash' };
 
 export const versions = {
   title: 'Earlier versions and deleted files', none: 'This folder has no versions.',
@@ -136,13 +136,14 @@ export const versions = {
 };
 
 export const placement = {
-  copies: 'Copies of each file', kept: 'Stored on this node', cached: 'Cached on this node', short: 'Under-replicated', open: 'In the repair queue',
+  copies: 'Copies of each file', kept: 'Stored on this node', trash: 'Trash on this node', cached: 'Cached on this node', short: 'Under-replicated', open: 'In the repair queue',
   code: 'Erasure code, or else copies', usable: 'Usable space of the network',
   codeError: (why) => `New files get whole copies, because ${why}.`,
   draining: ({ kept, damaged, unfinished_uploads: unfinished }) => {
     if (kept + unfinished > 0) return `This node is being drained: ${plural(kept, 'file is', 'files are')} left to move${unfinished ? ', and uploads are unfinished' : ''}.`;
     return damaged ? `${plural(damaged, 'file', 'files')} could not be moved, because the only copy is damaged.` : 'This node holds no more copies, and can be shut down.';
   },
+  endsTrash: (bytes) => `Its ${size(bytes)} of trash are not moved, and end when it is removed. `,
   undo: 'Stop draining',
   uses: (guest, uses, gives) => `Guest owner ${guest} contributes ${gives} and uses ${uses}`,
 };
@@ -165,16 +166,16 @@ export const spread = {
 
 export const file = {
   previous: '← Previous', next: 'Next →',
-  deleted: 'This file was deleted.', deletedHint: 'Deletion is permanent and applies to every node.',
+  deleted: 'This file was deleted.', deletedHint: 'It may still be in the trash.',
   unknown: 'File not found on this node.', unknownHint: 'The file may not have reached this node yet. It will appear here when it arrives.',
   preview: 'Preview', noPreview: 'No preview is available for this file type. Open or download the file instead.',
   tooLong: (bytes) => `Only the first ${size(bytes)} are shown.`,
   size: 'Size', type: 'Type', written: 'Modified', by: 'by node', id: 'Id', blake3: 'BLAKE3', sha256: 'SHA-256',
   version: 'Version', clock: 'Vector clock', why: 'Why this version is served',
   commands: 'From a terminal',
-  remove: 'Delete', removeTitle: (name) => `Delete ${name}?`, removeText: 'This deletes on every node. You cannot undo it, unless a bucket keeps versions.',
-  removed: (name) => `Deleted ${name}. The other nodes will delete it shortly.`, keep: 'Keep it',
-  replace: 'Replace', replaceTitle: (name, file) => `Replace ${name} with ${file}?`, replaceText: 'The link stays the same. The old content will be permanently replaced on every node.',
+  remove: 'Delete', removeTitle: (name) => `Delete ${name}?`, removeText: 'This deletes on every node. If the trash is on, an administrator can undo it.',
+  keep: 'Keep it',
+  replace: 'Replace', replaceTitle: (name, file) => `Replace ${name} with ${file}?`, replaceText: 'The link stays the same. If the trash is on, an administrator can undo it.',
   download: 'Download', resume: 'Download and verify',
   conflict: (number) => `This file has ${number} versions that were written independently of each other.`,
   compare: 'Compare them',
@@ -200,7 +201,7 @@ export const network = {
   legend: 'Legend', states: 'States',
   kinds: { exchange: 'compares records', records: 'sends missing records', rumor: 'gossips updates', block: 'fetches content', probe: 'checks liveness', members: 'compares member lists', messages: 'relays messages' },
   pause: 'Pause animation', resume: 'Resume animation',
-  backup: (time) => `Last complete backup: ${time}.`, noBackup: 'No backup is recorded.', overdue: ' A new one is overdue: run “gossip-cdn backup”.',
+  backup: (time) => `Last complete backup: ${time}.`, noBackup: 'No backup is recorded.', overdue: ' A new one is overdue.',
   table: 'Members',
   state: 'State', node: 'Node', name: 'Name', version: 'Version', zone: 'Zone', voter: 'Voter', yes: 'yes', no: 'no', bytes: 'Space, with cache', used: (used, space) => `${size(used)} of ${size(space)}`, lag: 'Lag', heard: 'last seen', exchange: 'Last exchange',
   self: 'this node', relayed: 'through a relay', unsaid: '–', never: 'never seen', none: 'none recently',

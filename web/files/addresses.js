@@ -2,12 +2,18 @@
 
 import { h } from '../dom.js';
 import { escaped, tame } from '../format.js';
-import { covers, places } from '../rights.js';
+import { covers, may, places } from '../rights.js';
 import { files as texts } from '../texts.js';
 
 export const folderLink = (bucket, prefix) => `#/buckets/${bucket}/${escaped(prefix)}`;
 
 export const fileLink = (id) => `#/blob/${id}`;
+
+/** The path of the files outside buckets in the trash. */
+export const LOOSE = '-/blobs';
+
+/** A link to the trash of a path, or of everything if that is empty. Returns false if the key may not use the trash. */
+export const trashLink = (path, text, className = null) => may('admin') && h('a', { className, href: `#/trash/${escaped(path)}` }, text);
 
 /** The path under which a node serves a key, whatever the name of its bucket is. */
 export const pathOf = (bucket, key) => new URL(bucket.url).pathname + escaped(key);

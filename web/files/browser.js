@@ -17,8 +17,8 @@ const STEP = 50;
 /** The ids of the files that were shown last, in their order. */
 export let shownFiles = [];
 
-/** Appends the browser to `place`, and returns its `reload` and `stop`. `empty` is shown if the list has no entries. */
-export function browser(place, list, { title = null, empty }) {
+/** Appends the browser to `place`, and returns its `reload` and `stop`. `link` stands beside the title. `empty` is shown if the list has no entries. */
+export function browser(place, list, { title = null, link = null, empty }) {
   const body = h('div', null, h('div', { className: 'waiting', 'aria-hidden': 'true' }, [1, 2, 3].map(() => h('i'))));
   const below = h('div', { className: 'row below', role: 'status' });
   const more = h('button', { type: 'button', className: 'quiet', onclick: () => ask(count + STEP) }, general.more);
@@ -29,7 +29,7 @@ export function browser(place, list, { title = null, empty }) {
   const selected = selection(() => draw(), () => reload());
   const pictures = new Map();
   let [shown, count, isLayoutChosen, isOutdated, isAsked] = [{ entries: [], more: false, searched: 0 }, STEP, false, false, false];
-  place.append(h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', { className: title ? null : 'unseen' }, title ?? texts.contents), fresh),
+  place.append(h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', { className: title ? null : 'unseen' }, title ?? texts.contents), fresh, link),
     h('form', { className: 'row filter', role: 'search', onsubmit: (event) => event.preventDefault() },
       [[texts.search, search], [texts.sort, order], [texts.layout, layout]].map(([text, field]) => h('label', null, h('span', { className: 'unseen' }, text), field))),
     selected.bar, body, below));

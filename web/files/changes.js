@@ -17,7 +17,7 @@ export async function unchanged(blob) {
 /** Deletes a blob, unless it has changed. A precondition needs a majority, so it is sent only if the write needs one anyway. */
 export async function erase(blob) {
   const { versions: [{ etag }] } = await unchanged(blob);
-  await ask(`/blobs/${blob.id}`, { method: 'DELETE', headers: blob.isStrong ? { 'if-match': etag } : {} });
+  return ask(`/blobs/${blob.id}?undo`, { method: 'DELETE', headers: blob.isStrong ? { 'if-match': etag } : {} });
 }
 
 /** The object with that key; undefined if there is none. */
@@ -47,7 +47,7 @@ async function forEachFile(entry, action) {
   }
 }
 
-/** Deletes a file or a folder. `progress` is called after each file. */
+/** Deletes a file or a folder. `progress` is called with the response for each file. */
 export const remove = (entry, progress) => forEachFile(entry, (file) => erase(file).then(progress));
 
 /** Gives a file or a folder another key in its bucket. It replaces nothing, and each file keeps its own ACL. */

@@ -1,7 +1,7 @@
 // The view of a file: a preview, its actions, the nodes that store it, and its details.
 
 import { credentials, read } from '../api.js';
-import { commands, confirmed, h, show, toast } from '../dom.js';
+import { commands, confirmed, h, show } from '../dom.js';
 import { brief, called, count, date, host, size, tame } from '../format.js';
 import { calmly, follow } from '../live.js';
 import { mark } from '../network/marks.js';
@@ -14,6 +14,7 @@ import { erase } from './changes.js';
 import { preview } from './preview.js';
 import { anchor, shareButton } from './share.js';
 import { holders, spreadMeter } from './spread.js';
+import { deletion } from './undo.js';
 import { section as uploads, take } from './uploads.js';
 
 export function fileView(place, id) {
@@ -64,8 +65,9 @@ export function fileView(place, id) {
       if (!await confirmed(texts.removeTitle(name), texts.removeText, texts.remove, texts.keep)) return;
       deleting = true;
       try {
-        await erase(blob);
-        toast(texts.removed(name));
+        const deleted = deletion();
+        deleted.add(blob, await erase(blob));
+        deleted.tell(name);
         location.hash = back.lastElementChild.getAttribute('href');
       } catch (error) { deleting = false; failed(error); }
     });

@@ -5,8 +5,8 @@ import { h, keepFocus, menu, show } from '../dom.js';
 import { escaped, size, tame } from '../format.js';
 import { asked, notice } from '../notices.js';
 import { may } from '../rights.js';
-import { buckets as texts, files, general } from '../texts.js';
-import { entrances, folderLink, isPublic, pathOf, trail } from './addresses.js';
+import { buckets as texts, files, general, titles } from '../texts.js';
+import { entrances, folderLink, isPublic, pathOf, trail, trashLink } from './addresses.js';
 import { browser } from './browser.js';
 import { connectButton, readers, settings } from './bucket.js';
 import { keyOf, s3 } from './changes.js';
@@ -65,7 +65,7 @@ function actions(target, hasIndex, done) {
   const isPhone = matchMedia('(max-width: 44rem)').matches;
   return [...isPhone ? [] : adding, shareButton(page, 'quiet'), menu(general.menu, isPhone ? adding : null,
     anchor(page, { href, target: '_blank', rel: 'noopener' }, files.open), anchor(listing, { href: `${href}?zip` }, texts.zip), connectButton(bucket.name),
-    h('a', { className: 'button', href: `#/space/${bucket.name}/${escaped(prefix)}` }, texts.space),
+    h('a', { className: 'button', href: `#/space/${bucket.name}/${escaped(prefix)}` }, texts.space), trashLink(`${bucket.name}/${prefix}`, titles.trash, 'button'),
     may('admin', bucket.name) ? settings(bucket, done) : null)];
 }
 

@@ -7,8 +7,8 @@ import { icon } from '../icons.js';
 import { calmly, follow, inTurn } from '../live.js';
 import { asked, notice, problem } from '../notices.js';
 import { may, places } from '../rights.js';
-import { buckets as texts, files, general } from '../texts.js';
-import { entrances, folderLink } from './addresses.js';
+import { buckets as texts, files, general, titles } from '../texts.js';
+import { entrances, folderLink, LOOSE, trashLink } from './addresses.js';
 import { browser } from './browser.js';
 import { readers } from './bucket.js';
 import { dropInto, picker } from './drop.js';
@@ -23,7 +23,7 @@ export function homeView(place) {
   place.append(h('div', { className: 'title' }, h('h1', null, files.title), h('div', { className: 'row' }, upload, may('create') ? create : null)), uploads);
   const stops = [bucketList(place), dropInto(may('create') ? {} : null)];
   const empty = notice(files.none, may('create') && [files.noneHint, ' ', h('code', null, `curl ${credentials}-T FILE ${location.origin}/`)]);
-  if (may('read')) stops.push(browser(place, looseFiles(), { title: files.loose, empty }).stop);
+  if (may('read')) stops.push(browser(place, looseFiles(), { title: files.loose, link: trashLink(LOOSE, files.looseTrash), empty }).stop);
   return () => stops.forEach((stop) => stop());
 }
 
@@ -31,7 +31,8 @@ function bucketList(place) {
   const body = h('div', null, h('p', { className: 'soft' }, general.loading));
   const more = h('button', { type: 'button', className: 'quiet', onclick: () => { wanted += 1; load(); } }, general.more);
   let wanted = 1;
-  place.append(h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', null, texts.title), h('a', { href: '#/space' }, texts.space)), body));
+  place.append(h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', null, texts.title),
+    h('span', { className: 'row aside' }, h('a', { href: '#/space' }, texts.space), trashLink('', titles.trash))), body));
   const load = inTurn(async () => {
     try {
       const pages = [];

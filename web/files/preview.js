@@ -8,7 +8,9 @@ import { opening } from './share.js';
 import { file as texts, general } from '../texts.js';
 
 /** How much of a text is shown, in bytes. */
-const TEXT = 64 << 10;
+export const TEXT = 64 << 10;
+
+export const isText = (mediaType) => /^\s*(text\/|[^/]*\/(json|xml|javascript|toml|yaml|x-sh)\s*(;|$))/i.test(mediaType);
 
 /**
  * What a version looks like, `{id, public, version, media_type, size, file_name}`; null if its type has no looks. One of many, `among`, loads pictures when
@@ -16,7 +18,7 @@ const TEXT = 64 << 10;
  */
 export function preview(blob, among = false) {
   const source = `/blobs/${blob.id}?version=${encodeURIComponent(blob.version)}`;
-  const [kind, rest] = blob.media_type.split(';')[0].trim().toLowerCase().split('/');
+  const [kind] = blob.media_type.split(';')[0].trim().toLowerCase().split('/');
   const preload = among ? 'none' : 'metadata';
   // Not every browser knows every picture, sound and film.
   const onerror = ({ target }) => target.replaceWith(h('p', { className: 'soft' }, texts.noPreview));
@@ -29,7 +31,7 @@ export function preview(blob, among = false) {
   if (kind === 'image') return shown('img', { className: 'preview', loading: among ? 'lazy' : 'eager', alt: called(blob) });
   if (kind === 'audio') return shown('audio', { controls: true, preload });
   if (kind === 'video') return shown('video', { className: 'preview', controls: true, preload });
-  if (kind === 'text' || ['json', 'xml', 'javascript', 'toml', 'yaml', 'x-sh'].includes(rest)) return text(source, blob.size);
+  if (isText(blob.media_type)) return text(source, blob.size);
   return null;
 }
 

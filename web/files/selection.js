@@ -6,6 +6,7 @@ import { isPrivate, may } from '../rights.js';
 import { file as one, files as texts, general } from '../texts.js';
 import { keyOf, move, remove } from './changes.js';
 import { shareButton } from './share.js';
+import { deletion } from './undo.js';
 
 /** The statuses which say that somebody else has deleted a file. */
 const GONE = [404, 410];
@@ -49,9 +50,12 @@ export function selection(draw, reload) {
 
   async function removeAll(entries) {
     const folders = entries.filter((entry) => entry.isFolder).length;
-    if (!await confirmed(texts.removeAll(entries.length - folders, folders), folders ? texts.removeFolders : one.removeText, one.remove, general.cancel)) return;
+    if (!await confirmed(texts.removeAll(entries.length - folders, folders), folders ? `${texts.removeFolders} ${one.removeText}` : one.removeText, one.remove, general.cancel)) return;
     const unlessGone = (entry) => (error) => { if (entry.isFolder || !GONE.includes(error.status)) throw error; };
-    await apply(entries, (entry, progress) => remove(entry, progress).catch(unlessGone(entry))).catch((error) => toast(general.failed(why(error))));
+    const deleted = deletion();
+    const removeOne = (entry, progress) => remove(entry, (response) => { deleted.add(entry, response); progress(); }).catch(unlessGone(entry));
+    await apply(entries, removeOne).catch((error) => toast(general.failed(why(error))));
+    deleted.tell();
   }
 
   function rename(entry) {

@@ -2,7 +2,7 @@
 
 import { read } from '../api.js';
 import { h, keepFocus, show } from '../dom.js';
-import { trail } from '../files/addresses.js';
+import { trail, trashLink } from '../files/addresses.js';
 import { count, escaped, size, tame } from '../format.js';
 import { icon } from '../icons.js';
 import { calmly } from '../live.js';
@@ -55,7 +55,7 @@ async function countFolder(bucket, prefix, add, signal) {
   return '';
 }
 
-/** Resolves to a note about the cache. */
+/** Resolves to notes about the trash and the cache. */
 async function countAll(add, signal) {
   for await (const { name, usage } of itemsOf('/-/buckets', {}, 'buckets', signal)) {
     if (!may('read', name)) continue;
@@ -64,8 +64,8 @@ async function countAll(add, signal) {
   }
   if (!may('read')) return '';
   for await (const blob of itemsOf('/blobs', {}, 'blobs', signal)) add(files.loose, null, 'current', blob.size);
-  const { cached_bytes: cached } = await read('/-/placement');
-  return cached ? texts.cache(cached) : '';
+  const { cached_bytes: cached, trash_bytes: trash } = await read('/-/placement');
+  return [trash > 0 && [texts.trash(trash), ' ', trashLink('', texts.toTrash), h('br')], cached > 0 && texts.cache(cached)];
 }
 
 /** Unfinished uploads are known only for whole buckets. */

@@ -1,6 +1,6 @@
-// The texts of the views for sites, keys, links and space.
+// The texts of the views for sites, keys, links, space and the trash.
 
-import { size } from '../format.js';
+import { count, host, size } from '../format.js';
 import { DAY, plural } from '../texts.js';
 
 export const sites = {
@@ -49,4 +49,27 @@ export const space = {
   heads: ['Files', 'Current', 'Versions', 'Uploads'], share: (name) => `The share of ${name}`,
   direct: 'In no subfolder', total: 'Total', counting: 'Counting…', all: 'All buckets',
   cache: (bytes) => `This node also caches ${size(bytes)}, while it has room.`,
+  trash: (bytes) => `This node also keeps ${size(bytes)} in its trash, while it has room.`, toTrash: 'Open the trash',
+};
+
+export const trash = {
+  lead: (name) => `What was deleted or overwritten in ${name}. It stays for a limited time, and only while the nodes have room.`,
+  everything: 'all buckets and files', loose: 'the files outside buckets',
+  none: 'This trash is empty.', noneInPeriod: 'This trash has nothing from that period.',
+  periods: [['', 'Any time'], ['10m', 'Last 10 minutes'], ['1h', 'Last hour'], ['1d', 'Last 24 hours']],
+  removed: 'Removed', unknown: 'unknown', replaced: 'replaced', incomplete: 'incomplete',
+  missing: (node) => `${host(node)} did not answer. Its trash may have further files.`,
+  noPreview: 'No preview is available for this file. Restore it to open it.',
+  restore: 'Restore', restoring: 'Restoring…', restored: (number) => (number ? `Restored ${plural(number, 'file', 'files')}` : 'Nothing was restored'),
+  restoreAll: 'Restore all', restoreAllTitle: (name) => `Restore what was deleted in ${name}?`,
+  restoreAllText: (period) => `Each file gets ${period ? 'the first version that was removed in the chosen period' : 'its newest version in the trash'}. Files that exist stay as they are.`,
+  replaceTitle: (name) => `Replace ${name} with this earlier version?`,
+  publicTitle: (number) => `Make ${plural(number, 'file', 'files')} public?`, publicYes: 'Restore as public',
+  publicText: 'After this restore, everybody can read content that may have been private before.',
+  outcomes: { exists: 'Another version exists. To replace it, restore this file by itself in the trash.', 'would-be-public': 'It would become public.' },
+  pushedOut: 'Further files may be missing: some have left the trash to make way for uploads.',
+  gone: (number) => `${plural(number, 'file is', 'files are')} no longer in the trash.`, further: (number) => `And ${count(number)} more.`,
+  noRoom: 'There is no room for the rest. Empty another part of the trash, or add room, and restore again.',
+  empty: 'Empty the trash', emptyTitle: (name) => `Empty the trash of ${name}?`, emptyText: 'This erases its files on every node. You cannot undo it.', emptyYes: 'Erase for good',
+  emptied: (missing) => `The trash was emptied.${missing ? ` ${plural(missing, 'node', 'nodes')} did not answer, and will erase the files later.` : ''}`,
 };

@@ -8,7 +8,7 @@ use crate::browser::Browser;
 use crate::keys::sign_in;
 use crate::uploads::drop_files;
 
-fn signed_in(node: &Node, fragment: &str) -> Browser {
+pub fn signed_in(node: &Node, fragment: &str) -> Browser {
     let browser = Browser::at(&node.url(fragment));
     sign_in(&browser, ROOT, "");
     browser

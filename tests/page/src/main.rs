@@ -28,4 +28,5 @@ mod messages;
 mod network;
 mod scale;
 mod sites;
+mod trash;
 mod uploads;
