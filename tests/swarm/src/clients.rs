@@ -16,5 +16,6 @@ pub(crate) mod public;
 pub(crate) mod retries;
 pub(crate) mod sites;
 pub(crate) mod strong;
+pub(crate) mod trash;
 pub(crate) mod versions;
 pub(crate) mod web_server;
