@@ -51,6 +51,22 @@ def fill(server, prefix, count, size):
         list(pool.map(some, range(CONNECTIONS)))
 
 
+def each(node, method, keys, body=lambda key: None):
+    """Sends a request for each key, and returns the bodies of the answers by key."""
+
+    def some(first):
+        connection, bodies = http.client.HTTPConnection(node.authority), {}
+        for key in keys[first::CONNECTIONS]:
+            connection.request(method, presigned(node.authority, method, key), body(key))
+            answer = connection.getresponse()
+            bodies[key] = answer.read()
+            assert answer.status < 300, bodies[key]
+        return bodies
+
+    with ThreadPoolExecutor(CONNECTIONS) as pool:
+        return {key: body for bodies in pool.map(some, range(CONNECTIONS)) for key, body in bodies.items()}
+
+
 def start_wrk(server, threads, connections, seconds, script, *arguments):
     os.sync()
     load = ["wrk", f"-t{threads}", f"-c{connections}", f"-d{seconds}", "--timeout", "30s", "-s", SCRIPTS / script]

@@ -7,7 +7,6 @@
 
 import argparse
 import hashlib
-import http.client
 import os
 import subprocess
 import time
@@ -17,24 +16,8 @@ from statistics import median
 
 from botocore.exceptions import ClientError
 from harness import wait_until
-from load import BUCKET, CONNECTIONS, presigned, rate, start_wrk
+from load import BUCKET, each, presigned, rate, start_wrk
 from nodes import FOLDER, Node, ahead_by, client, network
-
-
-def each(node, method, keys, body=lambda key: None):
-    """Sends a request for each key, and returns the bodies of the answers by key."""
-
-    def some(first):
-        connection, bodies = http.client.HTTPConnection(node.authority), {}
-        for key in keys[first::CONNECTIONS]:
-            connection.request(method, presigned(node.authority, method, key), body(key))
-            answer = connection.getresponse()
-            bodies[key] = answer.read()
-            assert answer.status < 300, bodies[key]
-        return bodies
-
-    with ThreadPoolExecutor(CONNECTIONS) as pool:
-        return {key: body for bodies in pool.map(some, range(CONNECTIONS)) for key, body in bodies.items()}
 
 
 def stored(node):
@@ -91,7 +74,7 @@ def expiry(*nodes):
         node.environment |= ahead_by(3)
         node.start()
     began = time.monotonic()
-    wait_until("the expired objects are removed", lambda: all(stored(node) < 100_000 for node in nodes))
+    wait_until("the expired objects are removed", lambda: all(node.ask("GET", "/-/placement")["kept_bytes"] < 100_000 for node in nodes))
     print(f"three days later, the room is back on every node {time.monotonic() - began:.1f} s after the start")
     print("objects left:", a.ask("GET", f"/-/buckets/{BUCKET}?limit=1")["bucket"]["usage"]["objects"])
     print("expired:", total("expired_total"), "examined:", total("expiry_reads_total"))
