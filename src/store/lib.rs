@@ -402,6 +402,7 @@ struct Shared {
     /// About how many bytes of the database small blocks have freed since the last trim, and not
     /// taken again.
     freed: AtomicU64,
+    trimmer: Mutex<database::trim::TrimmerState>,
     /// Whether a background checkpoint is running.
     is_checkpointing: AtomicBool,
     /// How often the store was reopened since the start. Requests queued in one generation are not

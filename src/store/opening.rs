@@ -139,6 +139,7 @@ fn try_open(
         owed: reserve::growth(bytes, 0).into(),
         reserved_bytes: 0.into(),
         freed: 0.into(),
+        trimmer: Default::default(),
         is_checkpointing: false.into(),
         usage: Mutex::new(usage.unwrap_or_default()),
         recent,

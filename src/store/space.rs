@@ -243,7 +243,8 @@ impl Booking {
         let mut more = Self::new(shared);
         more.is_restoring = self.is_restoring;
         more.is_duplicate = self.is_duplicate;
-        if shared.options.space.is_some() || self.is_restoring {
+        let has_trash = !shared.usage.lock().trash.is_empty();
+        if shared.options.space.is_some() || has_trash {
             let mut booked = shared.space.booked.lock();
             shared.book(&mut booked, bytes)?;
             more.bytes = bytes;
@@ -641,6 +642,11 @@ impl Shared {
                 .ask(Request::Commit)
                 .await
                 .map_err(io::Error::other)?;
+        }
+        // The small blocks of the trash were in the database, which gives their room back later.
+        let booked = self.space.booked.lock().bytes;
+        if booked > 0 && !self.disks.has_further() {
+            Box::pin(self.await_trim(booked)).await?;
         }
         Ok(())
     }

@@ -49,6 +49,8 @@ const READER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const PAUSE_FACTOR: u32 = 4;
 /// The pause after a trim that failed.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How long a write waits for a trim; well below the timeouts of clients.
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 /// About what a record takes with its indexes, in bytes.
 const RECORD_BYTES: u64 = 1 << 10;
 
@@ -170,6 +172,38 @@ impl StorageBackend for Marking {
     }
 }
 
+impl Shared {
+    /// Waits while `bytes` of blocks do not fit into the data folder, and a trim is about to give
+    /// room back.
+    pub(crate) async fn await_trim(&self, bytes: u64) -> io::Result<()> {
+        let began = Instant::now();
+        while self.expects_trim() && !self.room_for(bytes)? && began.elapsed() < WAIT_LIMIT {
+            sleep(POLL_INTERVAL / 10).await;
+        }
+        Ok(())
+    }
+
+    fn expects_trim(&self) -> bool {
+        match *self.trimmer.lock() {
+            TrimmerState::Absent => false,
+            TrimmerState::Idle => {
+                self.freed.load(Ordering::Relaxed) >= MIN_FREED && self.is_nearly_full()
+            }
+            TrimmerState::Trimming => true,
+        }
+    }
+}
+
+/// What the [`Trimmer`] of a store is doing.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum TrimmerState {
+    /// None runs, or its last trim has failed.
+    #[default]
+    Absent,
+    Idle,
+    Trimming,
+}
+
 /// Trims the database whenever small blocks and tombstones have freed enough of it. A store has
 /// at most one.
 pub struct Trimmer {
@@ -190,6 +224,7 @@ impl Trimmer {
             shared.freed.fetch_add(freed, Ordering::Relaxed);
         }
 
+        *shared.trimmer.lock() = TrimmerState::Idle;
         loop {
             sleep(POLL_INTERVAL).await;
             if !self.is_due() {
@@ -234,9 +269,15 @@ impl Trimmer {
     /// false if the file system cannot punch holes.
     async fn trim(&mut self) -> Result<bool, StoreError> {
         let shared = &self.store.shared;
+        *shared.trimmer.lock() = TrimmerState::Trimming;
         let freed = shared.freed.swap(0, Ordering::Relaxed);
         let result = mark_and_sweep(shared).await;
         shared.database.marks.cancel();
+        *shared.trimmer.lock() = if result == Ok(true) {
+            TrimmerState::Idle
+        } else {
+            TrimmerState::Absent
+        };
         if result.is_err() {
             // These bytes still wait for a trim.
             shared.freed.fetch_add(freed, Ordering::Relaxed);

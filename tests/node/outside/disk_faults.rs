@@ -102,11 +102,15 @@ fn deleting_small_blobs_makes_room_for_a_large_one_while_the_node_runs() {
     for (path, _) in stored.split_off(20) {
         assert_eq!(node.delete(&path).status, 204);
     }
+    // The trash has the small blobs, and gives way.
+    stored.push((node.upload("large.bin", &large), large));
+    check(&node, &stored);
+    assert_eq!(node.delete(&stored.pop().unwrap().0).status, 204);
+    assert_eq!(node.delete("/-/trash?path=/").status, 200);
     eventually("the room is back", || {
         node.status()["disk"]["free"].as_u64().unwrap() > 23 * MIB as u64
     });
-    stored.push((node.upload("large.bin", &large), large));
-    check(&node, &stored);
+
     assert_eq!(metric(&node, "gossip_cdn_store_faults_total"), 0);
 }
 

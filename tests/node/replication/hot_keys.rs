@@ -202,14 +202,16 @@ fn a_reader_whose_version_is_gone_gets_the_new_one_with_its_own_headers_and_cond
 fn overwritten_bytes_make_way_for_uploads() {
     let _world = virtual_time();
     let network = Network::placed(1, &[MIB, 0]);
+    let stored = || {
+        let bytes = |name| network.nodes[0].placement(name).as_u64().unwrap();
+        bytes("kept_bytes") + bytes("trash_bytes")
+    };
     for number in 0..12 {
         write(&network.nodes[0], number);
         eventually("the other node relays the version", || {
             network.nodes[1].get(KEY).body == version(number)
         });
-        assert!(network.nodes[0].status()["block_bytes"].as_u64().unwrap() <= MIB);
+        assert!(stored() <= MIB);
     }
-    eventually("the trash is within its share", || {
-        network.nodes[0].placement("trash_bytes").as_u64().unwrap() <= MIB / 10
-    });
+    assert!(stored() > 400_000, "some have stayed");
 }
