@@ -25,12 +25,15 @@ use crate::view::View;
 
 /// The share is the node's space divided by this.
 const SHARE_DIVISOR: u64 = 10;
+/// Entries begin to go this many bytes below the share, or a third of a small share. The bytes of
+/// an overwritten file enter the trash a moment after its successor has earned the credit.
+const MARGIN: u64 = 64 << 20;
 /// The credit for each uploaded byte.
 const CREDIT_FACTOR: u64 = 2;
 
 /// How much of each owner's entries may be removed. A restart forgets it.
 pub(crate) struct Credits {
-    /// The share in bytes, as last measured.
+    /// The share in bytes without its margin, as last measured.
     share: AtomicU64,
     weights: Mutex<BTreeMap<Option<OwnerId>, u64>>,
     /// Wakes the background job.
@@ -109,7 +112,10 @@ impl Shared {
     /// Derives the share from the node's present space.
     pub(super) fn measure_share(&self) {
         let share = self.local_space() / SHARE_DIVISOR;
-        self.trash.credits.share.store(share, Ordering::Relaxed);
+        self.trash
+            .credits
+            .share
+            .store(share - MARGIN.min(share / 3), Ordering::Relaxed);
     }
 
     /// Removes the oldest entries while the trash exceeds its share, as far as the credits allow.

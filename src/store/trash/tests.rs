@@ -145,7 +145,7 @@ async fn bytes_that_a_record_names_again_are_kept_and_outlast_their_entry() {
 
 #[tokio::test]
 async fn each_uploaded_byte_pushes_out_at_most_two_and_a_delete_none() {
-    let fixture = Fixture::with_room_for(21).await;
+    let fixture = Fixture::with_room_for(32).await;
     fixture.discard(OwnerId::FOUNDER, 0..10).await;
     fixture.run_for(1).await;
     assert_eq!(fixture.seeds(10).len(), 10);
@@ -164,7 +164,7 @@ async fn each_uploaded_byte_pushes_out_at_most_two_and_a_delete_none() {
 
 #[tokio::test]
 async fn a_move_and_an_upload_of_the_same_bytes_push_nothing_out() {
-    let fixture = Fixture::with_room_for(21).await;
+    let fixture = Fixture::with_room_for(32).await;
     fixture.put(file(10), 10).await;
     fixture.discard(OwnerId::FOUNDER, 0..10).await;
     fixture.put(file(11), 10).await;
@@ -176,7 +176,7 @@ async fn a_move_and_an_upload_of_the_same_bytes_push_nothing_out() {
 
 #[tokio::test]
 async fn an_owner_neither_sees_nor_pushes_out_nor_empties_the_entries_of_another() {
-    let fixture = Fixture::with_room_for(30).await;
+    let fixture = Fixture::with_room_for(45).await;
     fixture.discard(GUEST, 0..8).await;
     fixture.put(file(8), 8).await;
     fixture.put(file(8), 9).await;
