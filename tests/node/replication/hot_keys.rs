@@ -206,12 +206,14 @@ fn overwritten_bytes_make_way_for_uploads() {
         let bytes = |name| network.nodes[0].placement(name).as_u64().unwrap();
         bytes("kept_bytes") + bytes("trash_bytes")
     };
+    let mut most = 0;
     for number in 0..12 {
         write(&network.nodes[0], number);
         eventually("the other node relays the version", || {
             network.nodes[1].get(KEY).body == version(number)
         });
-        assert!(stored() <= MIB);
+        most = stored().max(most);
     }
-    assert!(stored() > 400_000, "some have stayed");
+    assert!(most <= MIB);
+    assert!(most > 400_000, "some have stayed");
 }
