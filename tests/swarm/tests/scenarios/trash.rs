@@ -346,6 +346,8 @@ fn nodes_that_were_full_get_all_their_files_back() {
     }
     await_copies(&nodes);
     output(&nodes[0], &format!("rm -r {BUCKET}"));
+    // Like any upload, a restore goes by the room that the other nodes have announced.
+    sleep(Duration::from_secs(30));
     assert_eq!(
         restore(&nodes[0], &json!({ "path": "/" })),
         ["restored"; 20]
