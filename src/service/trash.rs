@@ -9,10 +9,12 @@
 //! | `nodes` | the calls to the nodes, and holds |
 //! | `entries` | merging the entries of several nodes |
 //! | `restore` | which version of which file a restore takes |
+//! | `exposure` | which files may become public unasked |
 //! | `rewrite` | writing one version again |
 //! | `undo` | what a delete tells its client |
 
 mod entries;
+mod exposure;
 mod nodes;
 mod restore;
 mod rewrite;

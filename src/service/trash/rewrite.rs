@@ -1,8 +1,7 @@
 //! Writes a version from the trash again, with its bytes, its metadata and its entity tag.
 //!
 //! 1. No file is overwritten unless the request says so, and none that has changed meanwhile.
-//! 2. No file becomes public unless the request says so, or it was public in the same place when it
-//!    was removed and in all its later versions.
+//! 2. No file becomes public unless the request says so, or [`super::exposure`] allows it.
 //! 3. The author needs the same rights as for a download and an upload.
 
 use std::time::Duration;
@@ -17,6 +16,7 @@ use gossip_cdn_protocol::{BlobId, Payload, Record};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_schema::trash::{RestoreOutcome, RestoredFile};
 
+use super::exposure::is_public;
 use super::restore::TrashRestore;
 use super::{incomplete, payload_of};
 use crate::blobs::{Arrived, WriteOptions};
@@ -104,18 +104,10 @@ impl TrashRestore<'_> {
             Some(_) => return Ok(RestoreOutcome::Exists),
         };
 
-        let is_public = |payload: &Payload| match payload.object() {
-            Some(object) => config.is_public_version(object),
-            None => payload.is_public_blob(),
-        };
-        // An expiry withdraws a link on purpose.
-        let has_expired = matches!(&payload_of(entry)?.kind, PayloadKind::Blob(blob)
-            if blob.expires.is_some_and(|expiry| expiry <= service.now()));
-        let was_public_here = entry.was_public
-            && !has_expired
-            && file.to == file.path
-            && current.is_none_or(is_public);
-        if is_public(&payload) && !was_public_here && !self.request.public {
+        if is_public(&payload, &config)
+            && !self.request.public
+            && (file.to != file.path || !service.is_still_public(entry, current)?)
+        {
             return Ok(RestoreOutcome::WouldBePublic);
         }
         if !is_complete {

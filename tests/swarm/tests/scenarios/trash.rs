@@ -195,6 +195,46 @@ fn no_restore_makes_a_private_file_public_unasked() {
 }
 
 #[test]
+fn a_file_that_was_moved_to_a_private_place_becomes_public_again_only_if_asked() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let send = |target: &str, header, body: &[u8]| {
+        let answer = node.ask_with(ROOT, "PUT", target, &[S3, header], Some(body));
+        assert_eq!(answer.status, 200, "{}", answer.text());
+    };
+    send("/shown", ("x-amz-acl", "public-read"), b"");
+    send("/hidden", ("x-amz-acl", "private"), b"");
+    node.write("/hidden/original", b"published later");
+    let files = [
+        ("a-hidden", "a mistake"),
+        ("b-renamed", "still public"),
+        ("c-published", "published later"),
+        ("d-empty", ""),
+    ];
+    for (key, content) in files {
+        node.write(&format!("/shown/{key}"), content.as_bytes());
+    }
+    for (from, to) in [
+        ("/shown/a-hidden", "/hidden/a"),
+        ("/shown/b-renamed", "/shown/b"),
+        ("/shown/d-empty", "/hidden/d"),
+    ] {
+        send(to, ("x-amz-copy-source", from), b"");
+    }
+    for (key, _) in files {
+        node.as_admin("DELETE", &format!("/shown/{key}"));
+    }
+
+    assert_eq!(
+        restore(&node, &json!({ "path": "shown", "since": "1h" })),
+        ["would-be-public", "restored", "restored", "restored"]
+    );
+    assert_ne!(node.get("/shown/a-hidden").status, 200);
+    restore(&node, &json!({ "path": "shown/a-hidden", "public": true }));
+    assert_eq!(node.get("/shown/a-hidden").body, b"a mistake");
+}
+
+#[test]
 fn only_the_admin_right_without_a_bucket_gets_anything_from_the_trash() {
     let _world = virtual_time();
     let node = Node::locked();

@@ -1,0 +1,108 @@
+//! Decides whether a restore would show strangers something that the owner has hidden from them.
+//!
+//! A file may become public unasked only if all of this holds:
+//!
+//! 1. It returns to its own place, and was public there when it was removed.
+//! 2. All its later versions are public, and its link has not expired.
+//! 3. Its content has not been copied or moved to a private file since its upload.
+
+use gossip_cdn_protocol::model::item::KeyHash;
+use gossip_cdn_protocol::model::trash::{TrashEntry, is_clients_file};
+use gossip_cdn_protocol::model::version::PayloadKind;
+use gossip_cdn_protocol::{BlobId, Payload, Store as _, Version};
+
+use super::payload_of;
+use crate::buckets::BucketConfig;
+use crate::{Error, Service};
+
+/// Most files with the same first block that are examined. With more, one of them may be private.
+const MAX_SHARERS: usize = 1000;
+
+impl Service {
+    /// Returns whether `entry` is known to be meant for everybody in its own place, which now has
+    /// the content `current`.
+    pub(super) fn is_still_public(
+        &self,
+        entry: &TrashEntry,
+        current: Option<&Payload>,
+    ) -> Result<bool, Error> {
+        // An expiry withdraws a link on purpose.
+        let has_expired = matches!(&payload_of(entry)?.kind, PayloadKind::Blob(blob)
+            if blob.expires.is_some_and(|expiry| expiry <= self.now()));
+        if !entry.was_public || has_expired {
+            return Ok(false);
+        }
+        if let Some(current) = current
+            && !is_public(current, &self.config_around(current)?)
+        {
+            return Ok(false);
+        }
+        Ok(!self.has_private_copy(entry)?)
+    }
+
+    /// Returns whether a private file has got the content of `entry` since that was uploaded. An
+    /// older one does not count, because the owner has published its content afterwards.
+    fn has_private_copy(&self, entry: &TrashEntry) -> Result<bool, Error> {
+        let payload = payload_of(entry)?;
+        // All empty files share their block, and they have nothing to hide.
+        let Some(block) = payload.blocks().find(|block| block.size > 0) else {
+            return Ok(false);
+        };
+        let sharers = self.store.referrers(block.hash, KeyHash(0), MAX_SHARERS)?;
+        if sharers.len() == MAX_SHARERS {
+            return Ok(true);
+        }
+        for key in sharers {
+            for version in self.store.record(key)?.unwrap_or_default().versions() {
+                if self.is_private_copy(key.blob, version, entry)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether this `version` of `blob`, which shares a block with `entry`, is a later and
+    /// private file of this owner.
+    fn is_private_copy(
+        &self,
+        blob: BlobId,
+        version: &Version,
+        entry: &TrashEntry,
+    ) -> Result<bool, Error> {
+        let Some(payload) = version.content.payload() else {
+            return Ok(false);
+        };
+        let is_own = blob.owner().is_none_or(|owner| owner == self.buckets.owner);
+        let is_copy =
+            payload.size == payload_of(entry)?.size && version.written() > entry.version.written();
+        if !is_own || !is_copy || blob.is_hidden() {
+            return Ok(false);
+        }
+        let config = self.config_around(payload)?;
+        let settings = self.owner_settings()?;
+        // A site shows its releases to everybody, although their bucket is private.
+        let is_of_client = payload
+            .object()
+            .is_none_or(|object| is_clients_file(&settings, &config, &object.bucket, &object.key));
+        Ok(is_of_client && !is_public(payload, &config))
+    }
+
+    /// Returns the settings of the bucket of `payload`, or the defaults if it has none.
+    fn config_around(&self, payload: &Payload) -> Result<BucketConfig, Error> {
+        let Some(object) = payload.object() else {
+            return Ok(BucketConfig::default());
+        };
+        let bucket = self.buckets.bucket(&object.bucket)?;
+        Ok(bucket.map(|bucket| bucket.config).unwrap_or_default())
+    }
+}
+
+/// Returns whether strangers can read `payload` as the current version in its place, whose bucket
+/// has the settings `config`.
+pub(super) fn is_public(payload: &Payload, config: &BucketConfig) -> bool {
+    match payload.object() {
+        Some(object) => config.is_public_if_current(object),
+        None => payload.is_public_blob(),
+    }
+}
