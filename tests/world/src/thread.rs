@@ -38,7 +38,9 @@ impl Ending {
 /// Wraps the work of a new thread, so that it runs in the world of the calling thread, if any.
 fn prepare<T>(work: impl FnOnce() -> T + Send) -> (impl FnOnce() -> T + Send, Ending) {
     let invitation = turns::world().map(|world| {
-        let (proxy, invitation) = turns::invite(&world);
+        // A server's thread may be idle for the whole test, and nobody would notice its panic. If
+        // the test waits for this thread, the limit of the first thread applies.
+        let (proxy, invitation) = turns::invite(&world, Duration::MAX);
         world.submit(move || drop(tokio::task::spawn_local(proxy)));
         invitation
     });

@@ -17,9 +17,9 @@ use tokio::runtime::{EnterGuard, Handle};
 use crate::host::Simulated;
 use crate::world::Shared;
 
-/// How long a thread may keep its turn, or wait for one, in real time. It is several times what the
-/// longest test takes on a slow machine.
-const REAL_LIMIT: Duration = Duration::from_secs(300);
+/// How long a thread may keep its turn, and the test's first thread may wait for one, in real time.
+/// It is several times what the longest test takes on a slow machine.
+pub(crate) const REAL_LIMIT: Duration = Duration::from_secs(300);
 
 thread_local! {
     static SEAT: RefCell<Option<Seat>> = const { RefCell::new(None) };
@@ -33,6 +33,8 @@ struct Seat {
     /// Each message ends a turn. Closing the channel ends the last.
     ends: SyncSender<()>,
     waker: Waker,
+    /// How long the thread waits for a turn before it panics, in real time.
+    patience: Duration,
 }
 
 /// The world's side of the turns. It resolves when its thread has left the world.
@@ -65,7 +67,7 @@ pub(crate) struct Invitation {
 }
 
 /// Prepares the turns of a new thread. The caller must have the world poll the proxy.
-pub(crate) fn invite(world: &Arc<Shared>) -> (Proxy, Invitation) {
+pub(crate) fn invite(world: &Arc<Shared>, patience: Duration) -> (Proxy, Invitation) {
     let (send_turn, turns) = mpsc::sync_channel(1);
     let (send_end, ends) = mpsc::sync_channel(1);
     let seat = Seat {
@@ -73,6 +75,7 @@ pub(crate) fn invite(world: &Arc<Shared>) -> (Proxy, Invitation) {
         turns,
         ends: send_end,
         waker: Waker::noop().clone(),
+        patience,
     };
     let host = Simulated::of_test(world);
     let proxy = Proxy {
@@ -116,7 +119,7 @@ pub(crate) fn leave() {
 impl Seat {
     /// Blocks until the world polls the proxy. If the world ends instead, unwinds the thread.
     fn await_turn(&mut self) {
-        match self.turns.recv_timeout(REAL_LIMIT) {
+        match self.turns.recv_timeout(self.patience) {
             Ok(waker) => self.waker = waker,
             // The cause of the end has been printed already, if it was a panic.
             Err(RecvTimeoutError::Disconnected) => {

@@ -80,7 +80,7 @@ impl World {
             jobs,
         });
 
-        let (proxy, invitation) = turns::invite(&shared);
+        let (proxy, invitation) = turns::invite(&shared, turns::REAL_LIMIT);
         let run = move || {
             let _log = log::start(start);
             let mut tasks = LocalSet::new();
