@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use gossip_cdn_model::blocks::{BlockList, Segment};
+use gossip_cdn_model::blocks::{Block, BlockList, Segment};
 use gossip_cdn_model::{ContentHash, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,8 @@ pub const PIECES: &str = "pieces";
 pub const MAX_DATA: usize = 1 << 20;
 /// The most hashes in a [`Frame::Keep`].
 pub const MAX_KEPT: usize = 4096;
+/// The bytes with which a request names a piece that the client has.
+pub const SAVED_SIZE: usize = 40;
 
 /// A frame begins with its kind (1 byte) and the length of its content (4 bytes, big-endian).
 const HEAD: usize = 5;
@@ -98,6 +100,24 @@ pub fn piece_path(dir: &Path, hash: ContentHash) -> PathBuf {
     dir.join(PIECES)
         .join(format!("{:02x}", hash.0[0]))
         .join(hash.to_string())
+}
+
+/// Encodes a piece that the client has, for the body of `POST /-/backup`: its hash, and its size as
+/// a big-endian number. The node sends the piece again if that size is wrong.
+pub fn encode_saved(piece: &Block) -> [u8; SAVED_SIZE] {
+    let mut bytes = [0; SAVED_SIZE];
+    bytes[..32].copy_from_slice(&piece.hash.0);
+    bytes[32..].copy_from_slice(&piece.size.to_be_bytes());
+    bytes
+}
+
+/// Decodes what [`encode_saved`] has encoded.
+pub fn decode_saved(bytes: &[u8; SAVED_SIZE]) -> Block {
+    let [hash @ .., a, b, c, d, e, f, g, h] = *bytes;
+    Block {
+        hash: ContentHash(hash),
+        size: u64::from_be_bytes([a, b, c, d, e, f, g, h]),
+    }
 }
 
 /// A unit of the response to `POST /-/backup`.

@@ -42,8 +42,8 @@ pub struct BackupPermit(
 /// The backup that a client asks for.
 #[derive(Debug)]
 pub struct BackupRequest {
-    /// The hashes of the blocks that the client already has.
-    pub saved: Vec<ContentHash>,
+    /// The blocks that the client already has. One with the wrong size is sent again.
+    pub saved: Vec<Block>,
     /// Whether to leave out the blocks that only other nodes have.
     pub is_local: bool,
 }
@@ -139,7 +139,7 @@ impl Service {
     /// sent.
     async fn send_database(
         &self,
-        mut saved: Vec<ContentHash>,
+        mut saved: Vec<Block>,
         frames: &mpsc::Sender<Frame>,
     ) -> Result<(Manifest, Vec<Needed>), Error> {
         // A node without a log skips the barrier, which would make it create a log.
@@ -152,10 +152,11 @@ impl Service {
         let time = rfc3339(self.driver.now());
         let taking = spawn_blocking(move || {
             saved.sort_unstable();
-            let is_saved = |hash| saved.binary_search(&hash).is_ok();
+            let is_saved = |block| saved.binary_search(&block).is_ok();
             let (snapshot, blocks) = store.snapshot(pause, owner, is_saved)?;
-            let (saved_blocks, new_blocks): (Vec<_>, Vec<_>) =
-                blocks.into_iter().partition(|block| is_saved(block.hash));
+            let (saved_blocks, new_blocks): (Vec<_>, Vec<_>) = blocks
+                .into_iter()
+                .partition(|&Needed { hash, size, .. }| is_saved(Block { hash, size }));
             Ok::<_, Error>((Arc::new(snapshot), saved_blocks, new_blocks))
         });
         let (snapshot, saved_blocks, new_blocks) = taking.await.map_err(Error::internal)??;

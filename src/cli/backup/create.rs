@@ -13,9 +13,9 @@ use awc::ClientResponse;
 use awc::http::Method;
 use bytes::BytesMut;
 use clap::Args;
-use gossip_cdn_model::ContentHash;
 use gossip_cdn_model::admission::{Attestation, Signer};
-use gossip_cdn_schema::backup::{Frame, Manifest};
+use gossip_cdn_model::{Block, ContentHash};
+use gossip_cdn_schema::backup::{Frame, Manifest, encode_saved};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::StatusResponse;
 use gossip_cdn_schema::status::readiness::Unreadiness;
@@ -25,11 +25,11 @@ use serde_json::json;
 
 use super::encryption;
 use super::folder::BackupFolder;
-use super::generation::{Generation, Generations, Summary, write_list};
+use super::generation::{Generation, Generations, Series, Summary, write_list};
 use super::locks::RunLock;
 use super::place::Place;
 use super::prune::{check_intact, prune};
-use super::retention::Retention;
+use super::retention::RetentionArgs;
 use super::upload::Uploader;
 use super::writer::{Writer, Written};
 use crate::client::{Client, chunk, with_query};
@@ -61,7 +61,7 @@ pub(super) struct CreateArgs {
     #[arg(long)]
     verify: bool,
     #[command(flatten)]
-    retention: Retention,
+    retention: RetentionArgs,
     #[command(flatten)]
     region: Region,
     #[command(flatten)]
@@ -81,7 +81,7 @@ struct Run<'a> {
     is_behind: bool,
     is_local: bool,
     verifies: bool,
-    retention: Retention,
+    retention: RetentionArgs,
 }
 
 pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
@@ -184,7 +184,7 @@ impl Run<'_> {
             self.record(&written.manifest).await;
         }
 
-        let pruned = prune(self.screen, self.place, &generation, self.retention, lock).await;
+        let pruned = prune(self.screen, self.place, &generation, lock).await;
         tally.go_on(self.screen, pruned)?;
         if self.verifies {
             // In a folder, the node has sent intact pieces under the same names.
@@ -296,10 +296,16 @@ impl Run<'_> {
                 "the node has sent an invalid time; check its clock".to_owned(),
             ));
         };
+        let index = self.place.put_object(written.index.clone()).await?;
+        let list = write_list(self.place, &written.objects).await?;
+        let generations = self.own_generations().await?;
+        let series = generations.summaries_of(&Series::of(&self.signer, self.is_local));
+        let last_rule = series.last().map(|last| last.retention);
         let summary = Summary {
-            index: self.place.put_object(written.index.clone()).await?,
-            list: write_list(self.place, &written.objects).await?,
-            number: self.own_generations().await?.next_number()?,
+            index,
+            list,
+            number: generations.next_number()?,
+            retention: self.retention.rule_after(last_rule.unwrap_or_default()),
             time,
             cluster: self.cluster,
             is_complete: manifest.is_current && manifest.unreadable == 0,
@@ -380,11 +386,11 @@ impl Run<'_> {
 async fn request_backup(
     client: &Client,
     is_local: bool,
-    existing: &BTreeSet<ContentHash>,
+    existing: &[Block],
 ) -> Result<ClientResponse, CommandError> {
-    let concatenated_hashes: Vec<u8> = existing.iter().flat_map(|hash| hash.0).collect();
+    let body: Vec<u8> = existing.iter().flat_map(encode_saved).collect();
     let request = client.write(Method::POST, &format!("/-/backup?local={is_local}"));
-    client.success(request.send_body(concatenated_hashes)).await
+    client.success(request.send_body(body)).await
 }
 
 /// Reads the node's response, and passes each frame with contents to `write_frame`. Returns the

@@ -11,7 +11,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use gossip_cdn_model::ContentHash;
+use gossip_cdn_model::{Block, ContentHash};
 use gossip_cdn_platform::file::{Locked, replace};
 use gossip_cdn_schema::backup::{Frame, LOCK, Manifest, PIECES, piece_path};
 
@@ -130,6 +130,19 @@ impl BackupFolder {
             copied: 0,
             rejected: 0,
         })
+    }
+
+    /// Returns the stored pieces with these hashes, each with the present size of its file.
+    pub(super) fn measure(&self, hashes: BTreeSet<ContentHash>) -> Vec<Block> {
+        let mut pieces = Vec::with_capacity(hashes.len());
+        for hash in hashes {
+            // A piece that cannot be measured is copied again.
+            if let Ok(metadata) = fs::metadata(piece_path(&self.dir, hash)) {
+                let size = metadata.len();
+                pieces.push(Block { hash, size });
+            }
+        }
+        pieces
     }
 
     /// Applies one frame of a backup stream to the folder.

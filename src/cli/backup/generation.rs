@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::packs::Pack;
 use super::place::Place;
+use super::retention::Retention;
 use super::to_json;
 use crate::error::CommandError;
 use crate::screen::printable;
@@ -41,6 +42,9 @@ pub(super) struct Summary {
     pub(super) is_complete: bool,
     /// Whether the run had the flag `--local`.
     pub(super) is_local: bool,
+    /// The rule by which the run has removed generations.
+    #[serde(default, skip_serializing_if = "Retention::is_default")]
+    pub(super) retention: Retention,
     pub(super) index: ContentHash,
     pub(super) list: ContentHash,
 }
@@ -64,6 +68,23 @@ pub(super) struct Index {
 pub(super) struct Generation {
     pub(super) summary: Summary,
     pub(super) signer: Signer,
+}
+
+/// The generations that may displace each other: those with the same fingerprint, and with
+/// `--local` also of the same node. So a forged or partial generation displaces no other.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Series {
+    fingerprint: String,
+    scope: Option<NodeId>,
+}
+
+impl Series {
+    pub(super) fn of(signer: &Signer, is_local: bool) -> Self {
+        Self {
+            fingerprint: signer.fingerprint(),
+            scope: is_local.then_some(signer.node),
+        }
+    }
 }
 
 /// All generations in a place.
@@ -123,6 +144,11 @@ impl Generation {
         self.summary.is_local.then_some(self.signer.node)
     }
 
+    /// Returns the series of this generation.
+    pub(super) fn series(&self) -> Series {
+        Series::of(&self.signer, self.summary.is_local)
+    }
+
     /// Returns all objects that the generation needs, or `None` if its list is missing or damaged.
     pub(super) async fn objects(
         &self,
@@ -166,6 +192,12 @@ impl Generations {
         let order = |generation: &Generation| (generation.summary.number, generation.summary.time);
         generations.valid.sort_by_key(order);
         Ok(generations)
+    }
+
+    /// Returns the generations of `series`, the latest last.
+    pub(super) fn summaries_of(&self, series: &Series) -> Vec<Summary> {
+        let own = self.valid.iter().filter(|one| one.series() == *series);
+        own.map(|one| one.summary.clone()).collect()
     }
 
     /// Returns the number of a new generation. Fails if a forged one has taken the last number.

@@ -1,41 +1,33 @@
 //! Removes the generations that have expired, and then the objects that no generation names.
 //!
-//! 1. A generation displaces only those of its *series*: with the same fingerprint, and with
-//!    `--local` also of the same node. So a forged or partial generation displaces no other.
+//! 1. A generation displaces only those of its [series](super::generation::Series).
 //! 2. The file of a generation is gone for good before any of its objects is removed.
 //! 3. No object is removed while a generation or its list cannot be read, or while another run has
 //!    a fresh lock.
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_model::{ContentHash, NodeId};
+use gossip_cdn_model::ContentHash;
 use gossip_cdn_schema::plural::counted;
 
 use super::generation::{GENERATIONS, Generation, Generations};
 use super::locks::RunLock;
 use super::place::Place;
-use super::retention::Retention;
 use crate::error::CommandError;
 use crate::screen::Screen;
 
 const BLOCKED: &str = "the new generation is stored, but no space is freed until you delete that";
 
-/// Applies `retention` to the series of the `new` generation, and frees the space.
+/// Applies the rule of the `new` generation to its series, and frees the space.
 pub(super) async fn prune(
     screen: &Screen,
     place: &Place,
     new: &Generation,
-    retention: Retention,
     lock: Option<&RunLock<'_>>,
 ) -> Result<(), CommandError> {
     let mut generations = Generations::read(place).await?;
     generations.check(BLOCKED)?;
-    let mut series = Vec::new();
-    for generation in &generations.valid {
-        if series_of(generation) == series_of(new) {
-            series.push(generation.summary.clone());
-        }
-    }
+    let series = generations.summaries_of(&new.series());
     let others = generations.valid.len() - series.len();
     if others > 0 {
         screen.note(&format!(
@@ -44,7 +36,7 @@ pub(super) async fn prune(
         ));
     }
 
-    let expired = retention.expired(&series);
+    let expired = new.summary.retention.expired(&series);
     for summary in &expired {
         place.remove(&summary.path()).await?;
         screen.note(&format!("removed {}, which no rule keeps", summary.path()));
@@ -77,10 +69,6 @@ pub(super) async fn prune(
         place.remove(&place.object_path(hash)).await?;
     }
     Ok(())
-}
-
-fn series_of(generation: &Generation) -> (String, Option<NodeId>) {
-    (generation.signer.fingerprint(), generation.scope())
 }
 
 /// Returns whether the place has exactly these generations.

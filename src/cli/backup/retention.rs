@@ -4,6 +4,8 @@
 //!    removes nothing, and a run with a wrong date takes at most one day, one week and one month.
 //! 2. The rule is applied to the complete generations alone, so an incomplete one displaces none of
 //!    them. It is also applied to all, so a network with one lost file still has its history.
+//! 3. Only a flag lowers a number of the rule. So a run by hand removes nothing that the nightly
+//!    one keeps, and one strict run does not make the later ones strict.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -11,49 +13,75 @@ use std::num::NonZeroUsize;
 use clap::Args;
 use gossip_cdn_model::WallTime;
 use gossip_cdn_schema::time::rfc3339;
+use serde::{Deserialize, Serialize};
 
 use super::generation::Summary;
 
 const DAY_MILLIS: u64 = 24 * 3600 * 1000;
 
 /// How many generations are kept.
-#[derive(Debug, Clone, Copy, Args)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct Retention {
-    /// Keep the generations of this many latest runs
-    #[arg(
-        long,
-        value_name = "RUNS",
-        default_value = "3",
-        env = "GOSSIP_CDN_KEEP_LAST"
-    )]
     keep_last: NonZeroUsize,
-    /// Also keep the last generation of this many days, in UTC; only days with a run count
-    #[arg(
-        long,
-        value_name = "DAYS",
-        default_value_t = 7,
-        env = "GOSSIP_CDN_KEEP_DAILY"
-    )]
     keep_daily: usize,
-    /// Also keep the last generation of this many weeks, which begin on Monday
-    #[arg(
-        long,
-        value_name = "WEEKS",
-        default_value_t = 4,
-        env = "GOSSIP_CDN_KEEP_WEEKLY"
-    )]
     keep_weekly: usize,
-    /// Also keep the last generation of this many months
-    #[arg(
-        long,
-        value_name = "MONTHS",
-        default_value_t = 6,
-        env = "GOSSIP_CDN_KEEP_MONTHLY"
-    )]
     keep_monthly: usize,
 }
 
+/// The numbers of the rule that the user has given.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(super) struct RetentionArgs {
+    /// Keep the generations of this many latest runs [default: 3, or more if the last run
+    /// kept more]
+    #[arg(long, value_name = "RUNS", env = "GOSSIP_CDN_KEEP_LAST")]
+    keep_last: Option<NonZeroUsize>,
+    /// Also keep the last generation of this many days, in UTC; only days with a run count
+    /// [default: 7, likewise]
+    #[arg(long, value_name = "DAYS", env = "GOSSIP_CDN_KEEP_DAILY")]
+    keep_daily: Option<usize>,
+    /// Also keep the last generation of this many weeks, which begin on Monday [default: 4,
+    /// likewise]
+    #[arg(long, value_name = "WEEKS", env = "GOSSIP_CDN_KEEP_WEEKLY")]
+    keep_weekly: Option<usize>,
+    /// Also keep the last generation of this many months [default: 6, likewise]
+    #[arg(long, value_name = "MONTHS", env = "GOSSIP_CDN_KEEP_MONTHLY")]
+    keep_monthly: Option<usize>,
+}
+
+impl RetentionArgs {
+    /// Returns the rule of a run that follows one with the rule `last`.
+    pub(super) fn rule_after(self, last: Retention) -> Retention {
+        let usual = Retention::default();
+        Retention {
+            keep_last: choose(self.keep_last, usual.keep_last, last.keep_last),
+            keep_daily: choose(self.keep_daily, usual.keep_daily, last.keep_daily),
+            keep_weekly: choose(self.keep_weekly, usual.keep_weekly, last.keep_weekly),
+            keep_monthly: choose(self.keep_monthly, usual.keep_monthly, last.keep_monthly),
+        }
+    }
+}
+
+fn choose<T: Ord>(given: Option<T>, usual: T, last: T) -> T {
+    given.unwrap_or(usual.max(last))
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self {
+            keep_last: const { NonZeroUsize::new(3).unwrap() },
+            keep_daily: 7,
+            keep_weekly: 4,
+            keep_monthly: 6,
+        }
+    }
+}
+
 impl Retention {
+    pub(super) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
     /// Returns those of `runs` that are not kept. `runs` are in their order, the latest last.
     pub(super) fn expired(self, runs: &[Summary]) -> Vec<Summary> {
         let mut candidates: Vec<&Summary> = runs.iter().rev().collect();
@@ -113,13 +141,6 @@ mod tests {
 
     use super::*;
 
-    const RULE: Retention = Retention {
-        keep_last: NonZeroUsize::new(3).unwrap(),
-        keep_daily: 7,
-        keep_weekly: 4,
-        keep_monthly: 6,
-    };
-
     /// Adds a run for each of these nights, counted from 1 January 2026, and applies the rule.
     fn back_up(runs: &mut Vec<Summary>, nights: impl IntoIterator<Item = u64>, is_complete: bool) {
         let first = parse_rfc3339("2026-01-01T03:30:00Z").unwrap();
@@ -131,10 +152,11 @@ mod tests {
                 cluster: hash,
                 is_complete,
                 is_local: false,
+                retention: Retention::default(),
                 index: hash,
                 list: hash,
             });
-            let expired = RULE.expired(runs);
+            let expired = Retention::default().expired(runs);
             runs.retain(|run| !expired.contains(run));
         }
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_cdn_model::{ContentHash, NodeId};
+use gossip_cdn_model::{Block, ContentHash, NodeId};
 use gossip_cdn_schema::backup::{Frame, Manifest};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -42,11 +42,10 @@ impl State {
             .flat_map(|pack| pack.objects.iter().copied())
     }
 
-    /// Returns the hashes of the pieces in all packs.
-    fn pieces(&self) -> impl Iterator<Item = ContentHash> {
-        self.packs
-            .iter()
-            .flat_map(|pack| pack.pieces.keys().copied())
+    /// Returns the pieces in all packs.
+    fn pieces(&self) -> impl Iterator<Item = Block> {
+        let pieces = self.packs.iter().flat_map(|pack| &pack.pieces);
+        pieces.map(|(&hash, &size)| Block { hash, size })
     }
 }
 
@@ -104,7 +103,7 @@ impl<'a> Uploader<'a> {
     pub(super) async fn resume(
         &mut self,
         reusable: &BTreeSet<ContentHash>,
-    ) -> Result<BTreeSet<ContentHash>, CommandError> {
+    ) -> Result<Vec<Block>, CommandError> {
         // Packs that were encrypted for other public keys cannot be reused.
         if let Some(encrypted) = self.place.read(&self.state_path).await?
             && let Some(json) = decrypt_with_passphrase(&self.passphrase, &encrypted)

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use gossip_cdn_model::ContentHash;
+use gossip_cdn_model::{Block, ContentHash};
 use gossip_cdn_schema::backup::{Frame, Manifest};
 
 use super::folder::BackupFolder;
@@ -33,9 +33,9 @@ impl Writer<'_> {
     pub(super) async fn resume(
         &mut self,
         reusable: BTreeSet<ContentHash>,
-    ) -> Result<BTreeSet<ContentHash>, CommandError> {
+    ) -> Result<Vec<Block>, CommandError> {
         match self {
-            Self::Folder(_) => Ok(reusable),
+            Self::Folder(folder) => Ok(folder.measure(reusable)),
             Self::Bucket(uploader) => uploader.resume(&reusable).await,
         }
     }

@@ -8,7 +8,8 @@
 use actix_web::web::{Data, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, post, put};
 use futures_util::StreamExt as _;
-use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::Block;
+use gossip_cdn_schema::backup::{SAVED_SIZE, decode_saved};
 use gossip_cdn_schema::time::parse_rfc3339;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::exposition::register_gauges;
@@ -21,7 +22,7 @@ use crate::auth::may::{MayAdmin, Membership, OwnerKeyExport};
 use crate::errors::{HttpError, bad_query};
 use crate::{NO_STORE, body, uncached_json};
 
-/// The maximum number of blocks that a client may report as already saved. Their hashes take 1 GiB
+/// The maximum number of blocks that a client may report as already saved. They take 1.25 GiB
 /// of memory, which is acceptable because only one backup runs at a time.
 const MAX_SAVED: usize = 32 << 20;
 
@@ -41,7 +42,7 @@ pub(crate) struct BackupQuery {
     params(BackupQuery),
     request_body(
         content_type = "application/octet-stream",
-        description = "The hashes of the blocks that the client has, 32 bytes each",
+        description = "The blocks that the client has, each as its hash and 8 bytes of its size",
     ),
     responses(
         (
@@ -66,7 +67,7 @@ pub(crate) async fn backup(
 ) -> Result<HttpResponse, HttpError> {
     let turn = service.backup_permit()?;
     let body = Body::new(&request, payload, service.settings.client_timeout);
-    let saved = read_hashes(body, &service).await?;
+    let saved = read_saved(body, &service).await?;
 
     let backup_request = BackupRequest {
         saved,
@@ -144,30 +145,30 @@ pub(super) fn register(registry: &mut Registry, service: &Service) -> Result<(),
     Ok(())
 }
 
-/// Reads a request body that is a sequence of 32-byte hashes.
-async fn read_hashes(mut body: Body, service: &Service) -> Result<Vec<ContentHash>, Error> {
+/// Reads the list of the blocks that the client has.
+async fn read_saved(mut body: Body, service: &Service) -> Result<Vec<Block>, Error> {
     let invalid = || {
         Error::Invalid(
             "bad-hashes",
-            format!("The body must consist of at most {MAX_SAVED} hashes of 32 bytes."),
+            format!("The body must consist of at most {MAX_SAVED} entries of {SAVED_SIZE} bytes."),
         )
     };
-    let mut hashes = Vec::new();
-    // A hash can be split between two chunks.
+    let mut blocks = Vec::new();
+    // An entry can be split between two chunks.
     let mut unparsed = Vec::new();
     while let Some(chunk) = body.next().await {
         let chunk =
             chunk.map_err(|error| body::read_error(error, service.settings.client_timeout))?;
         unparsed.extend_from_slice(&chunk);
-        let (complete_hashes, remainder) = unparsed.as_chunks();
-        hashes.extend(complete_hashes.iter().copied().map(ContentHash));
+        let (entries, remainder) = unparsed.as_chunks();
+        blocks.extend(entries.iter().map(decode_saved));
         unparsed = remainder.to_vec();
-        if hashes.len() > MAX_SAVED {
+        if blocks.len() > MAX_SAVED {
             return Err(invalid());
         }
     }
     if unparsed.is_empty() {
-        Ok(hashes)
+        Ok(blocks)
     } else {
         Err(invalid())
     }

@@ -11,7 +11,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{ContentHash, NodeId, Record, StoreError};
+use gossip_cdn_protocol::{Block, ContentHash, NodeId, Record, StoreError};
 use redb::Error;
 
 use super::{missing_blocks, predecessor, stored_blocks};
@@ -93,7 +93,7 @@ impl Store {
         &self,
         _pause: Pause,
         owner: OwnerId,
-        is_saved: impl Fn(ContentHash) -> bool,
+        is_saved: impl Fn(Block) -> bool,
     ) -> Result<(Snapshot, Vec<Needed>), StoreError> {
         reading(|| {
             let view = self.shared.view()?;
@@ -101,7 +101,7 @@ impl Store {
             let mut blocks = Vec::new();
             for (hash, size) in stored_blocks(&view)? {
                 // The view itself keeps the small blocks.
-                let needs_guard = size > INLINE_MAX as u64 && !is_saved(hash);
+                let needs_guard = size > INLINE_MAX as u64 && !is_saved(Block { hash, size });
                 let _guard = needs_guard.then(|| BlockGuard::new(&self.shared, hash));
                 blocks.push(Needed {
                     hash,
@@ -113,7 +113,7 @@ impl Store {
             for block in missing_blocks(&view)? {
                 let (hash, size) = block?;
                 if is_needed_by(&view, hash, owner)? {
-                    let needs_guard = !is_saved(hash);
+                    let needs_guard = !is_saved(Block { hash, size });
                     let _guard = needs_guard.then(|| BlockGuard::new(&self.shared, hash));
                     blocks.push(Needed {
                         hash,

@@ -198,6 +198,40 @@ fn a_generation_that_cannot_be_read_is_not_skipped_and_keeps_its_contents() {
 }
 
 #[test]
+fn a_run_without_flags_keeps_what_the_last_run_or_the_default_keeps() {
+    let _world = virtual_time();
+    let node = Node::alone();
+    let (_folder, dir, _) = folders();
+    let run_times = |count, flags| {
+        for _ in 0..count {
+            back_up(&node, &dir, flags).expect(0);
+        }
+        listed(&dir, &[], "generation")
+    };
+    assert_eq!(run_times(4, &["--keep-last=5"]), [1, 2, 3, 4]);
+    assert_eq!(run_times(2, &[]), [2, 3, 4, 5, 6]);
+    assert_eq!(run_times(1, KEEP_ONE), [7]);
+    assert_eq!(run_times(3, &[]), [8, 9, 10]);
+}
+
+#[test]
+fn a_truncated_piece_is_copied_again_without_verify() {
+    let _world = virtual_time();
+    let node = Node::alone();
+    let (_folder, dir, out) = folders();
+    let contents = [noise(100, 1), noise(200_000, 2)];
+    node.write("/app/small", &contents[0]);
+    node.write("/app/large", &contents[1]);
+    back_up(&node, &dir, &[]).expect(0);
+    for bytes in &contents {
+        fs::write(piece(&dir, bytes), &bytes[..50]).unwrap();
+    }
+    get(&dir, &out.join("before"), &["app"]).expect(1);
+    back_up(&node, &dir, &[]).expect(0);
+    get(&dir, &out.join("after"), &["app"]).expect(0);
+}
+
+#[test]
 fn any_node_of_the_owner_continues_a_backup_and_all_hear_of_it() {
     let _world = virtual_time();
     let nodes = Peers::of(3).start_all();
