@@ -234,6 +234,7 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
         .iter()
         .any(|node| members.is_own(node) && node.state != MemberStatus::Expelled);
     screen.note(&describe_consequences(
+        &members,
         &nodes,
         invalidates_keys.then_some(&keys),
     ));
@@ -271,6 +272,7 @@ fn describe_exposed_secrets() -> String {
 /// Describes what expelling `nodes` will do. `invalidated_keys` has the issued keys if the
 /// expulsion invalidates them, and is `None` if they stay valid.
 fn describe_consequences(
+    members: &Members,
     nodes: &[&MemberResponse],
     invalidated_keys: Option<&AccessKeysResponse>,
 ) -> String {
@@ -302,11 +304,17 @@ fn describe_consequences(
         text += "If a machine is broken and not stolen, use `gossip-cdn member forget ID` \
                  instead, which leaves keys and links valid.\n";
     } else {
-        text +=
-            "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
+        text += "Your own access keys stay valid.\n";
     }
 
-    if nodes.iter().any(|node| node.has_owner_key) {
+    if nodes.iter().any(|node| !members.is_own(node)) {
+        text += "A guest's machine has none of your secrets. It keeps its copies of your files, \
+                 and can read those that are not encrypted. The guest must replace its own access \
+                 keys. It cannot replace its secret, so it needs a backup of its files before it \
+                 joins again with a new one.\n";
+    }
+    let has_own_secret = |node: &&MemberResponse| node.has_owner_key && members.is_own(node);
+    if nodes.iter().any(has_own_secret) {
         text += "The machine has the network secret, with which a thief can add nodes. Replace it \
                  too: see docs/failures.md.\n";
     }

@@ -510,7 +510,8 @@ fn describe(
         None
     };
     let site = if may_publish {
-        config.site.as_ref()
+        // Without the site's key, the node can still describe the bucket.
+        service.site_settings(&bucket.name).unwrap_or_default()
     } else {
         None
     };
@@ -546,8 +547,8 @@ fn describe(
         compression: !config.is_uncompressed,
         site: config.has_releases(),
         site_names: service.sites.domains_of(&bucket.name),
-        proxy_targets: proxy_targets(site, Series::Releases),
-        preview_proxy_targets: proxy_targets(site, Series::Previews),
+        proxy_targets: proxy_targets(site.as_ref(), Series::Releases),
+        preview_proxy_targets: proxy_targets(site.as_ref(), Series::Previews),
         keep_versions: versions::format_keep_versions(config),
         trash,
         max_retention,

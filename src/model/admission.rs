@@ -41,7 +41,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::attestation::{Attestation, Signer};
-pub use self::credentials::{Configured, Credentials, Enrolment, NodeCredentials, OwnerKey};
+pub use self::credentials::{
+    Configured, Credentials, Enrolment, NodeCredentials, OwnerKey, OwnerSecrets,
+};
 pub use self::invitation::{Entrance, FORMAT, Invitation, InvitationError, MAX_ENTRANCES};
 pub use self::proof::{Alternate, Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
 pub use self::secret::{NetworkSecret, SecretError};

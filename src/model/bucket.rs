@@ -140,8 +140,12 @@ impl BucketSettings {
         check_place(&self.name, "")?;
 
         let lifecycle_size = json::size(&self.config.lifecycle);
-        if lifecycle_size > MAX_LIFECYCLE || json::size(&self.config) > MAX_CONFIG + lifecycle_size
-        {
+        // A site may be as large in a closed network as in an open one.
+        let site_overhead = self.config.site.as_ref().map_or(0, |site| {
+            (json::size(site) - site.settings.plain_size()).min(2 * MAX_CONFIG)
+        });
+        let max_size = MAX_CONFIG + lifecycle_size + site_overhead;
+        if lifecycle_size > MAX_LIFECYCLE || json::size(&self.config) > max_size {
             return Err(ObjectError::SettingsTooLarge);
         }
         if self

@@ -8,6 +8,7 @@
 //! | large files | [`blocks`], with [`blocks::upload`] |
 //! | comparing sets of records | [`item`], with [`item::sketch`]; [`summary`] |
 //! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
+//! | encrypted files and secrets | [`encryption`] |
 //! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::retention`] |
 //! | deleted files | [`trash`] |
 //! | the HTTP cache | [`purge`] |
@@ -18,6 +19,7 @@ pub mod admission;
 pub mod blocks;
 pub mod bucket;
 pub mod condition;
+pub mod encryption;
 pub mod error;
 pub mod fixture;
 pub mod grant;

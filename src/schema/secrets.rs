@@ -1,6 +1,7 @@
 //! The list of all secrets that a node holds, and what becomes of each when its machine is stolen.
 //!
-//! `gossip-cdn member expel` prints the list. A test compares it with the files of a real node.
+//! `gossip-cdn member expel` prints the list for a node of the same owner. A guest holds none of
+//! another owner's secrets. A test compares it with the files of a real node.
 
 /// A secret of a node.
 #[derive(Debug, Clone, Copy)]
@@ -18,7 +19,7 @@ pub struct NodeSecret {
 const STORE: &[&str] = &["store.redb", "journal"];
 
 /// All secrets of a node.
-pub const SECRETS: [NodeSecret; 9] = [
+pub const SECRETS: [NodeSecret; 11] = [
     NodeSecret {
         name: "the node's own key, which signs its shared links",
         files: &["store.redb", "journal", "join-state.json"],
@@ -48,9 +49,22 @@ pub const SECRETS: [NodeSecret; 9] = [
         ),
     },
     NodeSecret {
-        name: "the tokens and secrets of webhooks",
+        name: "the data keys, which open all files that were encrypted so far",
         files: STORE,
-        remedy: Some("set new ones with `gossip-cdn apply`"),
+        remedy: Some(
+            "replace the network secret, even if the node was invited, or the thief can also \
+             read later files on a guest's disk",
+        ),
+    },
+    NodeSecret {
+        name: "the URLs, tokens and secrets of webhooks",
+        files: STORE,
+        remedy: Some("set new ones with `gossip-cdn apply`, after you have replaced the secret"),
+    },
+    NodeSecret {
+        name: "the request headers and the password hashes of sites",
+        files: STORE,
+        remedy: Some("likewise set new ones, also at the origins"),
     },
     NodeSecret {
         name: "the root key",

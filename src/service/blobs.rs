@@ -35,6 +35,7 @@ pub use self::put::{Arrived, Shape};
 pub(crate) use self::recent::RecentUploads;
 pub use self::write::WriteOptions;
 use crate::barriers::Barriers;
+use crate::encryption::Encryption;
 use crate::quota::Quotas;
 
 /// The blob operations of a node.
@@ -49,6 +50,7 @@ pub struct Blobs {
     pub(crate) uploads: Pool,
     queue: WriteQueue,
     pub(crate) barriers: Barriers,
+    pub(crate) encryption: Encryption,
     undecided: names::UndecidedRequests,
     pub(crate) recent: RecentUploads,
     pub(crate) blocks: Blocks,
@@ -96,6 +98,7 @@ impl Blobs {
         Self {
             quotas: Quotas::new(store.clone(), driver.clone(), barriers.clone()),
             blocks: Blocks::new(store.clone(), driver.clone(), tasks.clone()),
+            encryption: Encryption::new(store.clone(), driver.clone()),
             barriers,
             store,
             driver,

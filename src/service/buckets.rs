@@ -312,7 +312,7 @@ impl Buckets {
         let Some(site) = &bucket.config.site else {
             return Ok(false);
         };
-        if !site.has_only_origins() {
+        if !site.has_only_origins {
             return Ok(false);
         }
         let only_site = BucketConfig {

@@ -98,6 +98,8 @@ pub enum Error {
     Busy(u32, String),
     /// This node cannot order a write, or cannot tell what the latest state is.
     Unavailable(Unavailable),
+    /// This node lacks a data key. Has a sentence that says which, and what to do.
+    MissingKey(String),
     /// An ordered write may still take effect.
     Undecided,
     /// No other node stored the bytes of a write, so nothing was written.
@@ -372,6 +374,7 @@ impl Error {
             ),
             Self::Busy(seconds, why) => (ErrorKind::Busy(*seconds), "busy", why.clone()),
             Self::Unavailable(why) => describe_unavailable(*why),
+            Self::MissingKey(why) => (ErrorKind::Unavailable(5), "missing-key", why.clone()),
             Self::Undecided => (
                 ErrorKind::Undecided,
                 "undecided",

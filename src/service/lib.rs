@@ -11,6 +11,7 @@
 //! - [`blobs`]: uploading, copying and deleting blobs.
 //! - [`buckets`]: buckets and their settings.
 //! - [`objects`], [`media`]: the metadata and the media type of an upload.
+//! - [`encryption`]: the keys of the owner, and what is encrypted with them.
 //! - [`multipart`]: multipart uploads.
 //! - [`jobs`]: background jobs, and which node runs each of them.
 //! - [`sites`]: the records and host names of sites, and their releases.
@@ -32,6 +33,7 @@ pub mod backup;
 pub mod barriers;
 pub mod blobs;
 pub mod buckets;
+pub mod encryption;
 mod error;
 pub mod health;
 pub mod jobs;
@@ -67,6 +69,7 @@ use self::auth::AuthState;
 use self::barriers::Barriers;
 use self::blobs::Blobs;
 use self::buckets::Buckets;
+use self::encryption::Encryption;
 pub use self::error::{Error, ErrorKind};
 use self::health::{DataHealth, FileChecker};
 use self::jobs::Assignments;
@@ -97,6 +100,8 @@ pub struct Service {
     pub blobs: Blobs,
     /// The buckets of this node's owner.
     pub buckets: Buckets,
+    /// The data keys of this node's owner.
+    pub encryption: Encryption,
     /// The host names of buckets, and what was parsed of their releases.
     pub sites: Arc<SiteRecords>,
     /// The multipart uploads.
@@ -195,6 +200,7 @@ impl Service {
                 barriers: blobs.barriers.clone(),
                 blobs: blobs.clone(),
                 buckets: buckets.clone(),
+                encryption: blobs.encryption.clone(),
                 sites: Arc::clone(&sites),
                 multipart: multipart.clone(),
                 health: health.clone(),

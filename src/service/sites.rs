@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use gossip_cdn_protocol::model::bucket::site::SiteSettings;
+use gossip_cdn_protocol::model::bucket::site::{SiteSettings, StoredSite};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_protocol::{StoreError, WallTime};
@@ -38,6 +38,9 @@ pub struct SiteRecord {
     pub name: String,
     /// Its domains, sources and rules.
     pub settings: SiteSettings,
+    /// Whether this node lacks the key of the site. `settings` then has only its host names, and
+    /// the site must not be served.
+    pub lacks_key: bool,
 }
 
 /// What a host name leads to.
@@ -235,11 +238,8 @@ impl Service {
             ..Table::default()
         };
         for bucket in buckets {
-            if let Some(settings) = bucket.config.site {
-                let site = SiteRecord {
-                    name: bucket.name,
-                    settings,
-                };
+            if let Some(stored) = bucket.config.site {
+                let site = self.site_record(bucket.name, stored);
                 sites.add_to_table(&mut table, site, &api_names);
             }
         }
@@ -253,6 +253,28 @@ impl Service {
             sites.revision.fetch_add(1, Ordering::SeqCst);
         }
         Ok(())
+    }
+
+    /// Decrypts the site of the bucket `name`. A site whose key is missing still keeps its names.
+    fn site_record(&self, name: String, stored: StoredSite) -> SiteRecord {
+        let opened = self.encryption.open_site(&name, &stored);
+        SiteRecord {
+            name,
+            lacks_key: opened.is_err(),
+            settings: opened.unwrap_or_else(|_| SiteSettings {
+                domains: stored.names,
+                ..SiteSettings::default()
+            }),
+        }
+    }
+
+    /// Returns the settings of the site `name` in the local store, or `None` if there is no such
+    /// site.
+    pub fn site_settings(&self, name: &str) -> Result<Option<SiteSettings>, Error> {
+        let bucket = self.buckets.bucket(name)?;
+        let stored = bucket.and_then(|bucket| bucket.config.site);
+        let opened = stored.map(|site| self.encryption.open_site(name, &site));
+        opened.transpose()
     }
 
     /// Keeps the sites and the host names of the API up to date. Never returns.

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::bucket::events::{EventRule, is_webhook_name};
 use gossip_cdn_protocol::model::grant::Secret;
-use gossip_cdn_protocol::model::owner::system::{OwnerSettings, QUEUE_START, Webhook};
+use gossip_cdn_protocol::model::owner::system::{Endpoint, OwnerSettings, QUEUE_START, Webhook};
 use gossip_cdn_schema::setup::webhooks::{WebhookRequest, WebhookResponse};
 
 pub use self::delivery::deliver_events;
@@ -25,14 +25,14 @@ pub const MAX_WAITING: u64 = 1_000_000;
 const SECRET_PREFIX: &str = "whsec_";
 
 impl Service {
-    /// Adds a webhook to `settings`, or changes it there, and returns it. Stores nothing. A field
-    /// that the request leaves out keeps its old value, or gets a default.
+    /// Adds a webhook to `settings`, or changes it there, and returns its endpoint. Stores nothing.
+    /// A field that the request leaves out keeps its old value, or gets a default.
     pub fn set_webhook(
         &self,
         settings: &mut OwnerSettings,
         name: &str,
         request: &WebhookRequest,
-    ) -> Result<Webhook, Error> {
+    ) -> Result<Endpoint, Error> {
         if self.settings.is_exposed {
             let why = "Anybody who reaches this open node could make it call any URL. Give it a \
                        root key, or use --closed.";
@@ -47,30 +47,33 @@ impl Service {
             ));
         }
 
-        let defaults = Webhook {
-            url: String::new(),
-            secret: random_secret()?,
-            bearer: None,
-            max_waiting: MAX_WAITING,
-            dropped: 0,
-            error: None,
+        let mut endpoint = match old {
+            Some(old) => self.encryption.open_endpoint(old)?,
+            None => Endpoint {
+                url: String::new(),
+                secret: random_secret()?,
+                bearer: None,
+            },
         };
-        let mut webhook = old.cloned().unwrap_or(defaults);
-        webhook.url.clone_from(&request.url);
+        endpoint.url.clone_from(&request.url);
         if let Some(secret) = &request.secret {
-            webhook.secret = secret.clone();
+            endpoint.secret = secret.clone();
         }
         if let Some(token) = &request.token {
-            webhook.bearer = Some(token.clone());
+            endpoint.bearer = Some(token.clone());
         }
         // An empty token means that none is sent.
-        webhook.bearer = webhook.bearer.filter(|token| !token.reveal().is_empty());
-        if let Some(max_waiting) = request.max_waiting {
-            webhook.max_waiting = max_waiting;
-        }
+        endpoint.bearer = endpoint.bearer.filter(|token| !token.reveal().is_empty());
 
-        settings.webhooks.insert(name.to_owned(), webhook.clone());
-        Ok(webhook)
+        let old_limit = old.map(|old| old.max_waiting);
+        let webhook = Webhook {
+            endpoint: self.encryption.store_endpoint(&endpoint)?,
+            max_waiting: request.max_waiting.or(old_limit).unwrap_or(MAX_WAITING),
+            dropped: old.map_or(0, |old| old.dropped),
+            error: old.and_then(|old| old.error.clone()),
+        };
+        settings.webhooks.insert(name.to_owned(), webhook);
+        Ok(endpoint)
     }
 
     /// Removes a webhook, unless a bucket uses it. The events that wait for it are dropped.

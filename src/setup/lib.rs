@@ -48,7 +48,7 @@ pub struct Plan<'a> {
     service: &'a Service,
     /// The setup, with its passwords hashed and its hidden texts filled in.
     setup: Setup,
-    /// Identifies the setup with its secrets.
+    /// Identifies the setup with its secrets, in the form that is stored.
     fingerprint: u64,
     /// Whether the plan removes what the setup leaves out.
     prunes: bool,
@@ -66,9 +66,10 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
     let mut setup = Setup::default();
     for bucket in service.buckets.list("", "", usize::MAX)? {
         if let Some(site) = &bucket.config.site {
+            let site = service.encryption.open_site(&bucket.name, site)?;
             setup
                 .sites
-                .insert(bucket.name.clone(), sites::without_secrets(site));
+                .insert(bucket.name.clone(), sites::without_secrets(&site));
         }
         setup
             .buckets
@@ -88,7 +89,7 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
     setup.dns = settings.domains;
     setup.access_logs = settings.access_logs;
     for (name, webhook) in settings.webhooks {
-        let mut entry = describe_webhook(&webhook);
+        let mut entry = describe_webhook(service, &webhook)?;
         entry.token = None;
         entry.secret = None;
         if may_contain_token(&entry.url) {
@@ -136,7 +137,9 @@ pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>,
 
 /// Returns whether this node knows that the setup with `fingerprint` was applied.
 fn was_applied(service: &Service, fingerprint: u64) -> Result<bool, Error> {
-    Ok(service.owner_settings()?.applied.contains(&fingerprint))
+    let forms = service.encryption.forms_of_fingerprint(fingerprint)?;
+    let applied = service.owner_settings()?.applied;
+    Ok(forms.iter().any(|form| applied.contains(form)))
 }
 
 /// Records `fingerprint` as that of the latest applied setup, and forgets the oldest ones beyond
@@ -172,14 +175,15 @@ fn in_entry(kind: &str, name: &str, error: Error) -> Error {
 }
 
 /// Returns the entry of a setup for `webhook`, including its secrets.
-fn describe_webhook(webhook: &Webhook) -> WebhookRequest {
+fn describe_webhook(service: &Service, webhook: &Webhook) -> Result<WebhookRequest, Error> {
+    let endpoint = service.encryption.open_endpoint(webhook)?;
     let has_default_limit = webhook.max_waiting == MAX_WAITING;
-    WebhookRequest {
-        url: webhook.url.clone(),
-        token: webhook.bearer.clone(),
-        secret: Some(webhook.secret.clone()),
+    Ok(WebhookRequest {
+        url: endpoint.url,
+        token: endpoint.bearer,
+        secret: Some(endpoint.secret),
         max_waiting: (!has_default_limit).then_some(webhook.max_waiting),
-    }
+    })
 }
 
 fn invalid(why: impl Into<String>) -> Error {
@@ -221,9 +225,10 @@ impl<'a> Plan<'a> {
     ) -> Result<Self, Error> {
         service.barriers.pass().await?;
         service.refresh_sites()?;
+        let fingerprint = fingerprint_of(&setup).await?;
         let mut plan = Self {
             service,
-            fingerprint: fingerprint_of(&setup).await?,
+            fingerprint: service.encryption.forms_of_fingerprint(fingerprint)?[0],
             setup,
             prunes,
             difference: Difference::default(),
@@ -324,18 +329,14 @@ impl<'a> Plan<'a> {
         difference.add_all("access log", &before.access_logs, &after.access_logs);
 
         for (name, webhook) in after.webhooks.clone() {
-            let old_entry = before.webhooks.get(&name).map(describe_webhook);
+            let describe = |webhook| describe_webhook(self.service, webhook);
+            let old_entry = before.webhooks.get(&name).map(describe).transpose()?;
             if self.prunes && !self.setup.webhooks.contains_key(&name) {
                 difference.add("webhook", &name, old_entry, None);
                 after.webhooks.remove(&name);
                 self.removed_webhooks.push(name);
             } else {
-                difference.add(
-                    "webhook",
-                    &name,
-                    old_entry,
-                    Some(describe_webhook(&webhook)),
-                );
+                difference.add("webhook", &name, old_entry, Some(describe(&webhook)?));
             }
         }
         Ok(after)
@@ -394,7 +395,7 @@ impl<'a> Plan<'a> {
             if request.url == HIDDEN
                 && let Some(current) = settings.webhooks.get(name)
             {
-                request.url.clone_from(&current.url);
+                request.url = self.service.encryption.open_endpoint(current)?.url;
             }
             self.service
                 .set_webhook(settings, name, &request)
@@ -466,9 +467,11 @@ impl<'a> Plan<'a> {
         let new_entry = buckets::describe(&after);
         self.difference
             .add("bucket", name, old_entry, Some(new_entry));
-        let old_site = before.and_then(|before| before.site.as_ref());
+        let open = |site| self.service.encryption.open_site(name, site);
+        let old_site = before.and_then(|before| before.site.as_ref()).map(open);
+        let new_site = after.site.as_ref().map(open);
         self.difference
-            .add("site", name, old_site, after.site.as_ref());
+            .add("site", name, old_site.transpose()?, new_site.transpose()?);
         self.buckets.push(name.to_owned());
         Ok(())
     }
@@ -480,7 +483,7 @@ impl<'a> Plan<'a> {
             buckets::configure(name, entry, self.prunes, config)?;
         }
         if let Some(site) = self.setup.sites.get(name) {
-            config.site = Some(site.clone());
+            config.site = Some(self.service.encryption.store_site(name, site)?);
         } else if self.prunes {
             config.site = None;
         }

@@ -73,10 +73,7 @@ async fn stored_form(
 ) -> Result<SiteSettings, Error> {
     check_logins(&site)?;
     service.check_no_upload_link(name).await?;
-    let bucket = service.buckets.bucket(name)?;
-    let old_site = bucket
-        .and_then(|bucket| bucket.config.site)
-        .unwrap_or_default();
+    let old_site = service.site_settings(name)?.unwrap_or_default();
 
     restore_origin_secrets(&mut site, &old_site)?;
     // Verifying and hashing passwords is slow.

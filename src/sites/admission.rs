@@ -33,7 +33,7 @@ pub fn admit(
     let owns_machine = matches!(author, Principal::Admin | Principal::Everybody);
     if needs_admin_key(site) && !owns_machine {
         // Any change is refused, because a new rule or host name could expose more of the origin.
-        let is_changed = stored_site(service, name)?.as_ref() != Some(site);
+        let is_changed = service.site_settings(name)?.as_ref() != Some(site);
         if is_changed {
             return Err(Denial::MachineMetadata.into());
         }
@@ -61,7 +61,9 @@ pub async fn check_keeps_passwords(
     if site.uses_releases() {
         return Ok(());
     }
-    let used_releases = stored_site(service, name)?.is_some_and(|old| old.uses_releases());
+    let bucket = service.buckets.bucket(name)?;
+    let old_site = bucket.and_then(|bucket| bucket.config.site);
+    let used_releases = old_site.is_some_and(|old| old.uses_releases());
     if !used_releases {
         return Ok(());
     }
@@ -93,12 +95,6 @@ fn has_password_for(site: &SiteSettings, path: &str) -> bool {
         let covers_path = rule.path == path || rule.path == "/*";
         covers_path && rule.password.is_some() && rule.host.is_none()
     })
-}
-
-/// Returns the current settings of the site `name`, or `None` if there is no such site.
-fn stored_site(service: &Service, name: &str) -> Result<Option<SiteSettings>, Error> {
-    let bucket = service.buckets.bucket(name)?;
-    Ok(bucket.and_then(|bucket| bucket.config.site))
 }
 
 /// Fails if a site has too many logins. Call this before their passwords are hashed.

@@ -394,6 +394,7 @@ mod tests {
         let record = Arc::new(SiteRecord {
             name: "site".into(),
             settings: SiteSettings::default(),
+            lacks_key: false,
         });
         let name = SiteName {
             host: domain.into(),

@@ -101,6 +101,10 @@ impl Site {
         cache: &Cache,
         previous: Option<&Self>,
     ) -> Result<Self, SiteError> {
+        if record.lacks_key {
+            let why = "this node lacks the key with which the settings are encrypted";
+            return Err(SiteError::new("site", why));
+        }
         let (rules, configs) = parse_settings(&record.name, &record.settings)?;
         let mut origins = BTreeMap::new();
         for config in configs {

@@ -201,6 +201,11 @@ impl<F: Files> Visit<'_, F> {
             .require_current_access(Resource::Bucket(&record.name))
             .map_err(problem)?;
 
+        if record.lacks_key {
+            let why = "This node lacks the key of this site's settings. Try another node.";
+            return Err(problem(Error::MissingKey(why.to_owned())));
+        }
+
         // An exposed node requires no access key and is reachable from other machines, so anybody
         // could change the site's origins and restrictions.
         if settings.is_exposed && needs_locked_node(&record.settings) {

@@ -51,7 +51,7 @@ use crate::disks::removal::{Reason, Removal};
 use crate::disks::shelves::remove;
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 25;
+pub(super) const FORMAT: u32 = 26;
 const FORMAT_FILE: &str = "store.json";
 
 /// Why a store does not open.

@@ -577,7 +577,7 @@ fn next_identity(view: &View, options: &Options) -> Result<Identity, Error> {
         incarnation = view.meta(tables::INCARNATION)?.unwrap_or_default();
     }
 
-    let mut node_credentials = view.meta::<NodeCredentials>(tables::CREDENTIALS)?;
+    let mut node_credentials = stored_credentials(view)?;
     if let Some(credentials) = &mut node_credentials
         && let Some(entry) = &options.entry
         && credentials.are_exposed_by(entry)
@@ -595,6 +595,19 @@ fn next_identity(view: &View, options: &Options) -> Result<Identity, Error> {
         node_credentials.as_ref(),
         options.entry.as_ref(),
     ))
+}
+
+/// Returns the credentials that the node had when it last ran.
+fn stored_credentials(view: &View) -> Result<Option<NodeCredentials>, Error> {
+    let Some(mut credentials) = view.meta::<NodeCredentials>(tables::CREDENTIALS)? else {
+        return Ok(None);
+    };
+    credentials.secrets = view.meta(tables::OWNER_SECRETS)?.unwrap_or_default();
+    // An invited node has its data key only in the ledger, where another secret would replace it.
+    let ledger: Ledger = view.meta(tables::LEDGER)?.unwrap_or_default();
+    let data_keys = &mut credentials.secrets.data_keys;
+    data_keys.extend(ledger.data_key().cloned());
+    Ok(Some(credentials))
 }
 
 /// Gives the node the fresh key of `options`, if they ask for a new key. The old key signs the new
@@ -672,8 +685,7 @@ fn invited_contacts(
 }
 
 /// Returns the names and values of the metadata rows that change with the node's place in its
-/// network: the `contacts` that it has to meet, and its access keys if its owner's secret has
-/// changed.
+/// network: the `contacts` that it has to meet, and its ledger.
 fn enrolment_rows(
     view: &View,
     identity: &Identity,
@@ -690,13 +702,18 @@ fn enrolment_rows(
     };
     let fingerprint = credentials.owner_fingerprint();
     let has_same_secret = old_credentials.is_some_and(|old| old.owner_fingerprint() == fingerprint);
-    if !has_same_secret && let Some(mut ledger) = view.meta::<Ledger>(tables::LEDGER)? {
+    let mut ledger: Ledger = view.meta(tables::LEDGER)?.unwrap_or_default();
+    if !has_same_secret {
         // The owner's secret has just changed, so no node with the new secret has given this node
         // an access key yet. Any access key that names the new secret was therefore planted by a
         // thief of the old one, and is removed.
         ledger.retain(|key| key.owner_key != fingerprint);
-        rows.push((tables::LEDGER, tables::to_json(&[], &ledger)?));
+        ledger.retain_data_key_of(credentials.owner_public_key());
     }
+    if let Some(data_key) = credentials.data_key() {
+        ledger.set_data_key(data_key);
+    }
+    rows.push((tables::LEDGER, tables::to_json(&[], &ledger)?));
     Ok(rows)
 }
 

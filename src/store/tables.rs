@@ -296,6 +296,8 @@ fn put_into<K: Key, V: Value>(
 
 /// In [`META`]: the Ed25519 seed, 32 bytes.
 pub(super) const SECRET: &str = "secret";
+/// In [`META`]: the keys of the node's owner, JSON.
+pub(super) const OWNER_SECRETS: &str = "owner-secrets";
 /// In [`META`]: the incarnation, JSON.
 pub(super) const INCARNATION: &str = "incarnation";
 /// In [`META`]: the node's place in a closed network, JSON.

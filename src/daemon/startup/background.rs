@@ -10,6 +10,7 @@ use gossip_cdn_dns::{Dns, NameServer};
 use gossip_cdn_platform::threads::EventLoop;
 use gossip_cdn_runtime::peers::{Greeter, head, own_key};
 use gossip_cdn_service::Service;
+use gossip_cdn_service::encryption::keep_data_keys;
 use gossip_cdn_service::jobs::expire;
 use gossip_cdn_service::multipart::sweep_uploads;
 use gossip_cdn_sites::Sites;
@@ -71,6 +72,7 @@ impl<M: Fn() -> Service + Clone + Send + 'static> ServiceJobs<M> {
         self.spawn("expiry", expire);
         self.spawn("abandoned-uploads", sweep_uploads);
         self.spawn("webhooks", webhooks::run);
+        self.spawn("data-keys", keep_data_keys);
         self.spawn("suspect-pieces", async |service: Service| {
             service.repair_suspects().await
         });

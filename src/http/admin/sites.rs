@@ -7,7 +7,7 @@ use actix_web::web::{Data, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, post, put};
 use gossip_cdn_cache::Worker;
 use gossip_cdn_platform::threads::spawn_blocking;
-use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings};
+use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings, StoredSite};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::site::admin::{
@@ -146,8 +146,7 @@ pub(crate) async fn show_site(
         .barriers
         .before_read(&auth::freshness(&request), Resource::Bucket(&name))
         .await?;
-    let bucket = service.buckets.bucket(&name)?;
-    let Some(settings) = bucket.and_then(|bucket| bucket.config.site) else {
+    let Some(settings) = service.site_settings(&name)? else {
         return Err(no_site(&name).into());
     };
 
@@ -244,9 +243,13 @@ pub(crate) async fn change_site(
     } else {
         Mode::Save
     };
+    let encryption = &auth::service_of(&request)?.encryption;
     update_site(&request, &name, mode, |current| {
-        let changed = change.apply(current.cloned().unwrap_or_default())?;
-        Ok(Some(changed))
+        let settings = match current {
+            Some(stored) => encryption.open_site(&name, stored)?,
+            None => SiteSettings::default(),
+        };
+        Ok(Some(change.apply(settings)?))
     })
     .await
 }
@@ -492,13 +495,13 @@ enum Mode {
 
 /// Creates, changes or removes the site `name`, and waits for the other nodes to apply the change.
 ///
-/// `change` maps the current settings to the new ones, where `None` stands for no site. It is
-/// called more than once.
+/// `change` maps the stored site to the new settings, where `None` stands for no site. It is called
+/// more than once. A site whose key is lost can still be replaced or removed.
 async fn update_site(
     request: &HttpRequest,
     name: &str,
     mode: Mode,
-    change: impl Fn(Option<&SiteSettings>) -> Result<Option<SiteSettings>, Error>,
+    change: impl Fn(Option<&StoredSite>) -> Result<Option<SiteSettings>, Error>,
 ) -> Result<HttpResponse, HttpError> {
     let service = auth::service_of(request)?;
     let principal = auth::principal(request);
@@ -506,10 +509,11 @@ async fn update_site(
     // stored.
     let configure = |config: &mut BucketConfig| {
         let site = change(config.site.as_ref())?;
+        config.site = None;
         if let Some(site) = &site {
             admit(service, &principal, &service.api_hosts()?, name, site)?;
+            config.site = Some(service.encryption.store_site(name, site)?);
         }
-        config.site = site;
         Ok(())
     };
     super::hosts::note_own_host(request, service).await;

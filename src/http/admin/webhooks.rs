@@ -53,12 +53,12 @@ pub(crate) async fn put_webhook(
     JsonBody(request): JsonBody<WebhookRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let webhook = service
+    let endpoint = service
         .change_owner_settings(|settings| service.set_webhook(settings, &name, &request))
         .await?;
     let stored = StoredWebhookResponse {
         arn: arn_of(&name),
-        secret: webhook.secret.reveal().to_owned(),
+        secret: endpoint.secret.reveal().to_owned(),
     };
     Ok(uncached_json(stored))
 }

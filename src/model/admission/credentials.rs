@@ -4,6 +4,8 @@
 //! A node never changes its network or its owner. But it trusts the network's key that its
 //! configuration gives it, with a secret or an invitation, whatever key its folder had before.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::invitation::Invited;
@@ -12,6 +14,7 @@ use super::{
     Scope, Successor, Terms, acceptance_bytes,
 };
 use crate::admission::founding::Plan;
+use crate::encryption::{DataKey, SignedDataKey};
 use crate::ids::{NetworkId, NodeId, PublicKey};
 use crate::member::Member;
 use crate::owner::{Guest, OwnerId};
@@ -70,8 +73,18 @@ pub struct NodeCredentials {
     /// While the secret is being replaced: the network under its old key, and this node's admission
     /// by that key.
     pub former: Option<(Network, Admission)>,
-    /// The key of this node's owner, if it is stored here.
+    /// The only field that is secret. The store keeps it apart from the others.
+    #[serde(skip)]
+    pub secrets: OwnerSecrets,
+}
+
+/// The keys of its owner that a node has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnerSecrets {
+    /// The key of the owner, unless the node was invited.
     owner: Option<SecretKey>,
+    /// The data key of each secret that the node has ever had. None is ever removed.
+    pub data_keys: BTreeSet<DataKey>,
 }
 
 /// What a member of a closed network needs to sign.
@@ -273,7 +286,10 @@ impl Enrolment {
             entrances,
             first_voters,
             former: None,
-            owner: admitted.owner,
+            secrets: OwnerSecrets {
+                owner: admitted.owner,
+                data_keys: BTreeSet::new(),
+            },
         };
         // The renewal adds the admission by the old secret, if the configuration has one.
         Some(credentials.renewed(key, Some(self)))
@@ -286,8 +302,19 @@ impl NodeCredentials {
         Some(OwnerKey {
             network: self.network,
             charter: self.admission.charter.clone().map(Box::new),
-            secret: self.owner.clone()?,
+            secret: self.secrets.owner.clone()?,
         })
+    }
+
+    /// Returns the data key of the secret that has admitted this node, if it has that secret.
+    pub fn data_key(&self) -> Option<SignedDataKey> {
+        self.secrets.owner.as_ref().map(SignedDataKey::of_owner)
+    }
+
+    /// Returns the public key of the secret that has admitted this node.
+    pub fn owner_public_key(&self) -> PublicKey {
+        let charter = self.admission.charter.as_ref();
+        charter.map_or(self.network.key, |charter| charter.key)
     }
 
     /// Returns one fingerprint for the keys of the network and of this node's owner. Access keys
@@ -320,7 +347,7 @@ impl NodeCredentials {
     /// Returns whether this node has used the founder's secret to join a network that existed
     /// already.
     pub fn has_joined_with_secret(&self) -> bool {
-        let has_founders_key = self.owner.is_some() && self.admission.charter.is_none();
+        let has_founders_key = self.secrets.owner.is_some() && self.admission.charter.is_none();
         has_founders_key && self.first_voters.is_empty() && !self.began_alone()
     }
 
@@ -387,6 +414,10 @@ impl NodeCredentials {
         // Obtain a new admission. An enrolment for another network or owner is ignored.
         let admitted = match enrolment.filter(|enrolment| self.fit(enrolment)) {
             Some(Enrolment::Configured(configured)) => {
+                if let Some(old_secret) = &configured.old_secret {
+                    let old_key = DataKey::of_owner(old_secret.key());
+                    renewed.secrets.data_keys.insert(old_key);
+                }
                 renewed.former = configured.old_secret.as_ref().map(|old_secret| {
                     let former = old_secret.owner_key(self.network.id).admit(&keys);
                     (former.network, former.admission)
@@ -399,7 +430,11 @@ impl NodeCredentials {
                 renewed.entrances.clone_from(&invitation.entrances);
                 renewed.former = None;
                 if self.needs(invitation) {
-                    let guest_key = self.owner.clone().unwrap_or_else(|| key_of_new_guest(key));
+                    let guest_key = self
+                        .secrets
+                        .owner
+                        .clone()
+                        .unwrap_or_else(|| key_of_new_guest(key));
                     Some(invitation.admit(&keys, &guest_key))
                 } else {
                     self.admit_with_stored_key(&keys)
@@ -415,8 +450,11 @@ impl NodeCredentials {
         if let Some(admitted) = admitted {
             renewed.network = admitted.network;
             renewed.admission = admitted.admission;
-            renewed.owner = admitted.owner;
+            renewed.secrets.owner = admitted.owner;
         }
+        let owner_key = renewed.secrets.owner.as_ref();
+        let data_keys = &mut renewed.secrets.data_keys;
+        data_keys.extend(owner_key.map(DataKey::of_owner));
         renewed
     }
 
@@ -434,7 +472,7 @@ impl NodeCredentials {
             Invited::Node(charter, _) => *charter != self.admission.charter,
             Invited::Guest(..) => false,
         };
-        self.owner.is_none() || has_other_charter || invitation.network != self.network
+        self.secrets.owner.is_none() || has_other_charter || invitation.network != self.network
     }
 
     /// Returns these credentials after a key rotation, in which the present key `old` signs the key

@@ -9,7 +9,7 @@ use super::cors::CorsRules;
 use super::events::EventRule;
 use super::lifecycle::Lifecycle;
 use super::policy::{Policy, matches_any};
-use super::site::{FileSource, SiteSettings};
+use super::site::{FileSource, StoredSite};
 use crate::is_default;
 use crate::object::archive::Versioning;
 use crate::object::import::ImportState;
@@ -46,7 +46,7 @@ pub struct BucketConfig {
     pub cors: Option<CorsRules>,
     /// The site of the bucket's name.
     #[serde(skip_serializing_if = "is_default")]
-    pub site: Option<SiteSettings>,
+    pub site: Option<StoredSite>,
     /// The most bytes that the bucket may hold.
     #[serde(skip_serializing_if = "is_default")]
     pub max_bytes: Option<u64>,

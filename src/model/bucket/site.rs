@@ -9,12 +9,28 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::encryption::{Confidential, SecretField};
 use crate::is_default;
 
 /// The keys of all releases and previews of a site begin with this.
 pub const RELEASE_PREFIX: &str = "-/";
 
-/// The record of a site.
+/// A site as the record of its bucket has it. Only what a node must know without a key is outside
+/// `settings`, so a new setting is encrypted unless somebody decides otherwise.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StoredSite {
+    /// See [`SiteSettings::names`].
+    pub names: Vec<String>,
+    /// See [`SiteSettings::files`].
+    pub files: FileSource,
+    /// See [`SiteSettings::has_only_origins`].
+    pub has_only_origins: bool,
+    /// All settings.
+    pub settings: Confidential<SiteSettings>,
+}
+
+/// The settings of a site.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SiteSettings {
@@ -146,6 +162,27 @@ pub struct SiteRule {
     /// The headers to set in responses. An empty value removes one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub response_headers: BTreeMap<String, String>,
+}
+
+impl StoredSite {
+    /// Describes `site`, whose form for a record is `settings`.
+    pub fn new(site: &SiteSettings, settings: Confidential<SiteSettings>) -> Self {
+        Self {
+            names: site.names().cloned().collect(),
+            files: site.files,
+            has_only_origins: site.has_only_origins(),
+            settings,
+        }
+    }
+
+    /// See [`SiteSettings::uses_releases`].
+    pub fn uses_releases(&self) -> bool {
+        self.files == FileSource::Releases && !self.has_only_origins
+    }
+}
+
+impl SecretField for SiteSettings {
+    const NAME: &str = "site";
 }
 
 impl SiteSettings {

@@ -13,6 +13,7 @@
 //!    a revocation does not undo it.
 //! 6. A chosen secret that was revoked or replaced may have leaked, so no new key gets it, under
 //!    any id. The ledger keeps a hash of it.
+//! 7. The ledger also brings the owner's current data key to the nodes that were invited.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +21,9 @@ use serde::{Deserialize, Serialize};
 
 use super::link::{CREATOR_BITS, LINK_BIT};
 use super::{Invalid, IssuedKey, KeyId, NEVER, Secret};
+use crate::encryption::{DataKey, SignedDataKey};
 use crate::error::StoreError;
-use crate::ids::{NodeId, first_eight};
+use crate::ids::{NodeId, PublicKey, first_eight};
 use crate::time::WallTime;
 
 /// The maximum number of unexpired keys that a node will issue.
@@ -112,6 +114,9 @@ pub struct Ledger {
     /// each with that time.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     ended_secrets: BTreeMap<KeyId, WallTime>,
+    /// The data key of the secret that has admitted this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    data_key: Option<Box<SignedDataKey>>,
 }
 
 impl LedgerEntry {
@@ -246,8 +251,25 @@ impl Ledger {
         self.keys.retain(|_, entry| keep(&entry.key));
     }
 
+    /// Returns the key with which this node encrypts, unless it has yet to get it.
+    pub fn data_key(&self) -> Option<&DataKey> {
+        self.data_key.as_ref().map(|signed| &signed.key)
+    }
+
+    /// Sets the data key, at a node that has the secret from which it comes.
+    pub fn set_data_key(&mut self, key: SignedDataKey) {
+        self.data_key = Some(Box::new(key));
+    }
+
+    /// Removes the data key unless `owner` has signed it. So the thief of an earlier secret cannot
+    /// make a node encrypt with a key of the thief's choice.
+    pub fn retain_data_key_of(&mut self, owner: PublicKey) {
+        self.data_key.take_if(|key| !key.is_of(owner));
+    }
+
     /// Merges another ledger into this one.
     pub fn merge(&mut self, other: Self) {
+        self.data_key = self.data_key.take().max(other.data_key);
         for (id, until) in other.revoked {
             keep_greater(&mut self.revoked, id, until);
         }
@@ -515,6 +537,7 @@ mod tests {
                 keys: keys.into_iter().collect(),
                 revoked,
                 ended_secrets,
+                ..Ledger::default()
             },
         )
     }
@@ -675,6 +698,7 @@ mod tests {
         });
         ledger.revoked = of_revocations(0..MAX_REVOKED, u64::MAX).revoked;
         ledger.ended_secrets = of_revocations(0..MAX_ENDED_SECRETS, u64::MAX).revoked;
+        ledger.set_data_key(SignedDataKey::of_owner(&[1; 32].into()));
         assert!(ledger.is_well_formed());
         assert!(serde_json::to_vec(&ledger).unwrap().len() <= MAX_SIZE);
     }

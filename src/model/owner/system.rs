@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::bucket::events::{BucketEvent, is_webhook_name};
+use crate::encryption::{Confidential, EarlierKeys, SecretField};
 use crate::grant::Secret;
 use crate::grant::stored_link::StoredLink;
 use crate::ids::{BlobId, NodeId};
@@ -32,6 +33,8 @@ pub enum SystemRecord {
     Link(StoredLink),
     /// What was removed from the trash. Each owner has at most one such record.
     Emptyings(Emptyings),
+    /// The data keys of replaced secrets. Each owner has at most one such record.
+    EarlierKeys(EarlierKeys),
 }
 
 /// The settings of an owner that belong to no bucket.
@@ -45,7 +48,8 @@ pub struct OwnerSettings {
     /// period.
     #[serde(skip_serializing_if = "is_default")]
     pub trash: Option<TrashPeriod>,
-    /// The fingerprints of the setup files that were applied, the latest last.
+    /// The fingerprints of the setup files that were applied, the latest last. In a closed network,
+    /// they are keyed hashes.
     #[serde(skip_serializing_if = "is_default")]
     pub applied: Vec<u64>,
     /// The host names of the API.
@@ -69,12 +73,8 @@ pub struct OwnerSettings {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
-    /// Where the events are posted.
-    pub url: String,
-    /// The key of the signatures: `whsec_` and base64, as in Standard Webhooks.
-    pub secret: Secret,
-    /// The bearer token of the requests.
-    pub bearer: Option<Secret>,
+    /// Where the events go.
+    pub endpoint: Confidential<Endpoint>,
     /// How many events may wait. Beyond that, the oldest are dropped.
     pub max_waiting: u64,
     /// How many were dropped since the operator last reset this number. It may be too high, but
@@ -82,6 +82,22 @@ pub struct Webhook {
     pub dropped: u64,
     /// Why the last delivery has failed, if it has.
     pub error: Option<String>,
+}
+
+/// The address and the credentials of a webhook.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Endpoint {
+    /// Where the events are posted. Many services put a token into it.
+    pub url: String,
+    /// The key of the signatures: `whsec_` and base64, as in Standard Webhooks.
+    pub secret: Secret,
+    /// The bearer token of the requests.
+    pub bearer: Option<Secret>,
+}
+
+impl SecretField for Endpoint {
+    const NAME: &str = "webhook";
 }
 
 /// The place of a batch in its queue: the time at which the log was founded, and the slot. The
@@ -113,6 +129,7 @@ impl SystemRecord {
             Self::Events(batch) => batch.blob(owner),
             Self::Link(link) => link.id().blob(owner),
             Self::Emptyings(_) => Emptyings::blob(owner),
+            Self::EarlierKeys(_) => EarlierKeys::blob(owner),
         }
     }
 
@@ -123,6 +140,7 @@ impl SystemRecord {
             Self::Events(batch) => is_webhook_name(&batch.webhook) && !batch.events.is_empty(),
             Self::Link(link) => link.path.starts_with('/'),
             Self::Emptyings(emptyings) => emptyings.0.len() <= Emptyings::MAX,
+            Self::EarlierKeys(_) => true,
         }
     }
 }

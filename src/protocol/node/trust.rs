@@ -678,6 +678,9 @@ impl<S: Store> Node<S> {
             let is_too_new = key.owner_key == owner_key && key.expulsions > known_expulsions;
             !is_too_new
         });
+        if let Some(credentials) = &self.credentials {
+            theirs.retain_data_key_of(credentials.node.owner_public_key());
+        }
         self.readiness.has_compared_ledger = true;
 
         let mut merged = self.ledger().clone();

@@ -9,9 +9,9 @@ use std::ops::RangeInclusive;
 use crate::model::member::UPGRADE_ADVICE;
 
 /// The protocol version that this release sends.
-pub const VERSION: u32 = 12;
+pub const VERSION: u32 = 13;
 /// The version of the first release. Earlier builds did not change their formats in two steps.
-const FIRST_RELEASED: u32 = 12;
+const FIRST_RELEASED: u32 = 13;
 
 /// Another node uses a protocol version that does not work with this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

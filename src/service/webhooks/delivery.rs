@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _, TryStreamExt as _};
-use gossip_cdn_protocol::model::owner::system::{EventBatch, Position, QUEUE_START, Webhook};
+use gossip_cdn_protocol::model::owner::system::{
+    Endpoint, EventBatch, Position, QUEUE_START, Webhook,
+};
 use tokio::time::{Instant, sleep};
 
 use super::WebhookMessage;
@@ -175,13 +177,14 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
     /// Sends the events of `batches`, which begin at the cursor, and those that are due for another
     /// attempt. Returns the pause before the next round.
     async fn deliver(&self, webhook: &Webhook, batches: &[EventBatch]) -> Result<Duration, Error> {
-        let first_attempts = self.send(webhook, batches).await;
+        let endpoint = &self.service.encryption.open_endpoint(webhook)?;
+        let first_attempts = self.send(endpoint, batches).await;
         self.report_error(webhook).await?;
         self.delete_accepted(batches).await?;
         self.backlog.borrow_mut().advance(batches);
 
         // This comes last, because a success moves the cursor back.
-        let retries = self.retry(webhook).await?;
+        let retries = self.retry(endpoint).await?;
         if retries.accepted.get() == 0 && retries.should_stop() {
             self.backlog.borrow_mut().pause_retries();
         }
@@ -198,13 +201,13 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
 
     /// Sends the events of `batches` that are not held up: those of one key in order until one
     /// fails, and those of different keys concurrently.
-    async fn send(&self, webhook: &Webhook, batches: &[EventBatch]) -> Tally {
+    async fn send(&self, endpoint: &Endpoint, batches: &[EventBatch]) -> Tally {
         let tally = Tally::new();
         let lists = self.backlog.borrow().sendable_by_key(batches);
         stream::iter(lists)
             .for_each_concurrent(REQUESTS_AT_ONCE, async |events| {
                 for event in events {
-                    if tally.should_stop() || !self.send_one(webhook, event, &tally).await {
+                    if tally.should_stop() || !self.send_one(endpoint, event, &tally).await {
                         return;
                     }
                 }
@@ -214,7 +217,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
     }
 
     /// Sends the failed events again whose pause has ended.
-    async fn retry(&self, webhook: &Webhook) -> Result<Tally, Error> {
+    async fn retry(&self, endpoint: &Endpoint) -> Result<Tally, Error> {
         let tally = Tally::new();
         let due: Vec<Held> = {
             let backlog = self.backlog.borrow();
@@ -227,7 +230,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
                 }
                 let record = self.service.store.blob(held.blob)?;
                 if let Some(batch) = record.as_ref().and_then(EventBatch::of) {
-                    self.send_one(webhook, (batch, held.index), &tally).await;
+                    self.send_one(endpoint, (batch, held.index), &tally).await;
                 } else {
                     self.backlog.borrow_mut().on_gone(held);
                 }
@@ -238,10 +241,10 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
     }
 
     /// Sends one event, and records the result. Returns whether the receiver has accepted it.
-    async fn send_one(&self, webhook: &Webhook, event: Event<'_>, tally: &Tally) -> bool {
+    async fn send_one(&self, endpoint: &Endpoint, event: Event<'_>, tally: &Tally) -> bool {
         let (batch, index) = event;
         let owner = self.service.buckets.owner;
-        let message = WebhookMessage::new(webhook, owner, batch, index, self.service.now());
+        let message = WebhookMessage::new(endpoint, owner, batch, index, self.service.now());
         match (self.post)(message).await {
             Ok(()) => {
                 self.backlog.borrow_mut().on_accepted(event);

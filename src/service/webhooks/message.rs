@@ -6,7 +6,7 @@ use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::bucket::events::BucketEvent;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::model::owner::system::{EventBatch, Webhook};
+use gossip_cdn_protocol::model::owner::system::{Endpoint, EventBatch};
 use gossip_cdn_schema::time::rfc3339;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ pub struct WebhookMessage {
 impl WebhookMessage {
     /// Builds the signed request for the event at `index` in `batch`.
     pub(super) fn new(
-        webhook: &Webhook,
+        endpoint: &Endpoint,
         owner: OwnerId,
         batch: &EventBatch,
         index: usize,
@@ -34,7 +34,7 @@ impl WebhookMessage {
         let body = event_json(owner, &batch.events[index], &batch.sequencer(index)).to_string();
         let id = format!("{}-{index}", batch.id.simple());
         let seconds = now.0 / 1000;
-        let signature = sign(&webhook.secret, &format!("{id}.{seconds}.{body}"));
+        let signature = sign(&endpoint.secret, &format!("{id}.{seconds}.{body}"));
 
         let mut headers = vec![
             ("content-type", "application/json".to_owned()),
@@ -42,11 +42,11 @@ impl WebhookMessage {
             ("webhook-id", id),
             ("webhook-timestamp", seconds.to_string()),
         ];
-        if let Some(token) = &webhook.bearer {
+        if let Some(token) = &endpoint.bearer {
             headers.push(("authorization", format!("Bearer {}", token.reveal())));
         }
         Self {
-            url: webhook.url.clone(),
+            url: endpoint.url.clone(),
             headers,
             body,
         }

@@ -153,6 +153,7 @@ impl<'guards> Batch<'guards> {
         self.set_meta_json(tables::INCARNATION, &identity.incarnation)?;
         if let Some(node_credentials) = &identity.node_credentials {
             self.set_meta_json(tables::CREDENTIALS, node_credentials)?;
+            self.set_meta_json(tables::OWNER_SECRETS, &node_credentials.secrets)?;
         }
         self.outcome.identity = Some(identity);
         Ok(())

@@ -9,8 +9,9 @@ use crate::bucket::cors::{CorsRule, CorsRules};
 use crate::bucket::events::EventRule;
 use crate::bucket::lifecycle::{Lifecycle, Rule};
 use crate::bucket::policy::Policy;
-use crate::bucket::site::SiteSettings;
+use crate::bucket::site::{SiteSettings, StoredSite};
 use crate::bucket::{BucketConfig, Incarnation};
+use crate::encryption::Confidential;
 use crate::ids::NodeId;
 use crate::item::ItemHasher;
 use crate::object::archive::{ArchiveLink, Versioning};
@@ -150,6 +151,10 @@ fn bucket() -> BucketSettings {
         exposed: None,
         max_age: Some(1),
     };
+    let site = SiteSettings {
+        domains: vec!["example.org".to_owned()],
+        ..SiteSettings::default()
+    };
     let config = BucketConfig {
         is_uncompressed: false,
         trash: None,
@@ -170,10 +175,7 @@ fn bucket() -> BucketSettings {
             ignore_policy: true,
         }),
         cors: Some(CorsRules(vec![cors])),
-        site: Some(SiteSettings {
-            domains: vec!["example.org".to_owned()],
-            ..SiteSettings::default()
-        }),
+        site: Some(StoredSite::new(&site, Confidential::Plain(site.clone()))),
         max_bytes: Some(1),
         max_objects: Some(1),
         is_eventual: true,

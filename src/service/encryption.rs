@@ -1,0 +1,104 @@
+//! Encrypts and decrypts with the data keys of this node's owner (proposal 0084).
+//!
+//! 1. A node that lacks a key fails the request, and stores nothing in plain form instead.
+//! 2. An open node has no keys. Its settings stay plain.
+//!
+//! | module | subject |
+//! |---|---|
+//! | `settings` | the secrets of sites, webhooks and setups |
+//! | `upkeep` | the job that stores the keys of replaced secrets |
+
+mod settings;
+mod upkeep;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use gossip_cdn_protocol::model::encryption::{DataKey, EarlierKeys, KeyError, Keyring};
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_store::{Revision, Store};
+use parking_lot::RwLock;
+
+pub use self::upkeep::keep_data_keys;
+use crate::Error;
+
+/// The data keys of a node. Clones share them.
+#[derive(Clone)]
+pub struct Encryption(Arc<KeySources>);
+
+struct KeySources {
+    store: Store,
+    driver: Handle,
+    owner: OwnerId,
+    /// The keys that the node had at its start; `None` at an open node.
+    known: Option<BTreeSet<DataKey>>,
+    /// The keyring as of a revision of the store, once it has a current key.
+    cached: RwLock<Option<(Revision, Arc<Keyring>)>>,
+}
+
+impl Encryption {
+    pub(crate) fn new(store: Store, driver: Handle) -> Self {
+        let identity = store.identity();
+        Self(Arc::new(KeySources {
+            store,
+            driver,
+            owner: identity.owner(),
+            known: identity
+                .node_credentials
+                .map(|credentials| credentials.secrets.data_keys),
+            cached: RwLock::default(),
+        }))
+    }
+
+    /// Returns whether this node can encrypt at all, which an open node cannot.
+    pub fn is_available(&self) -> bool {
+        self.0.known.is_some()
+    }
+
+    /// Returns the keys that this node has now.
+    pub(crate) fn keyring(&self) -> Result<Arc<Keyring>, Error> {
+        let sources = &*self.0;
+        let blob = EarlierKeys::blob(sources.owner);
+        if let Some((revision, keyring)) = &*sources.cached.read()
+            && sources.store.is_unchanged(blob, *revision)
+        {
+            return Ok(Arc::clone(keyring));
+        }
+
+        let revision = sources.store.revision();
+        let current = sources.driver.access()?.ledger().data_key().cloned();
+        let known = sources.known.clone().unwrap_or_default();
+        let keyring = Keyring::new(sources.owner, current, &known, &self.earlier_keys()?);
+        let keyring = Arc::new(keyring);
+        if keyring.current().is_ok() {
+            *sources.cached.write() = Some((revision, Arc::clone(&keyring)));
+        }
+        Ok(keyring)
+    }
+
+    /// Reads the record with the keys of replaced secrets.
+    fn earlier_keys(&self) -> Result<EarlierKeys, Error> {
+        let record = self.0.store.blob(EarlierKeys::blob(self.0.owner))?;
+        Ok(EarlierKeys::of(&record.unwrap_or_default()))
+    }
+}
+
+impl From<KeyError> for Error {
+    fn from(error: KeyError) -> Self {
+        match error {
+            KeyError::NoKey => Self::MissingKey(
+                "This node has not got the key for encrypting from another node of its owner yet. \
+                 Try again, or run `gossip-cdn doctor`."
+                    .to_owned(),
+            ),
+            KeyError::Missing(id) => Self::MissingKey(format!(
+                "This is encrypted under a network secret that this node does not have (key {id}). \
+                 It is not damaged. If the secret was replaced, restart the node with the new one \
+                 in GOSSIP_CDN_SECRET, and the old one in GOSSIP_CDN_OLD_SECRET."
+            )),
+            KeyError::OtherOwner => Self::UnknownBlob,
+            KeyError::Mismatch => Self::internal(error),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Keeps the secrets of sites, webhooks and setups from the guests, who have all records.
+
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::model::bucket::site::{SiteSettings, StoredSite};
+use gossip_cdn_protocol::model::encryption::{Confidential, DataKey, SecretField};
+use gossip_cdn_protocol::model::owner::system::{Endpoint, OwnerSettings, Webhook};
+
+use super::Encryption;
+use crate::Error;
+
+impl Encryption {
+    /// Returns the form in which the bucket `name` stores `site`.
+    pub fn store_site(&self, name: &str, site: &SiteSettings) -> Result<StoredSite, Error> {
+        let settings = self.conceal(self.bucket_record(name), site)?;
+        Ok(StoredSite::new(site, settings))
+    }
+
+    /// Returns the settings of the site that the bucket `name` stores.
+    pub fn open_site(&self, name: &str, site: &StoredSite) -> Result<SiteSettings, Error> {
+        self.reveal(self.bucket_record(name), &site.settings)
+    }
+
+    /// Returns the form in which the owner's settings store the endpoint of a webhook.
+    pub(crate) fn store_endpoint(
+        &self,
+        endpoint: &Endpoint,
+    ) -> Result<Confidential<Endpoint>, Error> {
+        self.conceal(OwnerSettings::blob(self.0.owner), endpoint)
+    }
+
+    /// Returns the address and the credentials of `webhook`.
+    pub fn open_endpoint(&self, webhook: &Webhook) -> Result<Endpoint, Error> {
+        self.reveal(OwnerSettings::blob(self.0.owner), &webhook.endpoint)
+    }
+
+    /// Returns the forms in which the owner's settings may have the `fingerprint` of a setup. The
+    /// first is the one to store. A setup has secrets, so a guest must not be able to compute it.
+    pub fn forms_of_fingerprint(&self, fingerprint: u64) -> Result<Vec<u64>, Error> {
+        let keyed = |key: &DataKey| {
+            let inputs: [&[u8]; 1] = [&fingerprint.to_be_bytes()];
+            let hash = key.keyed_hash("gossip-cdn 2027 fingerprint of a setup", &inputs);
+            u64::from_be_bytes(hash.first_chunk().copied().unwrap_or_default())
+        };
+        let mut forms = Vec::new();
+        if self.is_available() {
+            let keyring = self.keyring()?;
+            keyring.current()?;
+            forms.extend(keyring.keys().map(keyed));
+        }
+        forms.push(fingerprint);
+        Ok(forms)
+    }
+
+    fn bucket_record(&self, name: &str) -> BlobId {
+        BlobId::of_key(self.0.owner, name, "")
+    }
+
+    fn conceal<T: SecretField + Clone>(
+        &self,
+        blob: BlobId,
+        value: &T,
+    ) -> Result<Confidential<T>, Error> {
+        if !self.is_available() {
+            return Ok(Confidential::Plain(value.clone()));
+        }
+        Ok(Confidential::Encrypted(
+            self.keyring()?.encrypt(blob, value)?,
+        ))
+    }
+
+    fn reveal<T: SecretField + Clone>(
+        &self,
+        blob: BlobId,
+        value: &Confidential<T>,
+    ) -> Result<T, Error> {
+        match value {
+            Confidential::Plain(value) => Ok(value.clone()),
+            Confidential::Encrypted(value) => Ok(self.keyring()?.decrypt(blob, value)?),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The job that brings the records up to date with the keys of a node.
+//!
+//! 1. It stores the keys of replaced secrets under the current one.
+//! 2. It encrypts the settings that a network has stored while it was open.
+//!
+//! Every node of the owner runs it. It writes nothing in a network that had neither change.
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::model::encryption::{Confidential, EarlierKeys};
+use gossip_cdn_protocol::model::owner::system::{OwnerSettings, SystemRecord};
+use tokio::time::sleep;
+
+use crate::buckets::BucketConfig;
+use crate::readiness::joining::Duty;
+use crate::{Error, Service};
+
+/// The pause after a round that has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a round that has succeeded. A recovery or a thief may undo its work.
+const PAUSE: Duration = Duration::from_secs(60);
+
+/// Runs the job. Never returns.
+pub async fn keep_data_keys(service: Service) {
+    loop {
+        match Box::pin(service.update_encrypted_records()).await {
+            Ok(()) => sleep(PAUSE).await,
+            Err(error) => {
+                tracing::debug!("cannot store the data keys yet: {}", error.message());
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl Service {
+    /// Returns whether the current secret opens all keys that this node has.
+    pub(crate) fn are_keys_stored(&self) -> Result<bool, Error> {
+        let keyring = self.encryption.keyring()?;
+        Ok(self.encryption.earlier_keys()?.updated(&keyring) == Ok(None))
+    }
+
+    async fn update_encrypted_records(&self) -> Result<(), Error> {
+        if !self.encryption.is_available() {
+            return Ok(());
+        }
+        self.settings.joining.check(Duty::Clients)?;
+        if !self.are_keys_stored()? {
+            self.store_earlier_keys().await?;
+        }
+        self.encrypt_plain_webhooks().await?;
+        self.encrypt_plain_sites().await
+    }
+
+    async fn store_earlier_keys(&self) -> Result<(), Error> {
+        let blob = EarlierKeys::blob(self.buckets.owner);
+        self.change_system_record(blob, |record| {
+            let updated = EarlierKeys::of(record).updated(&*self.encryption.keyring()?)?;
+            Ok((updated.map(SystemRecord::EarlierKeys), ()))
+        })
+        .await
+    }
+
+    async fn encrypt_plain_webhooks(&self) -> Result<(), Error> {
+        let encrypt = |settings: &mut OwnerSettings| {
+            for webhook in settings.webhooks.values_mut() {
+                if let Confidential::Plain(endpoint) = &webhook.endpoint {
+                    webhook.endpoint = self.encryption.store_endpoint(endpoint)?;
+                }
+            }
+            Ok(())
+        };
+        let before = self.owner_settings()?;
+        let mut after = before.clone();
+        encrypt(&mut after)?;
+        if after != before {
+            self.change_owner_settings(encrypt).await?;
+        }
+        Ok(())
+    }
+
+    async fn encrypt_plain_sites(&self) -> Result<(), Error> {
+        for bucket in self.buckets.list("", "", usize::MAX)? {
+            let encrypt = |config: &mut BucketConfig| {
+                if let Some(site) = &mut config.site
+                    && let Confidential::Plain(settings) = &site.settings
+                {
+                    *site = self.encryption.store_site(&bucket.name, settings)?;
+                }
+                Ok(())
+            };
+            let mut after = bucket.config.clone();
+            encrypt(&mut after)?;
+            if after != bucket.config {
+                self.buckets.configure(&bucket.name, encrypt).await?;
+            }
+        }
+        Ok(())
+    }
+}
