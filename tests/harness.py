@@ -130,7 +130,9 @@ class Node:
         self.host = host
         self.log = log
         self.role = role
-        self.environment = {"PATH": os.environ["PATH"], "HOME": data.parent, **self._key_variables()}
+        self.runtime_folder = data.with_name(f"{data.name}.run")
+        self.environment = {"PATH": os.environ["PATH"], "HOME": data.parent, "RUNTIME_DIRECTORY": self.runtime_folder}
+        self.environment.update(self._key_variables())
         self.process = None
         atexit.register(self.kill)
 
@@ -192,8 +194,10 @@ class Node:
             raise Failure(f"{self} ended by itself with {process.returncode}")
 
     def admin_key(self):
-        """The id and the secret in the data folder, or `None` if the node is open."""
+        """The id and the secret in the data folder or in their plain copy, or `None` if the node is open."""
         file = self.data / "admin-key"
+        if file.exists() and not file.read_bytes().startswith(b"admin-"):
+            file = self.runtime_folder / "admin-key"
         return tuple(file.read_text().strip().split(":", 1)) if file.exists() else None
 
     def request(self, method, path, body=None, check=True):

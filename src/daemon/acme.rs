@@ -20,6 +20,7 @@
 
 mod calls;
 mod certificates;
+pub(crate) mod files;
 mod issued;
 pub(crate) mod sharing;
 
@@ -32,7 +33,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use gossip_cdn_dns::{Dns, has_challenges_delegated};
-use gossip_cdn_platform::file::replace;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
@@ -419,7 +419,7 @@ impl Renewer {
             slot.is_overdue = false;
         });
 
-        if let Err(error) = save_secret(self.certificates.file(&self.name), pem).await {
+        if let Err(error) = save_secret(&self.certificates, self.certificates.file(&self.name), pem).await {
             tracing::error!(
                 "the new certificate is in use, but could not be saved and will be lost on \
                  restart: {error}"
@@ -476,9 +476,9 @@ impl Renewer {
 
         if !file.try_exists().map_err(file_error)? {
             let (_key, der) = Key::generate_pkcs8()?;
-            save_secret(file.clone(), der.secret_pkcs8_der().to_vec()).await?;
+            save_secret(&self.certificates, file.clone(), der.secret_pkcs8_der().to_vec()).await?;
         }
-        let der = fs::read(&file).map_err(file_error)?;
+        let der = files::read(&self.certificates.folder_keys, &file).map_err(file_error)?;
         let key = Key::from_pkcs8_der(der.as_slice().into())
             .map_err(|error| file_error(io::Error::other(error)))?;
 
@@ -564,16 +564,11 @@ async fn challenge_error(order: &mut Order) -> Result<Option<String>, AcmeError>
     Ok(problem.map(ToString::to_string))
 }
 
-/// Replaces `file` with one that only this user can read. After a crash, the file has either the
-/// old or the new bytes.
-async fn save_secret(file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeError> {
+/// Writes one of the files of `certificates` on the blocking pool.
+async fn save_secret(certificates: &Certificates, file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeError> {
     let path = file.clone();
-    let write = move || {
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
-        }
-        replace(&path, &path.with_extension("new"), &secret).map(drop)
-    };
+    let keys = certificates.folder_keys.clone();
+    let write = move || files::write(&keys, &path, &secret);
     let result = spawn_blocking(write).await.map_err(io::Error::other);
     result
         .flatten()

@@ -13,9 +13,12 @@
 //! 3. Only `--closed` and an invitation move a folder out of an open network. A root key does not,
 //!    because it may be in the environment by accident, and the move cannot be undone.
 //! 4. A folder does not count as new for founding if the node's disks have files (`disks`).
+//! 5. With a secret that does not open the folder, the node stops and changes nothing, unless the
+//!    members of its network have that secret (`rejoining`).
 
 mod disks;
 mod founding;
+mod rejoining;
 mod repair;
 pub(crate) mod second_network;
 pub(crate) mod state_file;
@@ -84,9 +87,16 @@ pub(super) async fn open(
             Box::pin(opening.set_aside(error)).await?;
             Box::pin(opening.open()).await?
         }
+        Err(StartError::Store(error @ OpenError::WrongSecret { .. })) => {
+            Box::pin(opening.rejoin(error)).await?;
+            Box::pin(opening.open()).await?
+        }
         result => result?,
     };
     *opened = Some(store.clone());
+    if let Err(error) = crate::acme::files::encrypt_again(&config.folder_keys(), dir) {
+        tracing::warn!(%error, "cannot encrypt the keys of certificates with the current secret");
+    }
 
     check_credentials(config, &store.identity())?;
     disks::attach(config, &store).await?;
@@ -98,9 +108,13 @@ impl Opening<'_> {
     async fn open(&mut self) -> Result<(Store, Writer), StartError> {
         let config = self.config;
         let earlier = self.earlier_owner().await?;
-        let entry = match &config.secrets {
-            Some(secrets) => Some(self.entry_with_secret(secrets, earlier.as_ref()).await?),
-            None => entry_without_secret(config, Store::is_new(self.dir))?,
+        let entry = match (&config.secrets, &config.join) {
+            (Some(secrets), Some(Ok(invitation))) => {
+                let invitation = invitation.clone().for_guest_with(&secrets.current);
+                Some(Enrolment::Invited(invitation))
+            }
+            (Some(secrets), _) => Some(self.entry_with_secret(secrets, earlier.as_ref()).await?),
+            (None, _) => entry_without_secret(config, Store::is_new(self.dir))?,
         };
 
         let creates_network = match &entry {
@@ -126,6 +140,8 @@ impl Opening<'_> {
             entry,
             trash: TrashPeriod::USUAL,
             refuses_open_folder: has_key_or_secret && !may_leave_open_network,
+            folder_keys: config.folder_keys(),
+            sets_keys_aside: None,
         };
         self.state_file.create_if_missing()?;
         let (store, writer) = open_store(config, self.dir, options).await?;
@@ -177,7 +193,7 @@ impl Opening<'_> {
         } else if is_new {
             // If an earlier start has already waited, the peers know the node by that key.
             let waiting = self.begin_waiting()?;
-            self.fresh_key = waiting.key.to_bytes();
+            self.fresh_key = waiting.key(secret);
             let (plan, entrances) = match earlier_network {
                 Some(network) => self.await_network(network, secret).await?,
                 None => self.find_network(waiting, secret).await?,

@@ -8,6 +8,8 @@
 //! 3. No node starts in a folder whose restore has not ended, because the state `Restoring` is
 //!    stored before anything else. The command can then be repeated.
 //! 4. The backup is only read.
+//! 5. The keys in the new folder are encrypted if a network secret is configured. Keys that it does
+//!    not open are moved aside, and only if the operator says so.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader, Seek as _};
@@ -15,10 +17,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use gossip_cdn_platform::admin_key::AdminKey;
+use gossip_cdn_platform::admin_key::{self, AdminKey};
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::log::disk::LogStore as _;
-use gossip_cdn_protocol::model::admission::NodeCredentials;
+use gossip_cdn_protocol::model::admission::{NetworkSecret, NodeCredentials};
+use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
 use gossip_cdn_schema::backup::{Manifest, piece_path};
 use gossip_cdn_schema::plural::counted;
@@ -26,9 +29,9 @@ use gossip_cdn_schema::status::disks::DiskArgument;
 use gossip_cdn_service::admin::disks::setting;
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::readiness::joining::{JoinState, Restore};
-use gossip_cdn_store::{DiskSetting, Imported, OpenError, Restoration, Snapshot, Store, make_dir};
+use gossip_cdn_store::{DiskSetting, Imported, NewKeys, OpenError, Restoration, Snapshot, Store, make_dir};
 
-use crate::archive;
+use crate::{acme, archive};
 use crate::enrolment::state_file::{DRAFT_NAME, StateFile, is_backup, is_state_lost};
 
 /// Arguments of `restore`.
@@ -51,6 +54,10 @@ pub struct RestoreArgs {
     /// disk snapshot
     #[arg(long, conflicts_with_all = ["backup", "at", "identity", "fingerprint"])]
     in_place: bool,
+    /// With --in-place: go on although the network secret that opens the folder is lost. Encrypted
+    /// files stay unreadable, unless other nodes have their keys
+    #[arg(long, requires = "in_place")]
+    without_keys: bool,
 }
 
 impl RestoreArgs {
@@ -118,19 +125,28 @@ struct Draft {
 /// Prepares a data folder for a new node, after [`RestoreArgs::check`]. Blocks.
 ///
 /// `backup` is a folder of pieces, and the manifest of the generation to restore. Without it, the
-/// data folder must hold a copy of a node's folder.
+/// data folder must hold a copy of a node's folder. `secret` is the text of the configured network
+/// secret.
 pub fn restore(
     args: &RestoreArgs,
     backup: Option<(&Path, &Manifest)>,
+    secret: Option<&str>,
 ) -> Result<Restored, RestoreError> {
     let data = &args.data;
+    let secret = secret.map(str::parse::<NetworkSecret>).transpose();
+    let secret = secret.map_err(|error| RestoreError::Usage(format!("GOSSIP_CDN_SECRET: {error}")))?;
+    let keys = FolderKeys::of(&secret);
     let draft = match backup {
-        Some((folder, manifest)) => draft_from_backup(folder, manifest, args)?,
-        None => draft_from_copy(data)?,
+        Some((folder, manifest)) => draft_from_backup(folder, manifest, args, &keys)?,
+        None => draft_from_copy(data, &keys, args.without_keys)?,
     };
-    let store = give_new_identity(draft.restoration, draft.old_id, data)?;
+    let state_file = StateFile::read(data)?;
+    let store = give_new_identity(draft.restoration, draft.old_id, data, &state_file, &keys)?;
 
     let mut notes = draft.notes;
+    if secret.is_some() {
+        notes.push("the keys in the folder are encrypted with the configured secret".to_owned());
+    }
     notes.push(format!(
         "restored {} files and buckets into {}, as the new node {}",
         store.usage().live_blobs,
@@ -149,15 +165,36 @@ pub fn restore(
     Ok(Restored { notes, is_damaged })
 }
 
+/// Gives a new identity to a data folder whose own keys `keys` cannot open, while its node starts.
+/// Returns the notes for the operator. Blocks.
+pub(crate) fn restore_without_keys(
+    data: &Path,
+    state_file: &StateFile,
+    keys: FolderKeys,
+) -> Result<Vec<String>, RestoreError> {
+    let draft = draft_from_copy(data, &keys, true)?;
+    give_new_identity(draft.restoration, draft.old_id, data, state_file, &keys)?;
+    Ok(draft.notes)
+}
+
+/// Returns the keys of a new node whose folder is encrypted with `folder`.
+fn new_keys(folder: &FolderKeys) -> io::Result<NewKeys> {
+    Ok(NewKeys {
+        folder: folder.clone(),
+        ..clock::entropy()?.into()
+    })
+}
+
 /// Fills the data folder from the folder `backup`.
 fn draft_from_backup(
     backup: &Path,
     manifest: &Manifest,
     args: &RestoreArgs,
+    keys: &FolderKeys,
 ) -> Result<Draft, RestoreError> {
     check_format(manifest)?;
     let disks: Vec<_> = args.disk.iter().map(setting).collect();
-    let (restoration, imported) = import(backup, manifest, &args.data, &disks, args.local)?;
+    let (restoration, imported) = import(backup, manifest, &args.data, &disks, args.local, keys)?;
 
     let notes = vec![format!(
         "read the backup of {} (node {}) from {}",
@@ -171,8 +208,9 @@ fn draft_from_backup(
     })
 }
 
-/// Opens the copy of a node's data folder in `data`, for `--in-place`.
-fn draft_from_copy(data: &Path) -> Result<Draft, RestoreError> {
+/// Opens the copy of a node's data folder in `data`, for `--in-place`. With `without_keys`, moves
+/// the keys aside that `keys` cannot open.
+fn draft_from_copy(data: &Path, keys: &FolderKeys, without_keys: bool) -> Result<Draft, RestoreError> {
     if Store::is_new(data) {
         return Err(RestoreError::Usage(format!(
             "{} is not a data folder",
@@ -186,11 +224,38 @@ fn draft_from_copy(data: &Path) -> Result<Draft, RestoreError> {
         )));
     }
 
-    let restoration = Restoration::of_copy(data, clock::entropy()?)?;
+    let restoration = match Restoration::of_copy(data, new_keys(keys)?) {
+        Err(OpenError::WrongSecret { folder, .. }) if without_keys => {
+            return draft_without_keys(data, keys, folder.node);
+        }
+        result => result?,
+    };
     Ok(Draft {
         old_id: restoration.store().identity().id,
         restoration,
         notes: Vec::new(),
+        damaged: 0,
+    })
+}
+
+/// Opens the folder of the node `old_id` without its keys, which move into a folder of their own.
+fn draft_without_keys(data: &Path, keys: &FolderKeys, old_id: NodeId) -> Result<Draft, RestoreError> {
+    let aside = data.join(format!("old-keys-{old_id}"));
+    let new_keys = NewKeys {
+        sets_aside: Some(aside.clone()),
+        ..new_keys(keys)?
+    };
+    let restoration = Restoration::of_copy(data, new_keys)?;
+    make_dir(&aside)?;
+    for name in [admin_key::FILE_NAME, acme::files::FOLDER] {
+        if data.join(name).exists() {
+            fs::rename(data.join(name), aside.join(name))?;
+        }
+    }
+    Ok(Draft {
+        old_id,
+        restoration,
+        notes: vec![format!("moved the keys that cannot be opened to {}", aside.display())],
         damaged: 0,
     })
 }
@@ -232,6 +297,7 @@ fn import(
     data: &Path,
     disks: &[DiskSetting],
     is_local: bool,
+    keys: &FolderKeys,
 ) -> Result<(Restoration, Imported), RestoreError> {
     let unreadable = |error| RestoreError::Backup(backup.to_owned(), error);
     let dump = open_dump(backup, manifest).map_err(unreadable)?;
@@ -246,7 +312,7 @@ fn import(
         data,
         disks,
         &manifest.cluster,
-        clock::entropy()?,
+        new_keys(keys)?,
         BufReader::new(dump),
         &source,
         is_local,
@@ -289,9 +355,10 @@ fn give_new_identity(
     restoration: Restoration,
     old_id: NodeId,
     data: &Path,
+    state_file: &StateFile,
+    keys: &FolderKeys,
 ) -> Result<Store, RestoreError> {
     let store = restoration.store();
-    let state_file = StateFile::read(data)?;
 
     // A node that was alone must leave its history (the replicated log) and found a new one,
     // because only its old id could vote in the old one.
@@ -325,7 +392,7 @@ fn give_new_identity(
     // In a closed network, the new id needs a new admin key. The shared links that the old admin
     // key has signed keep working under it.
     if store.identity().node_credentials.is_some() {
-        AdminKey::load_or_create(data, store.identity().id)?;
+        AdminKey::load_or_create(data, store.identity().id, keys)?;
         LinkAliases::inherit(data)?;
     }
     state_file.set_state(JoinState::Restored(restore))?;

@@ -120,6 +120,9 @@ impl RunningNode {
         drop(timeout(COMMIT_TIMEOUT, self.tasks.wait()).await);
 
         drop(timeout(COMMIT_TIMEOUT, self.traffic.close()).await);
+        if let Some(key) = &self.service.settings.admin_key {
+            key.withdraw();
+        }
         self.store.close();
         // `failed` may have received the writer's result already.
         if !self.writer.is_terminated() && self.writer.await.is_err() {

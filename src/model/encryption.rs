@@ -11,12 +11,15 @@
 //! |---|---|
 //! | `keys` | data keys, and how they reach the other nodes of their owner |
 //! | `value` | the encrypted fields of records |
+//! | `folder` | the keys in a node's data folder |
 
+mod folder;
 mod keys;
 mod value;
 
 use ring::aead::{AES_256_GCM, LessSafeKey, Nonce, UnboundKey};
 
+pub use self::folder::FolderKeys;
 pub use self::keys::{DataKey, DataKeyId, EarlierKeys, KeyError, Keyring, SignedDataKey};
 pub use self::value::{Confidential, Encrypted, SecretField};
 

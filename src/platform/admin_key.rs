@@ -12,23 +12,28 @@
 //! 4. A node can also replace its TLS key while it runs. To clients that offer [`PROTOCOL`], it
 //!    keeps proving the key that it started with, so its admin key stays usable until the next
 //!    start.
+//! 5. If the data folder is encrypted, so is the file in it. The running node then keeps a plain
+//!    copy in a private folder in memory.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use gossip_cdn_model::encryption::FolderKeys;
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_model::{ContentHash, NodeId};
 
-use crate::clock;
-use crate::file::remove_if_present;
+use crate::file::{remove_if_present, replace};
+use crate::{clock, process};
 
 /// The name of the file in the data folder.
 pub const FILE_NAME: &str = "admin-key";
 /// The name by which a client says in its TLS hello (ALPN) that it wants to verify the node for an
 /// admin key.
 pub const PROTOCOL: &[u8] = b"gossip-cdn-admin";
+/// The variable in which systemd names the runtime folder of a service.
+const RUNTIME_DIRECTORY: &str = "RUNTIME_DIRECTORY";
 const ID_PREFIX: &str = "admin-";
 /// The maximum number of bytes that are read from a file that is said to hold an admin key.
 const MAX_LENGTH: u64 = 256;
@@ -46,54 +51,119 @@ pub struct AdminKey {
     pub secret: Secret,
     /// The fingerprint of the node's TLS key.
     pub node: NodeId,
-    /// The absolute path of the key's file.
+    /// The absolute path of the file that has the key in plain form.
     pub file: PathBuf,
+    /// The encrypted file in the data folder, if `file` is only a copy.
+    original: Option<PathBuf>,
 }
 
 impl AdminKey {
     /// Loads the key of the node with the TLS key `node` from its data folder. Writes a new key if
     /// the file is missing, belongs to another TLS key, or could be read by other users. The
     /// returned flag is true if the key is new.
-    pub fn load_or_create(folder: &Path, node: NodeId) -> io::Result<(Self, bool)> {
+    ///
+    /// Call [`Self::publish`] before a client needs the key.
+    pub fn load_or_create(
+        folder: &Path,
+        node: NodeId,
+        keys: &FolderKeys,
+    ) -> io::Result<(Self, bool)> {
         let path = std::path::absolute(folder.join(FILE_NAME))?;
         let is_private = fs::symlink_metadata(&path)
-            .is_ok_and(|metadata| metadata.permissions().mode() & GROUP_AND_OTHERS == 0);
-        if let Some(key) = Self::read(&path)
-            && is_private
-            && key.node == node
-        {
-            return Ok((key, false));
-        }
+            .is_ok_and(|metadata| metadata.mode() & GROUP_AND_OTHERS == 0);
+        let stored = read_start(&path).unwrap_or_default();
+        let plain = keys.decrypt(FILE_NAME, &stored).unwrap_or_default();
+        let found = Self::parse(&plain, &path).filter(|key| is_private && key.node == node);
 
-        let key = Self {
-            id: format!("{ID_PREFIX}{node}"),
-            secret: Secret::new(ContentHash(clock::entropy()?).to_string()),
-            node,
-            file: path,
+        let is_new = found.is_none();
+        let mut key = match found {
+            Some(key) => key,
+            None => Self {
+                id: format!("{ID_PREFIX}{node}"),
+                secret: Secret::new(ContentHash(clock::entropy()?).to_string()),
+                node,
+                file: path.clone(),
+                original: None,
+            },
         };
-        // An existing file may have other permissions, or be a symbolic link.
-        remove_if_present(&key.file)?;
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&key.file)?;
-        writeln!(file, "{}:{}", key.id, key.secret.reveal())?;
-        file.sync_all()?;
-        Ok((key, true))
+        let bytes = keys.encrypt(FILE_NAME, key.line().as_bytes());
+        if is_new {
+            write_new(&path, &bytes)?;
+        } else if !keys.is_current(&stored) {
+            replace(&path, &path.with_extension("new"), &bytes)?;
+        }
+        if keys.current().is_some() {
+            key.file = std::path::absolute(key.runtime_folder().join(FILE_NAME))?;
+            key.original = Some(path);
+        }
+        Ok((key, is_new))
+    }
+
+    /// Writes the plain copy of an encrypted key, unless it is there. Some systems empty their
+    /// runtime folders at a logout, so call this whenever a client asks for the file.
+    pub fn publish(&self) -> io::Result<()> {
+        let (Some(original), Some(folder)) = (&self.original, self.file.parent()) else {
+            return Ok(());
+        };
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(folder)?;
+        // Another user may have created that name in a shared folder.
+        let metadata = fs::symlink_metadata(folder)?;
+        let is_writable_by_others = metadata.mode() & 0o022 != 0;
+        if metadata.uid() != fs::metadata(original)?.uid() || is_writable_by_others {
+            let why = format!("{} is not a private folder", folder.display());
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        }
+        if read_start(&self.file).as_deref() == Some(self.line().as_bytes()) {
+            return Ok(());
+        }
+        write_new(&self.file, self.line().as_bytes())
+    }
+
+    /// Removes what [`Self::publish`] has written.
+    pub fn withdraw(&self) {
+        // What stays is private, and ends with the machine's next start.
+        if self.original.is_some()
+            && fs::remove_file(&self.file).is_ok()
+            && process::variable(RUNTIME_DIRECTORY).is_none()
+            && let Some(folder) = self.file.parent()
+        {
+            fs::remove_dir(folder).ok();
+        }
+    }
+
+    /// Returns the folder for the plain copy: the one that systemd has made for the service, or
+    /// else one with an unguessable name in a file system that is in memory.
+    fn runtime_folder(&self) -> PathBuf {
+        if let Some(folder) = process::variable(RUNTIME_DIRECTORY) {
+            return folder.into();
+        }
+        let in_memory = Path::new("/dev/shm");
+        let parent = if in_memory.is_dir() {
+            in_memory.to_owned()
+        } else {
+            process::temp_dir()
+        };
+        // The path tells apart the copies of one data folder.
+        let text = format!("{} {}", self.secret.reveal(), self.file.display());
+        let hash = ContentHash::of(text.as_bytes()).to_string();
+        parent.join(format!("gossip-cdn-{hash:.16}"))
+    }
+
+    fn line(&self) -> String {
+        format!("{}:{}\n", self.id, self.secret.reveal())
     }
 
     /// Reads the key in the file at `path`. Returns `None` if the file is not named [`FILE_NAME`],
     /// cannot be read, or holds something else.
     pub fn read(path: &Path) -> Option<Self> {
-        if !path.ends_with(FILE_NAME) || !path.is_file() {
-            return None;
-        }
-        let file = File::open(path).ok()?;
-        let mut text = String::new();
-        file.take(MAX_LENGTH).read_to_string(&mut text).ok()?;
+        Self::parse(&read_start(path)?, path)
+    }
 
-        let (id, secret) = text.trim().split_once(':')?;
+    fn parse(line: &[u8], path: &Path) -> Option<Self> {
+        let (id, secret) = str::from_utf8(line).ok()?.trim().split_once(':')?;
         if secret.len() != SECRET_LENGTH {
             return None;
         }
@@ -102,6 +172,7 @@ impl AdminKey {
             secret: Secret::new(secret),
             node: Self::node_of(id)?,
             file: path.to_owned(),
+            original: None,
         })
     }
 
@@ -109,4 +180,28 @@ impl AdminKey {
     pub fn node_of(id: &str) -> Option<NodeId> {
         id.strip_prefix(ID_PREFIX)?.parse().ok()
     }
+}
+
+/// Reads up to [`MAX_LENGTH`] bytes of a regular file that is named [`FILE_NAME`].
+fn read_start(path: &Path) -> Option<Vec<u8>> {
+    if !path.ends_with(FILE_NAME) || !path.is_file() {
+        return None;
+    }
+    let mut bytes = Vec::new();
+    let file = File::open(path).ok()?;
+    file.take(MAX_LENGTH).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
+}
+
+/// Writes a file that only this user can read.
+fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // An existing file may have other permissions, or be a symbolic link.
+    remove_if_present(path)?;
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()
 }

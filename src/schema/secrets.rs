@@ -22,7 +22,7 @@ const STORE: &[&str] = &["store.redb", "journal"];
 pub const SECRETS: [NodeSecret; 11] = [
     NodeSecret {
         name: "the node's own key, which signs its shared links",
-        files: &["store.redb", "journal", "join-state.json"],
+        files: STORE,
         remedy: None,
     },
     NodeSecret {

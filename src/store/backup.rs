@@ -12,6 +12,7 @@
 //! 3. A dump does not refer to the remote tier. The blocks that were there belong to the snapshot
 //!    like all others.
 //! 4. A snapshot has neither the entries nor the bytes of the trash.
+//! 5. A dump has the keys of the owner in plain form, so a restore needs no secret.
 
 mod restoration;
 mod snapshot;
@@ -22,7 +23,7 @@ use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::{ContentHash, Member, MemberState, PublicKey};
 use redb::Error;
-pub use restoration::{Imported, Restoration};
+pub use restoration::{Imported, NewKeys, Restoration};
 pub use snapshot::{DumpCursor, Needed, Snapshot};
 
 use crate::view::View;

@@ -5,6 +5,7 @@
 //! store.json       the format file; it is checked before anything else is touched
 //! lock             locked while the store is open
 //! store.redb       the database: records, small blocks, members, messages, the node's private key
+//! encryption.json  which secret opens the keys in the database, if they are encrypted
 //! store.sums       a checksum for each page of the database
 //! store.unchecked  present from a repair of the checksums until all records were checked
 //! journal          the write-ahead log: commits that are not yet durable in store.redb
@@ -19,6 +20,7 @@
 //! ```text
 //! acme/            TLS certificates obtained by ACME, with their keys
 //! addresses.json   the last known addresses of the members that have host names
+//! old-keys-*/      encrypted keys whose secret the node no longer has
 //! cache/           the HTTP cache in front of origins, and its purges
 //! messages-*       the messages of logs that the node has left
 //! join-state.json  how far the node has joined its network
@@ -31,6 +33,7 @@
 
 pub mod checked_json;
 pub(super) mod faults;
+pub(super) mod secrets;
 pub mod set_aside;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -113,6 +116,20 @@ pub enum OpenError {
          the secret does; use those of its network, or choose another folder with --data"
     )]
     OtherNetwork,
+    /// Its keys are encrypted with a secret that the options lack.
+    #[error(
+        "the keys in the data folder {} are encrypted with a network secret that is not in the \
+         settings; nothing was changed. Set GOSSIP_CDN_SECRET to that secret or, if you have \
+         replaced it, GOSSIP_CDN_OLD_SECRET. If it is lost, `gossip-cdn restore --in-place \
+         --without-keys` recovers the files that are not encrypted",
+        .dir.display()
+    )]
+    WrongSecret {
+        /// The folder.
+        dir: PathBuf,
+        /// Whose folder it is.
+        folder: secrets::EncryptedFolder,
+    },
     /// It belongs to an open network, and the options refuse such a folder.
     #[error("the data folder belongs to an open network")]
     OpenNetwork,

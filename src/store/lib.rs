@@ -82,7 +82,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 pub use self::folder::set_aside;
-pub use backup::{DumpCursor, Imported, Needed, Restoration, Snapshot};
+pub use backup::{DumpCursor, Imported, Needed, NewKeys, Restoration, Snapshot};
 use blocks::checksums::Checksums;
 pub use blocks::damage::DamageCounts;
 use blocks::damage::{Damages, Evidence, Noted};
@@ -103,9 +103,11 @@ pub use disks::{
 };
 use folder::Folder;
 use folder::faults::Faults;
+pub use folder::secrets::EncryptedFolder;
 pub use folder::{OpenError, checked_json, make_dir};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
+use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -194,6 +196,11 @@ pub struct Options {
     /// Whether to fail with [`OpenError::OpenNetwork`] if a node of an open network has used the
     /// folder.
     pub refuses_open_folder: bool,
+    /// The keys with which the keys in the database are encrypted.
+    pub folder_keys: FolderKeys,
+    /// The folder to which the keys are moved that `folder_keys` cannot open. With `None`, the
+    /// opening fails with [`OpenError::WrongSecret`] instead.
+    pub sets_keys_aside: Option<std::path::PathBuf>,
 }
 
 impl Options {
@@ -209,6 +216,8 @@ impl Options {
             new_key: false,
             entry: None,
             refuses_open_folder: false,
+            folder_keys: FolderKeys::default(),
+            sets_keys_aside: None,
         }
     }
 }

@@ -46,7 +46,7 @@ use super::database::{self, Database};
 use super::disks::Disks;
 use super::disks::removal::{Reason, Removal};
 use super::folder::faults::Faults;
-use super::folder::{Folder, at};
+use super::folder::{Folder, at, secrets};
 use super::incoming::arrivals::Arrivals;
 use super::journal::{CAPACITY, Journal};
 use super::space::{SpaceState, reserve};
@@ -85,6 +85,7 @@ fn try_open(
     faults: Faults,
     health: Arc<Health>,
 ) -> Result<Opened, OpenError> {
+    secrets::check_file(dir, &options)?;
     let folder = Folder::open(dir, &options.cluster, faults.clone())?;
     let to_open_error = |error| open_error(dir, &health, error);
     let database = Database::new(options.cache_bytes, Arc::clone(&health), faults);
@@ -109,16 +110,10 @@ fn try_open(
         at(dir, folder.publish_database())?;
     }
 
-    // Decide who the node is, and whether it may use this folder.
     let view = || recent.view(|| database.begin_read());
-    let identity = catch_corruption(|| next_identity(&view()?, &options)).map_err(to_open_error)?;
+    let deciding = catch_corruption(|| decide_identity(dir, &view()?, &options));
+    let identity = deciding.map_err(to_open_error)??;
     let usage = catch_corruption(|| view()?.meta(tables::USAGE)).map_err(to_open_error)?;
-    let refusal = catch_corruption(|| reason_to_refuse(&view()?, &identity, &options))
-        .map_err(to_open_error)?;
-    if let Some(refusal) = refusal {
-        return Err(refusal);
-    }
-    let identity = replace_key_if_asked(identity, &options)?;
     let contacts = invited_contacts(&identity, options.entry.as_ref())?;
     let offered_space =
         catch_corruption(|| offered_space(&view()?, &identity)).map_err(to_open_error)?;
@@ -172,7 +167,27 @@ fn try_open(
     let mut committer = Committer::new(Arc::clone(&shared), journal);
     catch_corruption(|| begin_incarnation(&shared, &mut committer, identity, contacts))
         .map_err(to_open_error)?;
+    let keys = &shared.options.folder_keys;
+    if let Err(error) = secrets::update_file(dir, &shared.identity.lock(), keys) {
+        tracing::warn!(%error, "cannot note which secret opens the data folder");
+    }
     Ok((shared, requests, committer))
+}
+
+/// Decides who the node is, or why it may not use the folder `dir`.
+fn decide_identity(
+    dir: &Path,
+    view: &View,
+    options: &Options,
+) -> Result<Result<Identity, OpenError>, Error> {
+    if let Some(refusal) = secrets::check_values(dir, view, options)? {
+        return Ok(Err(refusal));
+    }
+    let identity = next_identity(view, options)?;
+    Ok(match reason_to_refuse(view, &identity, options)? {
+        Some(refusal) => Err(refusal),
+        None => replace_key_if_asked(identity, options),
+    })
 }
 
 /// Converts an error of the database, depending on whether the disk or the content is to blame.
@@ -214,7 +229,7 @@ fn begin_incarnation(
 ) -> Result<(), Error> {
     // The uploads of these blocks ended with the previous process.
     let abandoned = unreferenced_blocks(&shared.view()?)?;
-    let rows = enrolment_rows(&shared.view()?, &identity, contacts)?;
+    let rows = enrolment_rows(&shared.view()?, &shared.options, &identity, contacts)?;
     committer.begin_generation(identity, abandoned.into_iter().collect(), rows)?;
     sweep_at_start(shared)?;
 
@@ -570,14 +585,14 @@ pub(super) fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error
 fn next_identity(view: &View, options: &Options) -> Result<Identity, Error> {
     let mut secret = options.fresh_key;
     let mut incarnation: u64 = 0;
-    if let Some(row) = view.get(tables::META, tables::SECRET)?
-        && let Ok(stored_secret) = <[u8; 32]>::try_from(row.value())
+    if let Some(value) = view.secret_value(options, tables::SECRET)?
+        && let Ok(stored_secret) = <[u8; 32]>::try_from(value)
     {
         secret = stored_secret;
         incarnation = view.meta(tables::INCARNATION)?.unwrap_or_default();
     }
 
-    let mut node_credentials = stored_credentials(view)?;
+    let mut node_credentials = stored_credentials(view, options)?;
     if let Some(credentials) = &mut node_credentials
         && let Some(entry) = &options.entry
         && credentials.are_exposed_by(entry)
@@ -598,13 +613,13 @@ fn next_identity(view: &View, options: &Options) -> Result<Identity, Error> {
 }
 
 /// Returns the credentials that the node had when it last ran.
-fn stored_credentials(view: &View) -> Result<Option<NodeCredentials>, Error> {
+fn stored_credentials(view: &View, options: &Options) -> Result<Option<NodeCredentials>, Error> {
     let Some(mut credentials) = view.meta::<NodeCredentials>(tables::CREDENTIALS)? else {
         return Ok(None);
     };
-    credentials.secrets = view.meta(tables::OWNER_SECRETS)?.unwrap_or_default();
+    credentials.secrets = view.secret_json(options, tables::OWNER_SECRETS)?;
     // An invited node has its data key only in the ledger, where another secret would replace it.
-    let ledger: Ledger = view.meta(tables::LEDGER)?.unwrap_or_default();
+    let ledger: Ledger = view.secret_json(options, tables::LEDGER)?;
     let data_keys = &mut credentials.secrets.data_keys;
     data_keys.extend(ledger.data_key().cloned());
     Ok(Some(credentials))
@@ -688,6 +703,7 @@ fn invited_contacts(
 /// network: the `contacts` that it has to meet, and its ledger.
 fn enrolment_rows(
     view: &View,
+    options: &Options,
     identity: &Identity,
     contacts: Option<Vec<String>>,
 ) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
@@ -701,8 +717,11 @@ fn enrolment_rows(
         return Ok(rows);
     };
     let fingerprint = credentials.owner_fingerprint();
+    if secrets::is_key_exposed(view, identity, &options.folder_keys)? {
+        rows.push((tables::EXPOSED_UNDER, tables::to_json(&[], &fingerprint)?));
+    }
     let has_same_secret = old_credentials.is_some_and(|old| old.owner_fingerprint() == fingerprint);
-    let mut ledger: Ledger = view.meta(tables::LEDGER)?.unwrap_or_default();
+    let mut ledger: Ledger = view.secret_json(options, tables::LEDGER)?;
     if !has_same_secret {
         // The owner's secret has just changed, so no node with the new secret has given this node
         // an access key yet. Any access key that names the new secret was therefore planted by a
@@ -935,7 +954,7 @@ mod tests {
         assert_eq!((first.incarnation, second.incarnation), (1, 2));
         assert_eq!((first.id, first.secret), (second.id, second.secret));
         assert_eq!(first.id, NodeId::from_public_key(&first.public));
-        let restored = crate::Restoration::of_copy(dir.path(), [9; 32])
+        let restored = crate::Restoration::of_copy(dir.path(), [9; 32].into())
             .unwrap()
             .finish(true)
             .unwrap()
@@ -961,7 +980,7 @@ mod tests {
         let (store, writer) = Store::open(dir.path(), options()).unwrap();
         assert_eq!(store.identity().incarnation, 41);
         drop((store, writer));
-        let store = crate::Restoration::of_copy(dir.path(), [9; 32])
+        let store = crate::Restoration::of_copy(dir.path(), [9; 32].into())
             .unwrap()
             .finish(true)
             .unwrap();

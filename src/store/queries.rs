@@ -78,7 +78,8 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn ledger(&self) -> Result<Ledger, StoreError> {
-        reading(|| self.shared.view()?.meta(tables::LEDGER)).map(Option::unwrap_or_default)
+        let options = &self.shared.options;
+        reading(|| self.shared.view()?.secret_json(options, tables::LEDGER))
     }
 
     fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {

@@ -24,7 +24,7 @@ pub(super) fn url() -> String {
 }
 
 /// Returns the network secret that the node on this machine is configured with, if it can be read.
-pub(crate) fn secret() -> Option<String> {
+pub fn secret() -> Option<String> {
     secret_in(variable).or_else(|| secret_in(service_variable))
 }
 

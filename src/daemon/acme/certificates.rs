@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
+use std::io;
 
 use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::encryption::FolderKeys;
 use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::server::ClientHello;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::issued::{self, Issued};
-use super::{AcmeSettings, CHALLENGE};
+use super::{AcmeSettings, CHALLENGE, files};
 
 /// The certificates that a node obtains by itself, by their host names.
 pub(crate) struct Certificates {
@@ -21,6 +22,7 @@ pub(crate) struct Certificates {
     /// The folder of the files. Each authority has its own, so that a certificate from a test
     /// authority is not mistaken for a real one.
     pub(super) folder: PathBuf,
+    pub(super) folder_keys: FolderKeys,
     slots: RwLock<BTreeMap<String, Slot>>,
 }
 
@@ -96,12 +98,13 @@ fn slot_for_client<'a>(slots: &'a BTreeMap<String, Slot>, name: &str) -> Option<
 impl Certificates {
     /// Creates an empty set of certificates. Their files are below the data folder `data`, in a
     /// separate folder for each certificate authority.
-    pub(crate) fn new(settings: AcmeSettings, data: &Path) -> Arc<Self> {
+    pub(crate) fn new(settings: AcmeSettings, data: &Path, folder_keys: FolderKeys) -> Arc<Self> {
         let authority_hash = blake3::hash(settings.directory.as_bytes()).to_hex();
         let folder_name = format!("{:.16}", authority_hash.as_str());
         Arc::new(Self {
             settings,
-            folder: data.join("acme").join(folder_name),
+            folder: data.join(files::FOLDER).join(folder_name),
+            folder_keys,
             slots: RwLock::default(),
         })
     }
@@ -247,7 +250,8 @@ impl Certificates {
     /// unusable.
     fn load(&self, name: &str) -> Option<Arc<Issued>> {
         let file = self.file(name);
-        match fs::read_to_string(&file).and_then(Issued::parse) {
+        let parse = |pem| Issued::parse(String::from_utf8(pem).map_err(io::Error::other)?);
+        match files::read(&self.folder_keys, &file).and_then(parse) {
             Ok(issued) => Some(Arc::new(issued)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {

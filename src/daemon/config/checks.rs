@@ -4,6 +4,8 @@ use gossip_cdn_protocol::model::layout::MAX_ZONE;
 use gossip_cdn_protocol::model::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 
+use gossip_cdn_protocol::model::owner::OwnerId;
+
 use super::{ConfigError, NodeConfig};
 
 /// Longest cluster name, in bytes: it travels in every message.
@@ -63,7 +65,10 @@ impl NodeConfig {
                     .into(),
             ));
         }
-        if self.secrets.is_some() && self.join.is_some() {
+        // A guest's secret cannot admit it, until an invitation has certified its key.
+        let invites_guest = matches!(&self.join, Some(Ok(invitation))
+            if invitation.owner() != OwnerId::FOUNDER);
+        if self.secrets.is_some() && self.join.is_some() && !invites_guest {
             return Err(ConfigError(
                 "a node with the network secret needs no invitation: remove --join \
                  (GOSSIP_CDN_JOIN)"

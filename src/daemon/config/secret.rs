@@ -8,6 +8,7 @@ use std::path::Path;
 
 use gossip_cdn_platform::process;
 use gossip_cdn_protocol::model::admission::NetworkSecret;
+use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_schema::setup::Setup;
 
@@ -23,6 +24,16 @@ pub struct Secrets {
     pub current: NetworkSecret,
     /// The previous secret, while other nodes may still have only that.
     pub old: Option<NetworkSecret>,
+}
+
+impl super::NodeConfig {
+    /// Returns the keys with which the node encrypts the keys in its data folder.
+    pub(crate) fn folder_keys(&self) -> FolderKeys {
+        let Some(Secrets { current, old }) = &self.secrets else {
+            return FolderKeys::default();
+        };
+        FolderKeys::of([current].into_iter().chain(old))
+    }
 }
 
 /// The current and the old secret in the environment, or why one of them cannot be read.

@@ -13,7 +13,7 @@ use gossip_cdn_protocol::model::admission::{
 };
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::wire::{Envelope, VERSION};
-use gossip_cdn_protocol::{Member, NodeId};
+use gossip_cdn_protocol::{ContentHash, Member, NodeId};
 use gossip_cdn_runtime::greeting::{Credential, Standing};
 use gossip_cdn_runtime::peers::Greeter;
 use gossip_cdn_schema::status::readiness::Unreadiness;
@@ -59,7 +59,7 @@ impl Opening<'_> {
         )
     }
 
-    /// Records on disk that the node is waiting for its peers, together with the secret key by
+    /// Records on disk that the node is waiting for its peers, together with the seed of the key by
     /// which they will know it. If an earlier start has already done so, returns that record
     /// instead.
     pub(super) fn begin_waiting(&self) -> Result<Waiting, OpenError> {
@@ -76,7 +76,7 @@ impl Opening<'_> {
             });
         }
         let waiting = Waiting {
-            key: SecretKey::from(self.fresh_key),
+            seed: ContentHash(self.fresh_key),
             plan: None,
             restore,
         };

@@ -46,7 +46,7 @@ pub(super) fn for_service(
             max_blob: config.max_blob,
             max_uploads: config.max_uploads,
         },
-        admin_key: load_or_create_admin_key(dir, identity),
+        admin_key: load_or_create_admin_key(config, dir, identity),
         link_aliases: LinkAliases::default(),
         joining: JoinGate::default(),
         max_requests: config.max_requests(is_locked),
@@ -70,11 +70,17 @@ pub(super) fn for_service(
 
 /// Returns the admin key of a locked node, or `None` for an open node. A node whose disk is full
 /// starts without an admin key too, because it can still serve reads.
-fn load_or_create_admin_key(dir: &Path, identity: Identity) -> Option<AdminKey> {
+fn load_or_create_admin_key(config: &NodeConfig, dir: &Path, identity: Identity) -> Option<AdminKey> {
     let public_key = identity.credentials()?.key.public();
-    match AdminKey::load_or_create(dir, NodeId::from_public_key(&public_key.0)) {
+    let node = NodeId::from_public_key(&public_key.0);
+    match AdminKey::load_or_create(dir, node, &config.folder_keys()) {
         Ok((key, is_new)) => {
-            if is_new {
+            if let Err(error) = key.publish() {
+                tracing::warn!(
+                    "commands on this machine will not find the admin key: {error}; set \
+                     RUNTIME_DIRECTORY to a private folder in memory"
+                );
+            } else if is_new {
                 tracing::info!(
                     file = %key.file.display(),
                     "wrote the admin key; the command line on this machine finds it automatically"

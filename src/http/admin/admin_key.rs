@@ -41,6 +41,7 @@ pub(crate) async fn locate(
     let Some(key) = &service.settings.admin_key else {
         return Err(Error::UnknownPath.into());
     };
+    key.publish().map_err(Error::internal)?;
     let file = key.file.display().to_string();
     Ok(uncached_json(AdminKeyResponse { file }))
 }

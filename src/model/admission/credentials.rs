@@ -180,6 +180,7 @@ impl OwnerKey {
             entrances,
             secret,
             invited: Box::new(invited),
+            guest_key: None,
         }
     }
 
@@ -213,7 +214,7 @@ struct Admitted {
 
 impl Invitation {
     /// Admits a node with this invitation. `keys` are all keys that the node has had. If the
-    /// invitation is for a new guest, `guest_key` becomes that guest's key.
+    /// invitation is for a new guest, and the guest has chosen no key, `guest_key` becomes its key.
     fn admit(&self, keys: &[PublicKey], guest_key: &SecretKey) -> Admitted {
         let network = self.network;
         match (*self.invited).clone() {
@@ -233,6 +234,7 @@ impl Invitation {
             }
             Invited::Guest(guest, terms) => {
                 // The invitation certifies the guest's key, and that key then admits the node.
+                let guest_key = self.guest_key.as_ref().unwrap_or(guest_key);
                 let key = guest_key.public();
                 let charter = Charter {
                     guest,
@@ -358,6 +360,7 @@ impl NodeCredentials {
         match enrolment {
             // A node that already belongs to a network founds no other one.
             Enrolment::Found(_) => true,
+            Enrolment::Configured(configured) if self.is_guest_with(&configured.secret) => true,
             Enrolment::Configured(configured) => {
                 let secret = &configured.secret;
                 // Only a guest's secret names its network.
@@ -370,6 +373,14 @@ impl NodeCredentials {
                 invitation.network.id == self.network.id && invitation.owner() == owner
             }
         }
+    }
+
+    /// Returns whether this node has joined as a guest with the key of `secret`, which was generated
+    /// before that, and so looks like the secret of a founder.
+    fn is_guest_with(&self, secret: &NetworkSecret) -> bool {
+        self.admission.charter.is_some()
+            && secret.guest.is_none()
+            && self.owner_public_key() == secret.key.public()
     }
 
     /// Returns whether this node's own key may have been stolen, and must be replaced before the
@@ -413,6 +424,14 @@ impl NodeCredentials {
 
         // Obtain a new admission. An enrolment for another network or owner is ignored.
         let admitted = match enrolment.filter(|enrolment| self.fit(enrolment)) {
+            Some(Enrolment::Configured(configured)) if self.is_guest_with(&configured.secret) => {
+                let owner_key = OwnerKey {
+                    network: self.network,
+                    charter: self.admission.charter.clone().map(Box::new),
+                    secret: configured.secret.key.clone(),
+                };
+                Some(owner_key.admit(&keys))
+            }
             Some(Enrolment::Configured(configured)) => {
                 if let Some(old_secret) = &configured.old_secret {
                     let old_key = DataKey::of_owner(old_secret.key());

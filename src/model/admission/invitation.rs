@@ -53,6 +53,8 @@ pub struct Invitation {
     pub entrances: Vec<Entrance>,
     pub(super) secret: SecretKey,
     pub(super) invited: Box<Invited>,
+    /// The key that a new guest has chosen. It is not part of the invitation's text.
+    pub(super) guest_key: Option<SecretKey>,
 }
 
 /// A member that an invitation names. The new node accepts this member even if the member's own
@@ -98,6 +100,13 @@ pub(super) enum Invited {
 pub struct InvitationError;
 
 impl Invitation {
+    /// Returns this invitation for a guest who has `secret`, and keeps its key.
+    #[must_use]
+    pub fn for_guest_with(mut self, secret: &super::NetworkSecret) -> Self {
+        self.guest_key = Some(secret.key().clone());
+        self
+    }
+
     /// Returns the owner of the nodes that join with this invitation.
     pub fn owner(&self) -> OwnerId {
         match &*self.invited {
@@ -221,6 +230,7 @@ impl FieldReader<'_> {
             entrances,
             secret,
             invited: Box::new(invited),
+            guest_key: None,
         })
     }
 

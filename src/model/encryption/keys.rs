@@ -30,7 +30,7 @@ pub struct DataKey {
 }
 
 /// Names a [`DataKey`] in what it has encrypted. It is not secret.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DataKeyId(pub [u8; 16]);
 
 /// A data key with the signature of the secret from which it comes.
@@ -77,7 +77,7 @@ impl DataKey {
         Self::derived("gossip-cdn 2027 data key of an owner", owner)
     }
 
-    fn derived(purpose: &str, owner: &SecretKey) -> Self {
+    pub(super) fn derived(purpose: &str, owner: &SecretKey) -> Self {
         ContentHash(blake3::derive_key(purpose, &owner.to_bytes())).into()
     }
 

@@ -4,7 +4,8 @@
 //! These two keys are not in the ledger, so other nodes cannot see them change. Their links
 //! therefore name a random alias of the key. The node stores each alias in its data folder, with a
 //! salted hash of the key. If a key is different or missing at the next start, the node revokes its
-//! alias in the ledger.
+//! alias in the ledger. The hash is keyed with the data key if the node has the network secret, so
+//! that the file cannot confirm a guess of the root key.
 //!
 //! A restored node has a new admin key, which *inherits* the alias of the old one. So the old links
 //! keep working until the new key is changed. The new key also gets an alias of its own, because
@@ -15,6 +16,9 @@ use std::io;
 use std::path::Path;
 
 use gossip_cdn_platform::clock;
+use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::model::admission::NodeCredentials;
+use gossip_cdn_protocol::model::encryption::DataKey;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::{KeyId, Secret};
@@ -44,22 +48,27 @@ impl LinkAliases {
     ///
     /// An alias is the random id by which shared links name the admin key or the root key that
     /// created them. Revoking it ends those links on all nodes.
-    pub async fn renew(folder: &Path, settings: &Settings, driver: &Handle) -> io::Result<Self> {
+    pub async fn renew(folder: &Path, settings: &Settings, credentials: Option<NodeCredentials>, driver: &Handle) -> io::Result<Self> {
         let file = folder.join(FILE_NAME);
         let stored = read(&file)?;
+
+        let data_key = credentials.as_ref().and_then(NodeCredentials::data_key);
+        let data_key = data_key.as_ref().map(|signed| &signed.key);
+        let known = credentials.map(|own| own.secrets.data_keys);
+        let known = Vec::from_iter(known.unwrap_or_default());
 
         let mut current = String::new();
         let mut admin = None;
         if let Some(key) = &settings.admin_key {
-            let alias = alias_for_key(&stored, &key.id, &key.secret)?;
-            current.push_str(&format_line(alias, &key.id, &key.secret));
+            let alias = alias_for_key(&stored, &known, &key.id, &key.secret)?;
+            current.push_str(&format_line(alias, data_key, &key.id, &key.secret));
             admin = Some(alias);
         }
         current.push_str(&inherited_lines(&stored, admin));
         let mut root = None;
         if let Some(key) = &settings.root_key {
-            let alias = alias_for_key(&stored, &key.id, &key.secret)?;
-            current.push_str(&format_line(alias, &key.id, &key.secret));
+            let alias = alias_for_key(&stored, &known, &key.id, &key.secret)?;
+            current.push_str(&format_line(alias, data_key, &key.id, &key.secret));
             root = Some(alias);
         }
 
@@ -106,17 +115,23 @@ impl LinkAliases {
 /// Returns the alias of the admin or root key with that id and secret: the random id by which its
 /// shared links name it. The alias is taken from `stored`, the content of the file of aliases, or
 /// drawn anew if the key is new or has changed.
-fn alias_for_key(stored: &str, id: &str, secret: &Secret) -> io::Result<KeyId> {
+fn alias_for_key(stored: &str, data_keys: &[DataKey], id: &str, secret: &Secret) -> io::Result<KeyId> {
     let new_alias = KeyId(u64::from_be_bytes(clock::random_bytes()?) | LINK_BIT);
     // A line has an alias and a hash of its key, so it matches only if the key is unchanged.
-    let stored_alias =
-        aliases_in(stored).find(|alias| stored.contains(&format_line(*alias, id, secret)));
+    let stored_alias = aliases_in(stored).find(|alias| {
+        let mut hashed_with = data_keys.iter().map(Some).chain([None]);
+        hashed_with.any(|data_key| stored.contains(&format_line(*alias, data_key, id, secret)))
+    });
     Ok(stored_alias.unwrap_or(new_alias))
 }
 
 /// Formats the line of a key: its alias, and a hash of the key that is salted with the alias.
-fn format_line(alias: KeyId, id: &str, secret: &Secret) -> String {
-    let hash = blake3::hash(format!("{alias}:{id}:{}", secret.reveal()).as_bytes());
+fn format_line(alias: KeyId, data_key: Option<&DataKey>, id: &str, secret: &Secret) -> String {
+    let text = format!("{alias}:{id}:{}", secret.reveal());
+    let hash = match data_key {
+        Some(key) => ContentHash(key.keyed_hash("gossip-cdn 2027 alias", &[text.as_bytes()])),
+        None => ContentHash::of(text.as_bytes()),
+    };
     format!("{alias} {hash}\n")
 }
 

@@ -29,7 +29,8 @@ use std::sync::Arc;
 
 use gossip_cdn_protocol::model::admission::Network;
 use gossip_cdn_protocol::model::admission::founding::Plan;
-use gossip_cdn_protocol::model::signing::SecretKey;
+use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_protocol::{NetworkId, Node, NodeId, Now};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::Store;
@@ -72,12 +73,21 @@ pub enum JoinState {
 /// What a node must remember before it has a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
-    /// Its key, by whose id its peers know it.
-    pub key: SecretKey,
+    /// The random bytes from which [`Self::key`] is derived.
+    pub seed: ContentHash,
     /// The founding that it has agreed to. It never agrees to another.
     pub plan: Option<Plan>,
     /// The restore that it had not caught up from when it set its damaged database aside.
     pub restore: Option<Restore>,
+}
+
+impl Waiting {
+    /// Returns the node's key, by whose id its peers know it. It needs `secret`, so the state file
+    /// does not give it away.
+    pub fn key(&self, secret: &NetworkSecret) -> [u8; 32] {
+        let material = [secret.key().to_bytes(), self.seed.0].concat();
+        blake3::derive_key("gossip-cdn 2027 key of a waiting node", &material)
+    }
 }
 
 /// What a restored node must remember until it has caught up.
@@ -249,7 +259,7 @@ mod tests {
     #[test]
     fn each_state_serves_what_the_table_says() {
         let waiting = Waiting {
-            key: SecretKey::from([1; 32]),
+            seed: ContentHash([1; 32]),
             plan: None,
             restore: None,
         };

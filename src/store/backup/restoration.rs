@@ -11,10 +11,11 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::{ContentHash, Member};
 use redb::{Durability, Error, ReadableDatabase as _, WriteTransaction};
 use tokio::sync::mpsc;
@@ -28,7 +29,7 @@ use crate::database::Database;
 use crate::disks::Location;
 use crate::disks::disk::Disk;
 use crate::folder::faults::Faults;
-use crate::folder::{self, Folder, at};
+use crate::folder::{self, Folder, at, secrets};
 use crate::view::{Memtables, View};
 use crate::writer::committer::Committer;
 use crate::writer::queue::{BlockRow, Request};
@@ -54,6 +55,28 @@ pub struct Restoration {
     fresh_key: [u8; 32],
     /// The entry of the old identity, unless the folder has it already.
     predecessor: Option<Member>,
+}
+
+/// The keys of a restored folder.
+#[derive(Debug, Clone)]
+pub struct NewKeys {
+    /// The key of the new node. It must come from a secure random source.
+    pub node: [u8; 32],
+    /// See [`Options::folder_keys`].
+    pub folder: FolderKeys,
+    /// See [`Options::sets_keys_aside`].
+    pub sets_aside: Option<PathBuf>,
+}
+
+impl From<[u8; 32]> for NewKeys {
+    /// Returns the keys of a folder that is not encrypted.
+    fn from(node: [u8; 32]) -> Self {
+        Self {
+            node,
+            folder: FolderKeys::default(),
+            sets_aside: None,
+        }
+    }
 }
 
 /// A block that a dump lists.
@@ -90,11 +113,10 @@ pub struct Imported {
 }
 
 impl Restoration {
-    /// Begins to restore a folder that is a copy of a data folder. `fresh_key` must come from a
-    /// secure random source.
-    pub fn of_copy(dir: &Path, fresh_key: [u8; 32]) -> Result<Self, OpenError> {
+    /// Begins to restore a folder that is a copy of a data folder.
+    pub fn of_copy(dir: &Path, keys: NewKeys) -> Result<Self, OpenError> {
         let cluster = folder::cluster_of(dir)?;
-        let mut restoration = Self::open(dir, &cluster, fresh_key)?;
+        let mut restoration = Self::open(dir, &cluster, keys)?;
         let store = &restoration.store;
         restoration.predecessor = in_database(dir, || {
             predecessor(&store.shared.view()?, &store.identity())
@@ -111,13 +133,13 @@ impl Restoration {
         dir: &Path,
         disks: &[DiskSetting],
         cluster: &str,
-        fresh_key: [u8; 32],
+        keys: NewKeys,
         dump: impl BufRead,
         source: Source<'_>,
         is_local: bool,
     ) -> Result<(Self, Imported), OpenError> {
         let folder = Folder::open(dir, cluster, Faults::default())?;
-        let listed = in_database(dir, || load_dump(&folder, fresh_key, dump, is_local))?;
+        let listed = in_database(dir, || load_dump(&folder, &keys, dump, is_local))?;
 
         // Files for the data folder are copied now. The other blocks need an open store. They are
         // sorted into those that need only rows in the database, and those for further disks.
@@ -142,7 +164,7 @@ impl Restoration {
         drop(folder);
 
         // Opening the store marks the blocks whose files are absent as missing.
-        let mut restoration = Self::open(dir, cluster, fresh_key)?;
+        let mut restoration = Self::open(dir, cluster, keys)?;
         for blocks in for_database.chunks(BLOCKS_AT_ONCE) {
             in_database(dir, || {
                 restoration.import_into_database(blocks, source, &mut imported)
@@ -162,9 +184,12 @@ impl Restoration {
     }
 
     /// Opens the store without a writer thread. The restoration makes its commits itself.
-    fn open(dir: &Path, cluster: &str, fresh_key: [u8; 32]) -> Result<Self, OpenError> {
+    fn open(dir: &Path, cluster: &str, keys: NewKeys) -> Result<Self, OpenError> {
+        let fresh_key = keys.node;
         let options = Options {
             cache_bytes: CACHE,
+            folder_keys: keys.folder,
+            sets_keys_aside: keys.sets_aside,
             ..Options::small(cluster, fresh_key)
         };
         let (shared, _requests, committer) = opening::open(dir, options, Faults::default())?;
@@ -288,7 +313,8 @@ impl Restoration {
             let transaction = store.shared.database.begin_write()?;
             {
                 let mut meta = transaction.open_table(tables::META.definition)?;
-                meta.insert(tables::SECRET, &fresh_key[..])?;
+                let stored = secrets::encode(&options.folder_keys, tables::SECRET, &fresh_key);
+                meta.insert(tables::SECRET, stored.as_slice())?;
                 meta.remove(tables::INCARNATION)?;
             }
             if let Some(member) = predecessor {
@@ -339,11 +365,11 @@ fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<
     })
 }
 
-/// Creates the temporary database of `folder` from a dump, with `key` as the node's secret key.
+/// Creates the temporary database of `folder` from a dump, for the node with these `keys`.
 /// Returns the blocks that the old node stored and, unless `is_local`, those that it lacked.
 fn load_dump(
     folder: &Folder,
-    key: [u8; 32],
+    keys: &NewKeys,
     mut dump: impl BufRead,
     is_local: bool,
 ) -> Result<Vec<ListedBlock>, Error> {
@@ -352,10 +378,11 @@ fn load_dump(
         .open(&folder.temporary_database())?;
     opening::change(&db, Durability::Immediate, |transaction| {
         tables::make(transaction)?;
-        insert_rows(&mut dump, transaction)?;
+        insert_rows(&mut dump, &keys.folder, transaction)?;
+        let stored = secrets::encode(&keys.folder, tables::SECRET, &keys.node);
         transaction
             .open_table(tables::META.definition)?
-            .insert(tables::SECRET, &key[..])?;
+            .insert(tables::SECRET, stored.as_slice())?;
         Ok(())
     })?;
 
@@ -398,14 +425,17 @@ fn forget_trash(db: &redb::Database, view: &View) -> Result<(), Error> {
 }
 
 /// Inserts all rows of a dump into their tables.
-fn insert_rows(dump: &mut impl BufRead, transaction: &WriteTransaction) -> Result<(), Error> {
+fn insert_rows(dump: &mut impl BufRead, keys: &FolderKeys, transaction: &WriteTransaction) -> Result<(), Error> {
     // A row begins with the number of its table. Consecutive rows of a table form a batch.
     while let Some(table) = peek(dump)? {
         let mut rows = Vec::new();
         while rows.len() < ROWS_AT_ONCE && peek(dump)? == Some(table) {
             dump.consume(1);
             let key = read_field(dump)?;
-            let value = read_field(dump)?;
+            let mut value = read_field(dump)?;
+            if table == tables::META.number {
+                value = secrets::encode(keys, &String::from_utf8_lossy(&key), &value).into();
+            }
             rows.push((key, Some(value)));
         }
         tables::put(table, transaction, &mut rows.into_iter())?;

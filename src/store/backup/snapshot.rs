@@ -9,12 +9,14 @@ use std::io::{self, Write};
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
+use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Block, ContentHash, NodeId, Record, StoreError};
 use redb::Error;
 
 use super::{missing_blocks, predecessor, stored_blocks};
+use crate::folder::secrets;
 use crate::view::{SharedView, View};
 use crate::{BlockGuard, INLINE_MAX, Identity, Pause, Store, Usage, reading, tables};
 
@@ -36,8 +38,9 @@ const OMITTED_TABLES: [u8; 13] = [
     tables::SUMMARY.number,
 ];
 /// The single values that belong to one identity or one journal. The usage is written separately.
-const OMITTED_VALUES: [&str; 5] = [
+const OMITTED_VALUES: [&str; 6] = [
     tables::SECRET,
+    tables::EXPOSED_UNDER,
     tables::INCARNATION,
     tables::JOURNAL_KEY,
     tables::JOURNALED,
@@ -49,6 +52,7 @@ pub struct Snapshot {
     view: SharedView,
     identity: Identity,
     usage: Usage,
+    folder_keys: FolderKeys,
 }
 
 /// How far the dump of a [`Snapshot`] has been read. The default is its beginning.
@@ -128,6 +132,7 @@ impl Store {
             let snapshot = Snapshot {
                 view: view.into(),
                 identity: self.identity(),
+                folder_keys: self.shared.options.folder_keys.clone(),
                 usage,
             };
             Ok((snapshot, blocks))
@@ -210,7 +215,9 @@ impl Snapshot {
                 if !OMITTED_TABLES.contains(&table) {
                     let after = cursor.last_key.take();
                     tables::visit_after(&view, table, after.as_deref(), &mut |key, value| {
-                        if !is_omitted_value(table, key) {
+                        if table == tables::META.number {
+                            self.write_value(&mut rows, key, value)?;
+                        } else {
                             write_row(&mut rows, table, key, value)?;
                         }
                         if rows.len() < length {
@@ -232,6 +239,16 @@ impl Snapshot {
         })
     }
 
+    /// Appends a row of [`tables::META`] in plain form, unless a dump leaves it out.
+    fn write_value(&self, rows: &mut Vec<u8>, key: &[u8], stored: &[u8]) -> io::Result<()> {
+        let name = str::from_utf8(key).map_err(io::Error::other)?;
+        if OMITTED_VALUES.contains(&name) {
+            return Ok(());
+        }
+        let value = secrets::decode(&self.folder_keys, name, stored).map_err(io::Error::other)?;
+        write_row(rows, tables::META.number, key, &value)
+    }
+
     /// Appends the rows that a dump has besides those of the tables.
     fn write_last_rows(&self, view: &View, rows: &mut Vec<u8>) -> Result<(), Error> {
         // These counters describe tables that the dump omits.
@@ -251,11 +268,6 @@ impl Snapshot {
         }
         Ok(())
     }
-}
-
-/// Returns whether a row is one of the [`OMITTED_VALUES`].
-fn is_omitted_value(table: u8, key: &[u8]) -> bool {
-    table == tables::META.number && OMITTED_VALUES.iter().any(|name| name.as_bytes() == key)
 }
 
 /// Writes a row of a dump: the number of its table, then its key and its value with their lengths.

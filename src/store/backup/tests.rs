@@ -23,7 +23,7 @@ fn restored(
         &dir.path().join("data"),
         &[],
         CLUSTER,
-        [9; 32],
+        [9; 32].into(),
         dump,
         &source,
         is_local,

@@ -284,7 +284,9 @@ pub(crate) fn rebuild_derived_rows(
         let page = records_from(&view, &start)?;
 
         let rows = memtables.change(0, begin_read)?;
-        let mut batch = Batch::new(rows, &guards, hasher, &trash, usage, BTreeSet::new());
+        // No value with keys is written.
+let keys = Default::default();
+let mut batch = Batch::new(rows, &guards, hasher, &trash, &keys, usage, BTreeSet::new());
         for (key, record) in &page {
             batch.update_derived_rows(key, None, record)?;
         }

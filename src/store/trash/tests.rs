@@ -355,7 +355,7 @@ async fn a_backup_has_nothing_of_the_trash() {
         dir.path(),
         &[],
         CLUSTER,
-        [9; 32],
+        [9; 32].into(),
         &dump[..],
         &|_| Ok(None),
         false,

@@ -41,6 +41,7 @@ mod trash_rows;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::layout::retention;
 use gossip_cdn_protocol::model::layout::{Layout, SuspectCause};
@@ -67,6 +68,7 @@ pub(crate) struct Batch<'guards> {
     guards: &'guards Guards,
     hasher: &'guards ItemHasher,
     trash: &'guards TrashState,
+    folder_keys: &'guards FolderKeys,
     /// The counters as they were before this commit.
     stored_usage: Usage,
     buckets: UsageChanges,
@@ -120,6 +122,7 @@ impl<'guards> Batch<'guards> {
         guards: &'guards Guards,
         hasher: &'guards ItemHasher,
         trash: &'guards TrashState,
+        folder_keys: &'guards FolderKeys,
         usage: Usage,
         released: BTreeSet<ContentHash>,
     ) -> Self {
@@ -128,6 +131,7 @@ impl<'guards> Batch<'guards> {
             guards,
             hasher,
             trash,
+            folder_keys,
             stored_usage: usage.clone(),
             settings: trash::ReadSettings::default(),
             buckets: UsageChanges::default(),
@@ -159,9 +163,10 @@ impl<'guards> Batch<'guards> {
         Ok(())
     }
 
-    /// Stores `value` under `name` in [`tables::META`].
+    /// Stores `value` under `name` in [`tables::META`], encrypted if it has keys.
     pub(crate) fn set_meta(&mut self, name: &str, value: &[u8]) {
-        self.rows.insert(tables::META, name, value);
+        let stored = crate::folder::secrets::encode(self.folder_keys, name, value);
+        self.rows.insert(tables::META, name, stored.as_slice());
     }
 
     fn set_meta_json(&mut self, name: &str, value: &impl Serialize) -> Result<(), Error> {
@@ -1072,7 +1077,8 @@ mod tests {
                 let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
                 let hasher = ItemHasher::new("test");
                 let trash = TrashState::default();
-                let mut batch = Batch::new(rows, &guards, &hasher, &trash, usage, BTreeSet::new());
+                let keys = FolderKeys::default();
+let mut batch = Batch::new(rows, &guards, &hasher, &trash, &keys, usage, BTreeSet::new());
                 // Like the writer, remove damaged copies before anything else in a commit.
                 for step in commit {
                     let Step::Damage(bytes) = *step else { continue };

@@ -93,6 +93,7 @@ impl Committer {
             &shared.guards,
             &shared.hasher,
             &shared.trash,
+            &shared.options.folder_keys,
             usage,
             released,
         ))

@@ -75,10 +75,13 @@ impl Node {
         answer.json()["invitation"].as_str().unwrap().to_owned()
     }
 
-    /// The admin key in its data folder. It is empty if the node is open.
+    /// The admin key in its data folder, or its plain copy. It is empty if the node is open.
     pub fn admin_key(&self) -> String {
-        let file = std::fs::read_to_string(self.data.join("admin-key"));
-        file.or_else(|_| std::fs::read_to_string(self.folder().join("admin-key")))
+        let read = |folder: &std::path::Path| std::fs::read_to_string(folder.join("admin-key"));
+        // An encrypted file is no text.
+        read(&self.data)
+            .or_else(|_| read(&crate::runtime_folder(&self.data)))
+            .or_else(|_| read(&self.folder()))
             .unwrap_or_default()
             .trim()
             .to_owned()

@@ -127,6 +127,7 @@ impl Node {
     /// Declares its folder a restored copy, after it has ended.
     pub fn restore_in_place(&self) {
         let mut command = node_command();
+        command.envs(self.start.variables.clone());
         command.args(["restore", "--in-place", "--data"]);
         let output = output_of(command.arg(&self.data), &[]);
         assert!(output.status.success(), "{output:?}");
@@ -240,6 +241,11 @@ impl Node {
     }
 }
 
+/// Where the node with the folder `data` keeps its plain admin key, if that folder is encrypted.
+pub fn runtime_folder(data: &Path) -> PathBuf {
+    data.with_extension("run")
+}
+
 impl Start {
     fn server(&self, data: &Path) -> Server {
         let listen = if self.listen.is_empty() {
@@ -264,6 +270,7 @@ impl Start {
             .args(["node", "--listen", listen, "--data"])
             .arg(data)
             .args(&self.flags)
+            .env("RUNTIME_DIRECTORY", runtime_folder(data))
             .envs(self.variables.clone())
             .env_remove("RUST_LOG")
             .env("GOSSIP_CDN_LOG", "warn");

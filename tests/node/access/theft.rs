@@ -181,6 +181,8 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
     /// A new entry of the data folder belongs here, or in the list of secrets.
     const HARMLESS: &[&str] = &[
         "addresses.json",
+        "encryption.json",
+        "join-state.json",
         "store.json",
         "store.sums",
         "blocks",

@@ -52,6 +52,11 @@ impl Node {
         self.folder.join("data")
     }
 
+    /// Returns where it keeps its plain admin key, if its data folder is encrypted.
+    fn runtime_folder(&self) -> PathBuf {
+        self.folder.with_extension("run")
+    }
+
     /// Returns the folders that have the files of its blocks: one in its data folder, and its
     /// further disks.
     pub(crate) fn block_folders(&self) -> Vec<PathBuf> {
@@ -67,7 +72,9 @@ impl Node {
 
     /// Returns the sender that has its admin key, which an open node does not have.
     pub(crate) fn admin(&self) -> Sender {
-        match std::fs::read_to_string(self.data().join("admin-key")) {
+        let read = |folder: PathBuf| std::fs::read_to_string(folder.join("admin-key"));
+        // An encrypted file is no text.
+        match read(self.data()).or_else(|_| read(self.runtime_folder())) {
             Ok(key) => Sender::Key(key.trim().to_owned()),
             Err(_) => Sender::Root,
         }
@@ -276,7 +283,7 @@ impl Actor {
         if self.swarm.shape.has_names && !node.is_guest {
             line += &format!(" --advertise http://{}", by_name(address));
         }
-        let mut all_variables = Vec::new();
+        let mut all_variables = vec![("RUNTIME_DIRECTORY".into(), node.runtime_folder().into())];
         if !node.is_guest {
             for (name, value) in self.swarm.settings.get() {
                 all_variables.push((name.into(), value.into()));

@@ -361,7 +361,7 @@ fn a_stolen_root_key_changes_neither_the_members_nor_a_locked_object() {
 
     // The intruder is on another machine, where a command cannot read the node's admin key.
     let folder = tempfile::tempdir().unwrap();
-    let admin_key = node.data.join("admin-key");
+    let admin_key = gossip_cdn_cluster::runtime_folder(&node.data).join("admin-key");
     let hidden = node.data.with_file_name("hidden");
     fs::rename(&admin_key, &hidden).unwrap();
     let intruder = |words: &str| {

@@ -1,0 +1,63 @@
+//! Lets a node that has missed the replacement of the secret join again with only the new one.
+//!
+//! Its own keys are encrypted with the old secret, so it becomes a new node, and keeps its files.
+//! That must not happen because of a typing error. So a member of the folder's network has to prove
+//! that it has the configured secret.
+
+use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_protocol::NetworkId;
+use gossip_cdn_protocol::model::admission::NetworkSecret;
+use gossip_cdn_store::OpenError;
+
+use super::Opening;
+use super::founding::{PAUSE, evaluate_answers, new_greeter};
+use crate::StartError;
+use crate::peers::greet_all;
+use crate::restore::restore_without_keys;
+
+/// How often the peers are asked before the node gives up. Its service manager starts it again.
+const ROUNDS: usize = 10;
+
+impl Opening<'_> {
+    /// Gives the folder a new identity, if its network now has the configured secret. Otherwise
+    /// fails with `error`, which says that this secret does not open the folder.
+    pub(super) async fn rejoin(&mut self, error: OpenError) -> Result<(), StartError> {
+        let config = self.config;
+        let (OpenError::WrongSecret { folder, .. }, Some(secrets)) = (&error, &config.secrets)
+        else {
+            return Err(error.into());
+        };
+        if config.peers.is_empty() || !self.is_secret_of(folder.network, &secrets.current).await {
+            return Err(error.into());
+        }
+
+        let dir = self.dir.to_owned();
+        let state_file = self.state_file.clone();
+        let keys = config.folder_keys();
+        let restoring = spawn_blocking(move || restore_without_keys(&dir, &state_file, keys));
+        let notes = restoring
+            .await
+            .map_err(std::io::Error::other)?
+            .map_err(|error| StartError::Config(format!("cannot join again: {error}")))?;
+        tracing::warn!(
+            "the network has replaced its secret, so this node joins again as a new node, with its \
+             files; {}",
+            notes.join("; ")
+        );
+        Ok(())
+    }
+
+    /// Returns whether a peer proves that it is a member of `network` under `secret`.
+    async fn is_secret_of(&self, network: NetworkId, secret: &NetworkSecret) -> bool {
+        let (_, greeter, credential) = new_greeter(self.fresh_key, &self.config.cluster, secret);
+        for _ in 0..ROUNDS {
+            let mut answers = greet_all(&self.config.peers, &greeter, &credential).await;
+            let (round, _) = evaluate_answers(&mut answers, secret);
+            if round.networks.contains(&network) {
+                return true;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        false
+    }
+}
